@@ -25,7 +25,8 @@ enum Work {
     Drop(Garbage),
     /// File work of the write-ahead log.
     Log(Chore),
-    /// A sender to drop, which shows its receiver that all earlier tasks have finished.
+    /// A sender to drop. Tasks run in order, so its receiver then knows that all earlier tasks have
+    /// finished.
     #[cfg(feature = "tcp")]
     Barrier(Sender<()>),
 }

@@ -144,6 +144,7 @@ impl ClientHost {
         shared.set_logger(settings.logger.clone());
         let context = HostContext::of(inbox, shared, SystemClock::start());
 
+        // The link draws the secrets of sessions from this source.
         let secrets = settings.random.clone();
         let mut link_loop = LinkLoop::new(settings.link, &context, move || secrets.bytes());
         link_loop.link.expect_cluster(settings.cluster);
@@ -171,7 +172,8 @@ impl ClientHost {
         // This lets a handle detect that it would block the very thread that must complete its
         // call.
         self.context.shared.signal.loop_thread().note_turn();
-        // If the caller's clock has fallen behind the machine's, the turn runs on the machine's.
+        // `lag` is the time by which the caller's clock has fallen behind the machine's, as after a
+        // suspend. It is added, so that the lost time counts against leases.
         let lag = match &mut self.turn_clock {
             Some(clock) => clock.align(now.mono),
             None => Duration::ZERO,
@@ -192,7 +194,8 @@ impl ClientHost {
 
         let link = &mut self.link_loop.link;
         let messages = self.channels.transmit(link, now);
-        // A link that wants to leave its member does so in the next turn.
+        // A link that wants to leave its member needs another turn, in which `dial` closes the
+        // channel.
         let more = turn.more || link.reason_to_leave().is_some();
         if more {
             // Timers of async runtimes round even a zero timeout up, so `woken` must be ready.
@@ -214,7 +217,8 @@ impl ClientHost {
 
     /// Waits until the client has work, like [`Host::woken`](super::Host::woken).
     pub fn woken(&self) -> Woken {
-        // A client has no disk to wait for, so it is never blocked, and any input wakes it.
+        // `false` says that the host is not blocked on a disk, so that any input wakes it. A client
+        // has no disk.
         Woken::new(&self.context.shared.signal, false)
     }
 
@@ -226,7 +230,7 @@ impl ClientHost {
     /// Returns a handle. Its identities are those that the members' application gives this client.
     pub fn client(&self) -> Client {
         let shared = &self.context.shared;
-        // A thread that blocks on this handle before any turn has run gets a diagnosis.
+        // If this thread blocks on the handle and no turn ever runs, an error is logged.
         shared.signal.loop_thread().note_client(&shared.logger());
         self.context.client()
     }

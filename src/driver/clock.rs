@@ -1,4 +1,4 @@
-//! The clocks of hosts and their handles. No other file of this module takes the time of a turn
+//! The clocks of hosts and their handles. Within `driver`, only this file takes the time of a turn
 //! from the system.
 //!
 //! [`SystemClock`] reads the system's clocks, and detects pauses of a virtual machine.
@@ -91,10 +91,10 @@ impl SystemClock {
 /// From then on it is never behind the time of a turn, and it advances with the machine's clock, so
 /// a lease also runs out while the host is not turned.
 ///
-/// If the caller's clock falls behind, the host runs on this one instead (docs/embedding.md,
-/// "The clock"). This clock is never set back, so the lost time counts against every
-/// earlier lease. A caller's clock that runs fast cannot be corrected, because released programs
-/// pass virtual time. It is only [detected](Self::take_is_fast).
+/// If the caller's clock falls behind, the host runs on this one instead (docs/embedding.md, "The
+/// clock"). This clock is never set back, so the lost time counts against every earlier lease. A
+/// caller's clock that runs fast is not corrected, because programs written for earlier releases
+/// pass virtual time, which may run at any speed. It is only [detected](Self::take_is_fast).
 #[derive(Debug)]
 pub(super) struct TurnClock {
     /// `None` until the first turn.
@@ -147,8 +147,8 @@ impl TurnClock {
         }
         drop(clock);
 
-        // The lag is measured anew for each turn. One that was remembered from a stale reading
-        // would make the time run fast afterwards.
+        // The lag is measured anew for each turn. If `now` was only read too early, keeping its lag
+        // would put all later turns ahead of the machine's clock.
         let lag = lag.filter(|lag| *lag > LAG_IGNORED).unwrap_or_default();
         self.report(lag, now.saturating_add(lag));
         lag
@@ -245,7 +245,7 @@ impl WallClock {
     fn compare(&mut self, mono: Duration, wall: Duration) {
         let ahead_us = wall.as_micros() as i128 - mono.as_micros() as i128;
         let jump_us = ahead_us - *self.ahead_us.get_or_insert(ahead_us);
-        // The offset is kept, so that several small jumps add up.
+        // After a small jump the stored offset stays as it is, so that several small jumps add up.
         if jump_us.unsigned_abs() < JUMP_MIN.as_micros() {
             return;
         }

@@ -13,8 +13,9 @@
 //!   queued until they time out. It answers status requests before it fails overdue writes, whereas
 //!   a blocked `Host` answers them afterwards.
 //!
-//! A *write queue* holds the writes of one `Service`. It *accepts* those made since the last turn,
-//! which fixes their order. A node is *blocked* while it waits for its disk.
+//! A *write queue* holds the writes of one `Service`. In each turn it *accepts* the writes that
+//! were made since the last one, and only accepted writes are submitted. A node is *blocked* while
+//! it waits for its disk.
 
 use std::sync::Arc;
 
@@ -60,7 +61,7 @@ pub(super) trait HandleLoop {
 
         if self.takes_input() {
             // Writes are accepted before the mailbox is emptied, and are sent after its calls. A
-            // write could otherwise overtake an earlier call, such as the release of a permit.
+            // write could otherwise overtake an earlier call, such as the release of a lock.
             let queues = self.shared().writes.accept();
             let has_writes = !queues.is_empty();
             has_more |= self.submit_calls(has_writes);
@@ -76,7 +77,8 @@ pub(super) trait HandleLoop {
         let shared = self.shared();
         let fired_timers = shared.timers.fire();
         let ran_tasks = shared.tasks.run();
-        // A task may have made calls, and a write queue may have been woken since it was accepted.
+        // A task may have made calls, and a write queue may have asked for a turn (been *woken*)
+        // since `accept`.
         has_more |= ran_tasks || (self.takes_input() && shared.writes.has_woken());
         Served { has_more, ran_timers_or_tasks: fired_timers || ran_tasks }
     }

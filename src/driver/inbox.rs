@@ -247,10 +247,12 @@ impl Inbox {
         self.mailbox.signal()
     }
 
-    /// Locks the queue, unless the last host has ended.
+    /// Locks the queue, unless the inbox is closed because its host has ended and no other will
+    /// follow.
     fn lock_if_open(&self) -> Option<MutexGuard<'_, FrameQueue>> {
         let queue = self.queue.lock();
-        // Checked under the lock, so that no frame stays behind when the last host empties it.
+        // This is checked under the lock, so that no frame is added after the last host has emptied
+        // the queue.
         if self.mailbox.is_closed() {
             return None;
         }

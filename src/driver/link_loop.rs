@@ -32,8 +32,8 @@ pub(crate) struct LinkLoop {
     calls: Calls,
     /// The pending administrative requests, by ticket.
     admin_requests: BTreeMap<Ticket, LocalCall>,
-    /// The waits of a process that is exiting, which complete when its sessions have no request in
-    /// flight.
+    /// The promises for which an exiting process waits. They complete when its sessions have no
+    /// request in flight.
     flushes: Vec<Promise<()>>,
     next_tick: Duration,
     last_tick: Duration,
@@ -97,7 +97,8 @@ impl LinkLoop {
             self.complete_flushes();
         }
 
-        // A session that is paced after a refusal may have to send before the next tick.
+        // After a refusal, the link sends a session's requests at a limited rate. The next of them
+        // may be due before the next tick.
         let next = self.link.throttled_until().unwrap_or(Duration::MAX).min(self.next_tick);
         LinkTurn { more, next: self.shared.timers.next_deadline(next).max(now) }
     }
@@ -160,7 +161,10 @@ impl LinkLoop {
                 None => self.dispatcher.refused(ticket, error, &mut self.link),
             },
             LinkEvent::Output(output) => self.dispatcher.deliver(output, &mut self.link),
+            // The write has failed without being applied, because an earlier one of its session was
+            // refused.
             LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
+            // To arm a watch is to register it with the member.
             LinkEvent::Armed { watch, zxid, lineage } => {
                 self.dispatcher.armed(watch, zxid, lineage)
             }
@@ -189,8 +193,8 @@ impl HandleLoop for LinkLoop {
             self.link.tick();
             self.link.forget_abandoned_reads(|ticket| self.dispatcher.routes.is_abandoned(ticket));
             self.dispatcher.tick(&mut self.link);
-            // The link fails overdue requests itself, with more exact errors, so this waits a
-            // little longer.
+            // `give_up` fails the requests from before the given time. The link does that itself,
+            // with more exact errors, so this timeout is 5% longer (`with_margin`).
             let timeout = with_margin(self.link.options.request_timeout);
             self.dispatcher.give_up(now.saturating_sub(timeout));
             self.last_tick = now;
@@ -203,7 +207,8 @@ impl HandleLoop for LinkLoop {
         }
         self.link.send_throttled();
 
-        // Process rejections first: the next write must reuse a sequence number that they free.
+        // Refusals are delivered before new input is taken, because a refused write frees its
+        // sequence number, and the session's next write must reuse that.
         self.deliver_events()
     }
 
@@ -220,7 +225,8 @@ impl HandleLoop for LinkLoop {
                 },
                 #[cfg(feature = "tcp")]
                 Call::Flush(promise) => self.flushes.push(promise),
-                // A gateway reads the tree of a member in the same process.
+                // A gateway, such as the ZooKeeper listener, needs the tree of a member in the same
+                // process, so it is refused.
                 Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
                 call => self.dispatcher.call(call, &mut self.link),
             }
@@ -234,7 +240,8 @@ impl HandleLoop for LinkLoop {
     }
 
     fn deliver_responses(&mut self, _now: Duration) -> bool {
-        // Avoid needless wake-ups: thousands of idle clients may share a machine.
+        // The next tick is as late as possible, because thousands of idle clients may share a
+        // machine.
         let interval =
             if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.time_until_tick() };
         let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
@@ -253,6 +260,7 @@ impl LocalCall {
             Self::Image(_) => Ok(AdminRequest::Image),
             Self::Loads(_) => Ok(AdminRequest::Loads),
             Self::TransferLeader(to, _) => Ok(AdminRequest::TransferLeader(*to)),
+            // This call needs a node in this process, and carries its own error for that case.
             Self::OnNode { elsewhere, .. } => Err(elsewhere.clone()),
             #[cfg(feature = "tcp")]
             Self::Command(_) => Err(crate::client::local::NO_MEMBER),
@@ -278,8 +286,8 @@ impl LocalCall {
     }
 }
 
-/// Returns the error for a response that cannot be decoded. Such requests change nothing, so it
-/// does not mark them as submitted.
+/// Returns the error for a response that cannot be decoded. It does not report an unknown outcome
+/// (`false`), because the requests whose responses are decoded here change nothing.
 fn unexpected_response() -> Error {
     Error::unexpected_response(false)
 }

@@ -145,6 +145,7 @@ impl Log {
     pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {
             Self::Wal(wal) => wal.persist(write).map_err(|error| {
+                // A passing error has left the durable data intact.
                 if error.is_passing() {
                     WriteError::Transient
                 } else {
@@ -212,6 +213,7 @@ impl Log {
             log_bytes: status.bytes,
             snapshot_bytes: status.snapshot_bytes,
             is_full: status.no_space,
+            // The room that is left for the log is reported only while the disk is full.
             log_room_bytes: if status.no_space { Some(status.room_bytes) } else { None },
             // The log reports `u64::MAX` if the file system does not tell.
             free_bytes: if status.free_bytes < u64::MAX { Some(status.free_bytes) } else { None },

@@ -1,8 +1,8 @@
 //! The stand-in for a `Member` that currently has no node, for example while it looks for its
 //! cluster. It reports the reason in the status, and leaves requests queued until there is a node.
 //!
-//! It keeps no state for remote clients. They leave a member without a leader once they have its
-//! status, so the next node need not learn of their connections.
+//! It keeps no state for remote clients. They disconnect from a member that has no leader, at the
+//! latest once they have its status, so the next node need not learn of their connections.
 
 use std::{sync::Arc, time::Duration};
 
@@ -85,8 +85,8 @@ impl PlaceholderEndpoint {
     fn response_to(&self, event: ConnectionEvent) -> Option<ServerMessage> {
         match event {
             ConnectionEvent::Connected(_) => {
-                // The default has no leader and no lineage, so the client leaves without pinning
-                // anything.
+                // The default state has no leader and no lineage, so the client leaves, and does
+                // not commit itself to any cluster.
                 let state = MemberState {
                     version: PROTOCOL_VERSION,
                     cluster: Some(self.node.cluster_id()),
@@ -131,6 +131,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
 
         // The time that a member takes to start does not count against its first calls.
         let cutoff = shared.start.cutoff(*request_timeout, now);
+        // The error is `NotStarted` instead, while the member has yet to start.
         let error = shared.start.timeout_error(RequestError::NoLeader);
         // This fails the calls from before `cutoff`, and returns all requests for the status.
         for promise in shared.mailbox.give_up(&mut Calls::new(), cutoff, &error).status {
@@ -141,6 +142,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
 
         // The handles read the timeout from here, and no host may have set it yet.
         *shared.request_timeout.lock() = *request_timeout;
+        // This fails the writes of services whose deadlines have passed.
         shared.writes.give_up(&error);
         false
     }

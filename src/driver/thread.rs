@@ -38,7 +38,8 @@ pub struct Driver {
     /// `None` once the threads have been stopped.
     threads: Option<Threads>,
     /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop). It is
-    /// `None` for a sequence of hosts, whose data directory is protected by a lock.
+    /// `None` for the successive hosts of a `Member`, whose data directory stays locked for as long
+    /// as a log has it open.
     is_closed: Option<ClosedFlag>,
 }
 

@@ -91,7 +91,7 @@ pub struct MadeFor {
     pub inbox: Option<Inbox>,
     /// The transport's sockets, if a driver can serve them.
     pub(crate) sockets: Option<Sockets>,
-    /// Set if the transport can probe every address of a name.
+    /// Set if the transport can probe every address of a member's DNS name.
     pub(crate) name_probes: Option<NameProbes>,
 }
 
@@ -112,7 +112,8 @@ impl NameProbes {
     }
 
     /// Sets the `presence`, the encoded state with which this member answers probes, and sends it
-    /// to every address of `members`. Returns the findings since the last call.
+    /// to every address of `members`. Returns what the probes have found at those addresses since
+    /// the last call.
     pub(super) fn exchange(&self, presence: Bytes, members: &BTreeSet<NodeId>) -> Findings {
         (self.0)(presence, members)
     }

@@ -13,7 +13,7 @@ pub(crate) enum Stage {
     /// Applying commands, including the events for the watches that are up to date.
     Apply,
     /// Delivering events after their command was applied: from the history to lagging watches, or
-    /// as copies of shared lists.
+    /// by copying a list of events that several watches share.
     Events,
     /// Reading pages, such as those of lists and scans.
     Reads,

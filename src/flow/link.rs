@@ -12,7 +12,7 @@ impl LinkSpeed {
     /// The slowest link on which one client's load is guaranteed not to cost another its session,
     /// 10 Mbit/s (docs/design/flow-control.md, "Guarantees").
     pub(crate) const ISOLATING: Self = Self(1_250_000);
-    /// The speed of retransmissions. They use at most about 5 Mbit/s, so a 10 Mbit/s link still
+    /// The highest speed at which a member retransmits, about 5 Mbit/s, so a 10 Mbit/s link still
     /// carries new data.
     pub(crate) const RETRANSMIT: Self = Self(640 << 10);
 

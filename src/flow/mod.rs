@@ -2,7 +2,8 @@
 //!
 //! Flow control keeps one client's load from delaying heartbeats, renewals and the requests of
 //! other clients. [`Budget`] bounds the work of one turn, [`FairQueue`] shares a queue among
-//! [`Flow`]s, and [`Throughput`] sizes the windows that keep the queues in the network short.
+//! [`Flow`]s, and [`Throughput`] sizes the *windows*: the limits on a sender's bytes in flight,
+//! which keep the queues in the network short.
 
 mod budget;
 mod link;
@@ -40,7 +41,8 @@ pub(crate) enum Source {
     #[default]
     Local,
     /// A remote client, or all clients of a gateway such as the ZooKeeper listener. `queue`
-    /// identifies the transport or gateway, and `number` the client within it.
+    /// identifies the transport or gateway, and `number` the remote client within a transport. All
+    /// clients of a gateway share one number.
     #[cfg(feature = "driver")]
     Connection { queue: u64, number: u64 },
 }

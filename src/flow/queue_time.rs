@@ -42,7 +42,8 @@ impl Default for QueueTime {
 
 /// The ratio of the TTL to the queue time.
 ///
-/// A renewal must complete within two thirds of the TTL, and waits for up to a third of the TTL for
-/// the leader's next batch. The remaining third must cover a full queue in each direction, and the
-/// round trips.
+/// A keep-alive is sent after a third of the TTL, so its renewal must complete within the other two
+/// thirds. The leader commits renewals in batches, and the wait for the next batch takes up to a
+/// third of the TTL. The remaining third must cover a full queue in each direction, and the round
+/// trips.
 const QUEUES_PER_TTL: u32 = 8;

@@ -31,11 +31,13 @@ impl Throughput {
     }
 
     /// Returns the time for which arrived bytes count towards the window. It exceeds a round trip
-    /// by at most `queue`.
+    /// by at most `queue`, the longest time for which a keep-alive should wait on this hop.
+    /// `queue.limit` caps a duration at that time.
     pub(crate) fn horizon(&self, queue: QueueTime) -> Duration {
         let latency = self.latency.unwrap_or_default();
-        // On a long link, the window doubles only if two round trips fit. With a short TTL it grows
-        // more slowly, because the second round trip ends up as a queue.
+        // The window doubles with each round trip only if the horizon covers two of them. The data
+        // of the second one ends up waiting in a queue, so `queue` caps that part. With a short TTL
+        // on a long link, the window therefore grows more slowly.
         let round_trips = latency.saturating_add(queue.limit(latency));
         round_trips.clamp(queue.limit(HORIZON_USUAL), HORIZON_MAX)
     }
@@ -55,7 +57,8 @@ impl Throughput {
     /// The part of `time` that the sender's own queue cannot explain counts as latency. Otherwise a
     /// disk that has become slow would leave the window at its minimum.
     pub(crate) fn observe(&mut self, time: Duration, in_flight: u64) {
-        // The queued bytes may cross two links, as a follower's command does.
+        // The queue is assumed to drain at 10 Mbit/s or more. Its bytes may cross two links, as a
+        // command does that a follower forwards to the leader and gets back as an entry.
         let queueing_max = 2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes));
         let latency_min = time.saturating_sub(queueing_max);
         self.latency = Some(match self.latency {
@@ -95,11 +98,11 @@ impl Throughput {
 
 /// The window of an idle hop. It takes 0.1 s on an [isolating](super::LinkSpeed::ISOLATING) link.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
-/// The horizon on a short link without short TTLs. A write can queue behind two full windows, and
-/// must still be delayed by less than a second.
+/// The horizon on a short link without short TTLs. A write can queue behind a full window on each
+/// of two hops, and must still be delayed by less than a second.
 const HORIZON_USUAL: Duration = Duration::from_millis(300);
-/// The longest horizon: twice the time of a follower's write with the longest supported round trip
-/// and commit.
+/// The longest horizon: twice the time that a write through a follower takes with the longest
+/// supported round trip and the slowest supported commit.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 /// The interval within which arrivals are added up in one record.
 const RESOLUTION: Duration = Duration::from_millis(10);

@@ -32,7 +32,8 @@ pub(super) struct EditEncoder {
     bases: BTreeMap<u64, Option<Base>>,
     /// The size of the data in `bases`.
     base_bytes: usize,
-    /// The size of the values that were sent as edits since the client last moved its window.
+    /// The full size of the values that were sent as edits since the client last moved its window,
+    /// by allowing more data to be sent.
     restored_bytes: usize,
 }
 
@@ -133,9 +134,9 @@ impl Base {
 
 /// Returns the edits from `old` to `new`, unless they are many or large.
 ///
-/// Each edit keeps some bytes of `old`, skips some, and inserts new ones. The lines are merged in
-/// one pass, because this runs for each client. The edits are correct for any data, and short if
-/// the lines are sorted.
+/// Each edit keeps some bytes of `old`, skips some, and inserts new ones. The lines are compared in
+/// one pass, as in the merge of two sorted lists. A full diff would be too slow, because this runs
+/// for each client. The edits are correct for any data, and short if the lines are sorted.
 fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Bytes> {
     cost::count(Unit::Byte, old.len() + new.len());
     // Edits that save less than half of the value are not worth restoring.
@@ -199,7 +200,8 @@ fn apply(mut old: &[u8], mut edits: Bytes) -> Option<Bytes> {
 const VALUE_BYTES_MIN: usize = 512;
 /// The most lines that are compared for one event.
 const LINES_MAX: usize = 32_768;
-/// The most data that a connection keeps. It is shared with the tree while it is current.
+/// The most data that a connection keeps in its bases. A base takes memory of its own only once its
+/// znode has changed, because it shares its bytes with the tree.
 const BASE_BYTES_MAX: usize = 4 << 20;
 /// The most data that edits may stand for until the client moves its window.
 const RESTORED_BYTES_MAX: usize = 16 << 20;

@@ -55,8 +55,8 @@ pub(crate) trait Endpoint {
     /// because several watches share the events. Call this once for each such output, in order.
     fn take_shared_events(&mut self) -> EventList;
 
-    /// Registers a watch together with its starting state, so that no change between the two is
-    /// missed.
+    /// Registers (*arms*) a watch together with its starting state, so that no change between the
+    /// two is missed.
     ///
     /// A node returns a view of the tree. A link has none: a later event confirms the registration
     /// and, if `content` is set, has the watched znodes.
@@ -69,7 +69,8 @@ pub(crate) trait Endpoint {
     /// Allows a watch to deliver `events` more events.
     fn credit(&mut self, watch: WatchId, events: u32);
 
-    /// Requests a progress notification from a watch.
+    /// Requests a progress notification, which names the zxid up to which a watch has delivered all
+    /// events.
     fn progress(&mut self, watch: WatchId);
 
     /// Cancels a watch, or stops tracking a claim. Neither produces further output.
@@ -100,7 +101,8 @@ pub(crate) trait Endpoint {
     /// application, so that a retry may use a new one.
     fn allow_new_secret(&mut self, ticket: Ticket);
 
-    /// Returns the secret that a session was opened with, if it differs from the requested one.
+    /// Returns the secret that a session was opened with, which a link's retry may have replaced.
+    /// `None` means that the requested secret applies.
     fn session_secret(&self, session: SessionId) -> Option<Secret>;
 
     /// Returns whether a leader is known, or this is the only voter and about to lead. No request

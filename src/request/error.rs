@@ -352,7 +352,7 @@ impl MembershipError {
             Self::RemovesLeader => (7, 0, 0),
             Self::LastVoter => (8, 0, 0),
             Self::TooMany(max) => (9, 0, max),
-            // 10 is the code of `RequestError::NoMajorityLeft`.
+            // 10 is skipped, because `RequestError::NoMajorityLeft` has that code between members.
             Self::NotAVoter(id) => (11, id.as_u64(), 0),
         }
     }
@@ -506,7 +506,8 @@ impl From<SubmitError> for Failure {
     /// its queue if one persists that is not [retryable](SubmitError::is_retryable).
     fn from(error: SubmitError) -> Self {
         match error.disposition() {
-            // The caller reports the end of a session with `Input::SessionOver`.
+            // `NotDone` makes the recipe retry. If the session is lost, the recipe's owner ends the
+            // retries with `Input::SessionOver`.
             Disposition::Retry | Disposition::Elsewhere | Disposition::SessionLost => Self::NotDone,
             Disposition::Permanent => as_op_error(error).map_or(Self::NotDone, Self::Op),
         }
@@ -519,7 +520,7 @@ fn as_op_error(error: SubmitError) -> Option<OpError> {
         return Some(OpError::Limit { limit, value, max });
     }
     let SubmitError::Reserved { path } = error else { return None };
-    // The prefix of a sequential znode may end with '/'.
+    // The prefix of a sequential znode may end with '/', which a valid path must not.
     let path = Path::new(path.trim_end_matches('/')).ok()?;
     Some(OpError::NoAuth { path, right: Rights::CREATE })
 }

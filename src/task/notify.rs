@@ -25,7 +25,7 @@ pub(crate) struct Notify(Arc<Waiters>);
 #[derive(Debug, Default)]
 struct Waiters {
     map: Mutex<WakerMap>,
-    /// The greatest key that has been notified. Keys only grow, so a listener with a greater key
+    /// The greatest key that has been notified. Keys only grow, so a `Listener` with a greater key
     /// knows that it is still subscribed, without taking the lock.
     notified_key: AtomicU64,
 }
@@ -95,8 +95,8 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// Sets the task to wake. Call this at the start of each poll.
     ///
-    /// A listener keeps its place if the waker changes. `will_wake` differs between builds, so the
-    /// order of wake-ups must not depend on it.
+    /// A listener keeps its place if the waker changes. The result of `will_wake` differs between
+    /// builds, and a simulation must wake tasks in the same order in all of them.
     pub(crate) fn set_waker(&mut self, waker: &Waker) {
         self.listeners.retain(Listener::is_waiting);
         if !self.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {

@@ -42,7 +42,7 @@ pub(crate) struct HostSignal {
     event_loop: OnceLock<LoopHandle>,
 }
 
-/// A guard that [reports a panic](HostSignal::report_panic) if one drops it.
+/// A guard that [reports a panic](HostSignal::report_panic) if it is dropped during one.
 #[derive(Debug)]
 #[must_use = "it covers only the code that runs while it exists"]
 pub(crate) struct PanicGuard(Arc<HostSignal>);
@@ -123,7 +123,8 @@ impl HostSignal {
         PanicGuard(Arc::clone(self))
     }
 
-    /// Acknowledges a wake-up of the run loop. Returns whether the host must stop.
+    /// Clears the request for a turn, which the run loop is about to take. Returns whether the host
+    /// must stop.
     pub(crate) fn poll_stopped(&self) -> bool {
         self.clear(Work::Turn);
         self.is_stopped()
@@ -134,7 +135,8 @@ impl HostSignal {
         self.is_raised(if is_blocked { Work::Turn as u8 | Work::Status as u8 } else { u8::MAX })
     }
 
-    /// Acknowledges a wake-up if the host has work. Otherwise wakes `task` when that may change.
+    /// Returns `Ready`, and clears the request for a turn, if the host has work. Otherwise stores
+    /// `task`, to be woken when work arrives.
     pub(crate) fn poll_work(&self, is_blocked: bool, task: &Waker) -> Poll<()> {
         let mut slot = self.task.lock();
         if self.has_work(is_blocked) {
@@ -161,7 +163,8 @@ impl HostSignal {
 
     /// Sets the event loop on which the host's thread waits and serves its sockets.
     pub(crate) fn set_event_loop(&self, event_loop: LoopHandle) {
-        // An inbox has one host, and a host has one driver.
+        // The loop is set only once, because a signal belongs to one inbox, which has at most one
+        // driver.
         let _ = self.event_loop.set(event_loop);
     }
 

@@ -83,7 +83,8 @@ impl Timers {
         // Declared first, so that a waker that it replaces is dropped after the lock.
         let mut waker = waker.clone();
         let mut state = self.state.lock();
-        // A timer that fires early is cheaper than one that is moved in each poll.
+        // A pending timer with an earlier deadline is kept, and only gets the new waker. Firing
+        // early is cheaper than moving the timer in each poll.
         let early = timer.as_ref().filter(|timer| timer.deadline() <= deadline);
         if let Some(stored) = early.and_then(|timer| state.pending.get_mut(&timer.key)) {
             return mem::swap(stored, &mut waker);
@@ -107,7 +108,8 @@ impl Timers {
             return false;
         }
         let now = self.clock.now();
-        // A pause shortens every lease, so all deadlines have to be computed again.
+        // A pause shortens every lease, so all timers fire after one, and their owners compute
+        // their deadlines again.
         let limit = if state.detect_pause(&self.clock, now) { Duration::MAX } else { now };
         let mut due = Vec::new();
         while let Some(first) = state.pending.first_entry() {

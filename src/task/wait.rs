@@ -119,7 +119,8 @@ pub(crate) fn block_on<T>(
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Some(output);
         }
-        // In a simulation, the result must not depend on how long the poll has taken.
+        // In a simulation, the result must not depend on real time, so only a timeout of zero
+        // counts as passed.
         let is_over = if is_simulated {
             timeout == Some(Duration::ZERO)
         } else {

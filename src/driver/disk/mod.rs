@@ -74,7 +74,8 @@ pub(super) struct Inline {
 #[derive(Debug)]
 pub(super) struct Offloaded {
     queue: Arc<Queue>,
-    /// The number of frames and requests since the last job. Few of them indicate an idle member.
+    /// The number of frames and requests since the last job. If it is low, the member is otherwise
+    /// idle.
     inputs: usize,
 }
 
@@ -209,7 +210,7 @@ impl Disk {
         spawned.take_closed()
     }
 
-    /// Returns the flag of a log that has not been moved yet.
+    /// Returns the flag of an inline log, or `None` once its jobs run elsewhere.
     pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
         let Self::Inline(inline) = self else { return None };
         Some(Arc::clone(&inline.runner.is_closed))
@@ -296,14 +297,16 @@ impl Job {
     fn is_small(&self) -> bool {
         let Self::Write(write, _) = self else { return false };
         let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
-        // Any other content, such as a snapshot or a compaction, may touch several files.
+        // `only_stages` rules out a compaction and a change of the member's local record. Those,
+        // like a snapshot, may touch several files.
         write.only_stages() && write.snapshot.is_empty() && (1..=SMALL_BYTES_MAX).contains(&bytes)
     }
 }
 
 impl JobRunner {
     fn new(log: Log, member: NodeId) -> Self {
-        // One write can take several commits, so a store checks the flag before each.
+        // In an application's `Store`, one write can take several commits. The store's log checks
+        // its own flag before each, so the runner shares that flag.
         let is_closed = match &log {
             Log::Store(store) => Arc::clone(&store.is_closed),
             Log::Wal(_) | Log::Memory => ClosedFlag::default(),
@@ -338,6 +341,8 @@ impl JobRunner {
         while jobs.peek().is_some() && !self.is_closed() {
             match jobs.next().expect("it was peeked") {
                 Job::Write(mut write, token) => {
+                    // Merge the following writes for as long as their entries continue this one and
+                    // fit into it (`takes`).
                     let mut tokens = vec![token];
                     while let Some(Job::Write(next, token)) =
                         jobs.next_if(|job| matches!(job, Job::Write(next, _) if write.takes(next)))

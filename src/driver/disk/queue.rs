@@ -1,8 +1,9 @@
 //! The queue between a member's run loop thread and its disk thread.
 //!
 //! Handing a write over and back costs two thread switches, so the loop's thread performs a lone
-//! write on a fast disk itself. It parks the loop here meanwhile, and the other thread stands by.
-//! If the write stalls, the threads swap roles (docs/design/run-loop.md, "Lone writes").
+//! write on a fast disk itself. Meanwhile it *parks* the loop: it leaves the `RunLoop` value in
+//! this queue, where the other thread, which stands by, can take it. If the write stalls, the
+//! threads swap roles (docs/design/run-loop.md, "Lone writes").
 //!
 //! To *stand by* is to leave lone writes to the loop's thread, and to check at short intervals that
 //! none has stalled.
@@ -30,7 +31,8 @@ pub(in crate::driver) struct Queue {
     state: Mutex<State>,
     /// Wakes the other thread after a change of `state`.
     changed: Condvar,
-    /// The polling interval of the standby thread. A write that it sees twice has stalled.
+    /// The polling interval of the standby thread. If no lone write has begun between two polls,
+    /// that thread takes over a parked loop.
     check_interval: Duration,
 }
 
@@ -129,8 +131,9 @@ impl Queue {
         state.run_loop.take()
     }
 
-    /// Returns the loop to its original thread after a stalled write, if that thread is idle again.
-    /// Returns `None` in that case, and this thread must call [`work`](Self::work).
+    /// Gives the loop back to its original thread after a stalled write, if that thread is idle
+    /// again. The result is then `None`, and this thread must call [`work`](Self::work). Otherwise
+    /// the result is the loop, which this thread goes on running.
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         // The other thread is still in its stalled write.
@@ -163,7 +166,8 @@ impl Queue {
                 return Some(run_loop);
             }
 
-            // Jobs submitted before the close still run, because they may record its cause.
+            // The thread ends only when no job is left, because the last write may record why the
+            // node has stopped.
             if state.jobs.is_empty() && state.is_host_gone {
                 // Closing the log may block, so it happens outside the lock.
                 let runner = state.runner.take();

@@ -52,7 +52,8 @@ pub(in crate::driver) struct Spawned {
     executor: Executor,
     /// The time at which a write that has failed transiently is retried.
     retry_at: Duration,
-    /// Completes when the storage is closed. `None` if the application waits for it.
+    /// Completes when the storage is closed. `None` once `Host::close` has taken it, so that the
+    /// application does the waiting.
     closed: Option<Completion<()>>,
     /// Whether the results are hidden, because the simulated disk is still busy in virtual time.
     #[cfg(feature = "sim")]
@@ -133,8 +134,8 @@ impl Spawned {
         signal: Arc<HostSignal>,
     ) -> Self {
         let (closed, promise) = Completion::pair();
-        // In a simulation, blocking on this must panic instead of hanging, as for any call of the
-        // host.
+        // `needing` ties the completion to the thread that turns the host. In a simulation,
+        // blocking on it then panics instead of hanging, as for any call of the host.
         let closed = Some(closed.needing(signal.loop_thread()));
         let is_closed = Arc::clone(&runner.is_closed);
         let disk_use = runner.disk_use;
@@ -297,8 +298,8 @@ impl Drop for Spawned {
         // a runtime that has shut down may refuse to spawn.
         guarded(|| (self.executor.writes)(Box::new(move || drop(shared))));
 
-        // Only threads of this host are waited for. With its own pool, the application waits
-        // through `Host::close`.
+        // The drop waits only if the threads belong to this host. An application that has supplied
+        // a pool waits through `Host::close`.
         let Some(closed) = self.closed.take() else { return };
         if self.executor.is_dedicated {
             // These threads are real even if the host is simulated, so this waits in real time.

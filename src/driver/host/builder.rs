@@ -206,12 +206,14 @@ impl HostBuilder {
         if let Some(clock) = clock {
             host.simulate(clock, random);
         }
-        // The node must learn the time of the first turn before it takes any request.
+        // The node must learn the time of the first turn before it takes any request. It learns
+        // that from a tick, which it takes only when drained.
         host.drains_before_first_tick = true;
 
         if let Some(outbox) = outbox {
-            // The application sends the messages only after a turn. A write within the turn would
-            // make the followers start their fsync after the leader's has ended.
+            // Writes are deferred to the next turn, because the application sends the messages only
+            // after a turn. With a write within the turn, the followers would start their fsync
+            // after the leader's has ended.
             host.disk.defer();
             if let Some(spawn) = spawn {
                 host.disk.spawn_on(Executor::shared(spawn), &host.shared.signal);
@@ -243,7 +245,8 @@ impl HostBuilder {
         }));
 
         let result = opened.await;
-        // The host now owns the flag, and setting it would stop the host's commits.
+        // Disarm the guard. The host now owns the flag, and setting it would stop the host's
+        // commits.
         guard.0 = None;
         // The completion fails only if the job was dropped or has panicked.
         result.unwrap_or_else(|_| Err(StoreError::Load(JOB_LOST.into()).into()))

@@ -2,7 +2,8 @@
 //!
 //! To *drain* the node is to take its `Ready`s until it has none. To *pump* is to submit the
 //! requests that wait in the host, such as the next request of a recipe that has just had a
-//! response.
+//! response. The *view* is the copy of the tree that handles read without a turn. The *server*
+//! serves clients in other processes.
 
 use super::Host;
 use crate::{
@@ -24,6 +25,8 @@ impl Host {
     /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
     fn flush_output(&mut self) {
         self.transport.flush();
+        // This passes the queued responses to the connections. The name of this process is for a
+        // client that has asked for the report of the load.
         self.server.hand_over(&mut self.node, &mut self.dispatcher.routes, &self.shared.name);
         self.dispatcher.wake();
     }
@@ -59,7 +62,8 @@ impl Host {
             // Flush first, so that followers write in parallel.
             self.flush_output();
             self.disk.submit(Job::Write(write, token));
-            // A log on this thread has already written it, so the drain can go on with the result.
+            // If the log runs on this thread, the write may be complete already, and the drain can
+            // go on with its result.
             self.handle_disk_results();
         }
 
@@ -131,8 +135,9 @@ impl Host {
                     // The node refuses a token that is not that of its oldest write, and then
                     // releases no messages.
                     let Ok(messages) = self.node.confirm_and_take(token) else { continue };
-                    // A member that was allowed to stop while its disk hung may do so at any
-                    // moment. It sends no acknowledgement, so that no peer counts on it.
+                    // A *withdrawn* member was allowed to stop while its disk hung, and may do so
+                    // at any moment. It sends no acknowledgement, so that no peer counts on it for
+                    // a quorum.
                     if !self.node.is_withdrawn() {
                         self.send(messages);
                     }

@@ -5,8 +5,8 @@
 //! member id, whose remainder modulo [`MODULUS`] is still that number. The [`Supervisor`] decides
 //! when a server does that, and which membership changes the leader makes for it.
 //!
-//! Invariant: only a node without cluster state and without writes in flight is replaced. Its
-//! successor uses the same open store, whose local record then names the new id.
+//! Invariant: only a node without cluster state and without writes in flight is replaced. The next
+//! node uses the same open store, which then records the new id.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -32,8 +32,9 @@ pub(super) struct Healing {
     must_reopen: bool,
     /// The server's configuration as a joining member, under its number.
     joining: Config,
-    /// The executor of membership changes. It is created on first use, because it holds a handle,
-    /// and [`Host::simulated`] replaces the handles' state after the host is opened.
+    /// Carries out the supervisor's membership changes. It is created on first use, because it
+    /// holds a handle, and [`Host::simulated`] replaces the handles' state after the host is
+    /// opened.
     controller: Option<Controller>,
     /// The earliest time at which the supervisor is consulted again.
     next_update: Duration,
@@ -58,15 +59,16 @@ impl Healing {
         config.id_modulus = Some(MODULUS);
         config.heals = true;
         config.addresses_by_number = true;
-        // Zero means unknown. A restored cluster needs the number to know when it may serve
-        // clients.
+        // A restored cluster serves clients only once it has a majority of `configured_voters`.
+        // Zero means that the application has not set that count.
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
         }
 
         if config.backup.is_some() && config.configured_members.len() > 1 {
-            // The server with the backup founds alone, and the others join. It listens for a
-            // cluster first: it may have restored the backup before, and lost its disk since.
+            // The server with the backup founds alone, and the others join. It must listen for an
+            // existing cluster first, because it may have restored the backup before, and lost its
+            // disk since.
             config.founders = Some(BTreeSet::from([config.id]));
             config.found_at_once = false;
         }
@@ -77,8 +79,10 @@ impl Healing {
     pub(super) fn open(config: Config, restored: Restored) -> Result<(Self, Node), OpenError> {
         let joining = Config { founders: None, backup: None, ..config.clone() };
 
-        // A store that has joined under a new id has replaced the one that this server restored, so
-        // the backup is ignored. For any other store that has joined, the node refuses a backup.
+        // `joined_as` is the id under which the store has joined a cluster. If that is a new id,
+        // the store has replaced the one that this server restored, so a configured backup is
+        // ignored. A store that has joined under the server's number cannot have come from the
+        // backup. It is opened as configured, so that the node refuses it.
         let joined_as =
             restored.joined_as().filter(|id| config.backup.is_none() || *id != config.id);
         if joined_as.is_some() && config.backup.is_some() {
@@ -110,7 +114,7 @@ impl Healing {
 impl Host {
     /// Reports to the supervisor, and starts the step that it returns.
     pub(super) fn supervise(&mut self, now: Duration) {
-        // The supervisor has nothing to decide for a follower that has data.
+        // Only a leader changes the membership, and only an empty node is replaced.
         let has_decisions = self.node.is_leader() || !self.node.has_state();
         let is_due = self.healing.as_ref().is_some_and(|healing| now >= healing.next_update);
         if !is_due || !has_decisions {
@@ -121,6 +125,7 @@ impl Host {
         let Some(healing) = &mut self.healing else { return };
         healing.next_update = now.saturating_add(UPDATE_INTERVAL);
         let peers = Peers {
+            // The ids that have recently answered at their addresses.
             connected: self.node.answering(),
             // These are the silent members whose servers now respond under another id.
             answered_by: self.node.successors(),
@@ -159,8 +164,8 @@ impl Host {
     pub(super) fn rejoin(&mut self) -> bool {
         let needs_new_id = self.awaits_new_id();
         let Some(healing) = &mut self.healing else { return false };
-        // The request to reopen may have lapsed: the node may have adopted a bootstrap while its
-        // last write was in flight, or have ended.
+        // The request to reopen applies only to a running, empty node. While its last write was in
+        // flight, the node may have received the state of a cluster, or have ended.
         if self.node.ended().is_some() || self.node.has_state() {
             healing.must_reopen = false;
         }
@@ -175,10 +180,11 @@ impl Host {
         let mut random = 0;
         if let Some(ended) = self.node.ended() {
             healing.supervisor.member_ended(ended.clone()).expect("it continues after this end");
-            // Without randomness, the previous id selects the next one.
+            // If the source of randomness fails, the next id is derived from the previous one.
             random = self.random.number().unwrap_or(old.as_u64() / MODULUS);
         }
-        // The store is empty, and its member has met the cluster that it must join.
+        // `Expected` says that the store is empty, and that its member has met the cluster that it
+        // must join.
         let opening = healing.supervisor.open(store_facts(StoreState::Expected, old), random);
         let id = opening.expect("an empty store is never kept from joining").id;
         if needs_new_id {
@@ -199,6 +205,8 @@ impl Host {
         debug_assert!(!self.node.is_writing(), "a node with a write in flight is replaced");
         let restored = self.node.restored_as_joiner();
         self.node = Node::open(config, restored).expect("a joining node opens on an empty store");
+        // The node leaves the scheduling of ticks to its host, and gives it outputs that a bare
+        // node has no interface for.
         self.node.set_hosted();
 
         // The handles stay valid, but their requests to the old node fail.

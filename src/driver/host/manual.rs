@@ -76,7 +76,7 @@ impl Host {
     ///
     /// The message is dropped if the [`inbox`](Self::inbox) is full, and is rejected and counted in
     /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe. Never
-    /// pass the messages of a worker, because these are trusted like a member.
+    /// pass the messages of a worker, because the node would trust the worker like a member.
     pub fn step(&self, from: NodeId, message: Bytes) {
         self.inbox.deliver(from, message);
     }
@@ -109,6 +109,8 @@ impl Host {
 
     /// Runs a turn, together with the work that a driver would do around it.
     pub(super) fn manual_turn(&mut self, now: Now) -> Turn {
+        // First collect the finished background tasks, and start the write that the last turn has
+        // deferred.
         for done in self.disk.take_tasks_done() {
             self.background_task_done(done);
         }
@@ -116,7 +118,7 @@ impl Host {
 
         let mut turn = self.run_turn(now);
 
-        // There is no driver to run the background tasks.
+        // `housework` has the background tasks, and there is no driver to run them.
         for task in mem::take(&mut turn.housework) {
             if let Some(done) = self.disk.run_task(task) {
                 self.background_task_done(done);

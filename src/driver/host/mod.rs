@@ -5,9 +5,9 @@
 //! a turn are in `steps` (input and timeouts), `ticks` and `drain` (output), and those of optional
 //! features in `healing`, `stopping` and `manual`. `builder`, `open` and `variants` create hosts.
 //!
-//! A node is *blocked* while it waits for a write that no input may pass. A *view* is an immutable
-//! copy of the tree, which the host *publishes* so that handles can read without a turn. A *scrub*
-//! rereads stored data to detect damage.
+//! A node is *blocked* while it takes no input, because it must wait for a write to its disk. A
+//! *view* is an immutable copy of the tree, which the host *publishes* so that handles can read
+//! without a turn. A *scrub* rereads stored data to detect damage.
 //!
 //! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
@@ -106,13 +106,14 @@ pub struct Host {
     arrivals: Arrivals,
     /// The same for the calls that were taken from the mailbox.
     calls: Calls,
-    /// Whether another host may replace this one and take over its handles.
+    /// Whether another host may replace this one and take over its handles, as in a `Member`.
     has_successor: bool,
     /// The transport's sockets, until a driver serves them.
     sockets: Option<Sockets>,
     /// The tasks that this turn returns in [`Turn::housework`].
     background_tasks: Vec<BackgroundTask>,
-    /// The time until which views are published even if they are not read.
+    /// The time until which views are published even if they are not read, or `None` while none is
+    /// published.
     publish_until: Option<Duration>,
     /// The number of outstanding background tasks of the log.
     outstanding_log_tasks: usize,
@@ -140,12 +141,13 @@ pub struct Host {
     /// This process's record of whether the cluster has permitted it to stop, which only one voter
     /// at a time may do.
     stop_permission: Arc<Permission>,
-    /// The earliest time at which a permission that is left from an earlier request is released
-    /// again.
+    /// The earliest time of the next attempt to release a permission to stop that this process was
+    /// not granted, such as one from before a restart.
     next_permission_release: Duration,
     /// The earliest time at which the permission to stop is renewed again.
     next_permission_renewal: Duration,
-    /// `None` if the host has a transport. Otherwise the application sends the messages.
+    /// The state of a *manual* host, whose messages the application sends. `None` if the host has a
+    /// transport.
     manual: Option<Manual>,
 }
 
@@ -194,11 +196,14 @@ impl Host {
             // This lets a handle detect that it would block the thread that must complete its call.
             self.shared.signal.loop_thread().note_turn();
         }
+        // `lag` is the time by which the caller's clock has fallen behind the machine's.
         let lag = match &mut self.turn_clock {
             Some(clock) => clock.align(now.mono),
             None => Duration::ZERO,
         };
         let now = Now { mono: now.mono.saturating_add(lag), ..now };
+        // A caller's clock that runs fast cannot be corrected, so the node reports it in its
+        // status.
         if self.turn_clock.as_mut().is_some_and(TurnClock::take_is_fast) {
             self.node.report_mistake(Mistake::FastClock);
         }
@@ -231,6 +236,7 @@ impl Host {
         // A paused host reads no requests, so further turns would only spin.
         has_more |= has_client_work && !self.is_paused();
 
+        // These two steps do something only on a self-healing host.
         self.supervise(now.mono);
         has_more |= self.rejoin();
 
@@ -272,14 +278,14 @@ impl Host {
     pub fn probes(&self) -> Probes {
         let probes = self.probes.get_or_init(|| {
             let is_simulated = self.shared.signal.is_simulated();
-            // The handles' clock stands still until the first turn, and so could not show a host
-            // that is never turned.
+            // Outside a simulation, the probes use the system's clock. The handles' clock stands
+            // still until the first turn, so a host that is never turned would seem alive.
             let clock = if is_simulated { self.shared.clock.clone() } else { self.clock.handle() };
             let is_numbered = self.healing.is_some();
             let permission = Arc::clone(&self.stop_permission);
             Probes::new(self.client(), &self.node, is_numbered, clock, self.sleep_max(), permission)
         });
-        // Probes that are created after the end have missed it.
+        // `end` stops only the probes that exist at that time.
         if let Some(ended) = self.final_end() {
             probes.stop(&ended.to_string());
         }
@@ -423,7 +429,8 @@ impl Host {
     }
 
     /// Returns whether handles may read the tree. They must not see one that has diverged from the
-    /// cluster's, or that is older than the tree of the node that this one replaces.
+    /// cluster's (the node is then *quarantined*), or that is older than the tree of the previous
+    /// host's node (the *read floor*).
     fn may_publish(&self) -> bool {
         !self.node.is_quarantined() && self.node.check_read_floor().is_ok()
     }

@@ -104,6 +104,7 @@ impl Host {
             return Err(HostError::InboxTaken);
         }
 
+        // The ZooKeeper listener finds the member's logger there.
         #[cfg(feature = "zookeeper")]
         inbox.mailbox.set_logger(Some(config.logger.clone()));
         log.warn_if_exposed(&config.logger);
@@ -113,8 +114,8 @@ impl Host {
         shared.configure(&config);
 
         let id = config.id();
-        // The boot's nonce keeps the tokens of this run's connections apart from those of earlier
-        // runs.
+        // The server numbers the connections of remote clients from the boot's random nonce, so
+        // that it does not repeat the numbers of an earlier boot.
         let server = Server::new(config.frame_bytes_max.unwrap_or(usize::MAX), restored.boot.nonce);
         let (healing, mut node) = if heals {
             let (healing, node) = Healing::open(config, restored)?;
@@ -122,6 +123,8 @@ impl Host {
         } else {
             (None, Node::open(config, restored)?)
         };
+        // The node leaves the scheduling of ticks to its host, and gives it outputs that a bare
+        // node has no interface for.
         node.set_hosted();
         // The handles may have read from an earlier host, and must not see an older tree now.
         node.set_read_floor(*shared.read_position.lock());
@@ -194,8 +197,8 @@ impl Host {
         self
     }
 
-    /// Replaces the source of randomness, and the dispatcher that draws from it. That must not have
-    /// served any call yet.
+    /// Replaces the source of randomness, and the dispatcher that draws from it. The old dispatcher
+    /// must not have served any call yet.
     fn set_random(&mut self, random: RandomSource) {
         self.dispatcher = Dispatcher::new(Arc::clone(&self.shared), random.entropy());
         self.random = random;

@@ -34,8 +34,9 @@ impl HandleLoop for Host {
         self.node.set_disk(disk_use);
         self.sync_stop_permission(now.mono);
 
-        // Only a drained node takes a tick. Until its first tick, the node dates requests at zero,
-        // which is not the origin of the application's clock.
+        // A node takes a tick only when drained, so a new one is drained here. Until its first
+        // tick, it would date requests at zero, and an application's clock may be far from zero.
+        // `turn_clock` exists while the application supplies the time.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
         if self.handle_disk_results() || awaits_first_tick {
@@ -49,15 +50,16 @@ impl HandleLoop for Host {
 
     /// Takes a bounded number of calls, and before them the input from the network.
     fn submit_calls(&mut self, has_writes: bool) -> bool {
-        // Both queues are taken by swapping, so the input that an earlier turn left must go first.
+        // `take` swaps the queue with the host's buffer, so the input that an earlier turn has left
+        // in that buffer must be processed first.
         if !self.has_leftover_input() {
             self.inbox.take(&mut self.arrivals);
             self.shared.mailbox.take(&mut self.calls);
         }
 
         let frame_count = self.step_frames();
-        // These are from remote clients on the host's transport. The disk counts all input, to tell
-        // whether the member is otherwise idle.
+        // Packets are from remote clients on the host's transport. All input is counted, because a
+        // write of an otherwise idle member may run on the loop's own thread.
         let packets = self.arrivals.packets.drain(..);
         self.disk.count_inputs(packets.len());
         self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
@@ -91,8 +93,9 @@ impl HandleLoop for Host {
         let write_count = self.dispatcher.send_writes(queues, &mut self.node);
         self.disk.count_inputs(write_count);
         if self.node.is_leader() {
-            // A disk write may have blocked this thread since the time of the turn was read. With
-            // that older time, a lease could begin before its request was made.
+            // The leader's time starts all leases, so it gets a fresh reading. A disk write may
+            // have blocked this thread since the time of the turn was read, and with that older
+            // time a lease could begin before its request was made.
             self.node.input_arrived_by(self.shared.clock.now());
         }
         false
@@ -100,6 +103,8 @@ impl HandleLoop for Host {
 
     fn deliver_responses(&mut self, now: Now) -> bool {
         let has_more = self.drain() || (self.node.has_more() && !self.node.is_blocked());
+        // The view is the copy of the tree that handles read without a turn. A scrub rereads stored
+        // data to detect damage.
         self.publish_view(now.mono);
         self.scrub(now.mono);
         has_more
@@ -109,15 +114,17 @@ impl HandleLoop for Host {
 impl Host {
     /// Fails the requests that have timed out.
     ///
-    /// A running node does this itself, with more precise errors, so the host waits a little
-    /// longer. A node that waits for its disk takes no input, and its clock does not advance.
+    /// A running node does this itself, with more precise errors, so the host waits 5% longer
+    /// (`with_margin`). A blocked node times nothing out, so the host then also fails the calls and
+    /// writes that are still queued. Each `give_up` fails the requests that are overdue.
     fn fail_overdue_requests(&mut self, now: Duration) {
         if !self.node.is_blocked() {
             self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
             return;
         }
 
-        // The time that a member takes to start does not count against its first calls.
+        // The calls from before `cutoff` are overdue. The time that a member takes to start does
+        // not count against them.
         let cutoff = self.shared.start.cutoff(self.request_timeout, now);
         self.dispatcher.give_up(cutoff);
 
@@ -142,8 +149,8 @@ impl Host {
 
     /// Passes a bounded number of frames to the node, and returns that number.
     fn step_frames(&mut self) -> usize {
-        // A large frame holds up the heartbeats behind it, so the node must know that its sender
-        // lives.
+        // `mid_frame` has the peers from which a part of a large frame has arrived. That frame
+        // holds up their heartbeats, so the node is told that they are alive.
         for address in self.arrivals.mid_frame.drain(..) {
             for id in self.node.ids_at(address) {
                 self.node.partial_frame(id);
@@ -167,7 +174,7 @@ impl Host {
             }
         }
 
-        // A connection has closed after its last frame, so the node must see them in that order.
+        // The node learns of a closed connection only after the frames that arrived on it.
         if self.arrivals.frames.is_empty() {
             for address in self.arrivals.disconnected.drain(..) {
                 for id in self.node.ids_at(address) {

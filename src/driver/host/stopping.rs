@@ -1,8 +1,8 @@
 //! The host's part in the permission to stop (docs/design/instances.md, "Permission to stop").
 //!
-//! A voter asks for that permission in its pre-stop probe. It is a znode that names one voter at a
-//! time, so that a rolling restart never loses the quorum. `probes` has the request. This file has
-//! the upkeep that needs the host's turns.
+//! A voter asks for that permission in its pre-stop probe. The permission is a znode that names one
+//! voter at a time, so that a rolling restart never loses the quorum. `probes` has the request.
+//! This file has the upkeep that needs the host's turns.
 
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ impl Host {
     /// that they are up are taken here, because a blocked host takes no other input.
     pub(super) fn sync_stop_permission(&mut self, now: Duration) {
         self.node.set_withdrawn(self.stop_permission.withdrawal_left(now).is_some());
-        // After so long, a write of the permission's znode is unlikely to succeed in time.
+        // The disk counts as hung after half of the request timeout. A write of the permission's
+        // znode is then unlikely to succeed in time.
         self.stop_permission.set_disk_hung(self.node.blocked_for() >= self.request_timeout / 2);
         if let Some(probes) = self.probes.get() {
             for report in self.inbox.take_reports() {

@@ -19,7 +19,8 @@ impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
     /// `next_tick` of the last turn, or later if the member is idle.
     pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
-        // A recipe or a follower may have put off a retry until the next tick.
+        // No tick is deferred if a recipe or a followed path has put off a retry until the next
+        // one. Otherwise `idle_ticks` is the number of coming ticks in which the node has no work.
         self.deferred_ticks = if self.dispatcher.waits_for_a_tick() {
             0
         } else {
@@ -57,7 +58,8 @@ impl Host {
     /// Runs the ticks that the idle host has slept through, and then the one that is due now.
     pub(super) fn tick(&mut self, now: Now) {
         let deferred = mem::take(&mut self.deferred_ticks);
-        // A host that wakes later than it had planned was stalled, and takes only one late tick.
+        // A host that wakes a whole interval later than it had planned was stalled. It skips the
+        // deferred ticks, and takes only one late tick.
         let was_held_up = now.mono >= self.tick_after(deferred + 1);
         for _ in 0..deferred {
             // Stop at a tick that is not due yet, or once the node has work and needs the actual
@@ -89,8 +91,8 @@ impl Host {
         self.next_tick =
             if due > now.mono { due } else { now.mono.saturating_add(self.tick_interval) };
 
-        // A tick can pause the node, which would then refuse everything that is due. The next tick
-        // follows as soon as the pause ends.
+        // A tick can block the node on a write. It would then refuse the keep-alives and retries
+        // that are due, so those wait for the next tick.
         if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
             self.dispatcher.tick(&mut self.node);
             self.server.tick(&self.node, now.mono);
@@ -121,8 +123,8 @@ impl Host {
     }
 
     /// Lets the transport contact every address behind the members' DNS names if that is due, and
-    /// passes its findings to the node. An empty node bootstraps only if none of them has a
-    /// cluster.
+    /// passes its findings to the node. An empty node bootstraps only if no process at those
+    /// addresses has a cluster.
     fn probe_names(&mut self, now: Duration) {
         let is_due = now >= self.next_name_probes;
         let Some(probes) = self.name_probes.as_ref() else { return };
@@ -130,13 +132,16 @@ impl Host {
             return;
         }
 
-        // If no probe is due, the exchange only collects the findings of earlier ones.
+        // If no probe is due, the exchange only collects the findings of earlier ones, which an
+        // empty node needs at every tick (`needs_findings`).
         let mut addresses = BTreeSet::new();
         if is_due {
             let (members, interval) = self.node.names_to_probe();
             addresses.extend(members.into_iter().map(|id| self.node.address_of(id)));
             self.next_name_probes = now.saturating_add(interval);
         }
+        // The presence is the encoded state that this member sends in probes and in its answers to
+        // them.
         let findings = probes.exchange(self.node.presence(), &addresses);
         self.node.check_findings(findings);
     }
@@ -147,7 +152,8 @@ impl Host {
     }
 }
 
-/// The most consecutive ticks that an idle host sleeps through, however rare heartbeats are.
+/// The most consecutive ticks that an idle host sleeps through, even if its heartbeats would allow
+/// more.
 const DEFERRED_MAX: u32 = 2;
 /// The interval at which the transport is asked for the reachability of peers.
 const PEERS_INTERVAL: Duration = Duration::from_secs(1);

@@ -61,7 +61,8 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        // The store's id comes from the system, and nothing can cancel this open.
+        // `None` makes the store draw its id from the system. The new flag, which would cancel the
+        // open, is never set here.
         let (log, restored) = storage.into().open(&config, None, Arc::default())?;
         Self::new(config, log, restored, transport, inbox)
     }

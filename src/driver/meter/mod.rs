@@ -171,7 +171,8 @@ impl Meter {
             // The node's state may be inconsistent.
             return;
         }
-        // The node no longer tracks the progress of its peers, so it must not report as a leader.
+        // A node that has ended no longer tracks its peers, so it is published as a follower, which
+        // has no lags.
         let status = Status { role: Role::Follower, ..node.status() };
         self.publish_all(&status, node, transport, mailbox);
         if node.ended().is_some() {
@@ -215,10 +216,12 @@ impl Meter {
         transport: &dyn Transport,
         mailbox: &Mailbox,
     ) {
-        // The exporter may have been installed after the host was created.
+        // The histograms are registered again, because the exporter may have been installed after
+        // the host was created.
         self.commit = self.series.histogram("quorate_commit_seconds");
         self.apply = self.series.histogram("quorate_apply_seconds");
-        // These events are rare, and a rate would miss the one that creates its series.
+        // Register these histograms before their first event. Their events are rare, and a query
+        // for a rate would miss an event that also creates its series.
         for name in ["quorate_election_seconds", "quorate_snapshot_seconds"] {
             drop(self.series.histogram(name));
         }
@@ -247,6 +250,7 @@ impl Meter {
         let others = status.members.keys().filter(|id| **id != status.id).count();
         // Only a leader knows the progress of its peers.
         let is_leader = status.role == Role::Leader;
+        // `synced` has the peers that have caught up.
         let behind = if is_leader { others.saturating_sub(status.synced.len()) as u64 } else { 0 };
         series.gauge("quorate_term", &[], status.term);
         series.gauge("quorate_has_leader", &[], status.leader.is_some().into());
@@ -419,5 +423,6 @@ const OUTCOME_UNKNOWN: usize = 3;
 
 /// The interval between publications.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most writes whose commit is timed at once. It is exceeded only without a quorum.
+/// The most writes whose commit is timed at once. Only a leader without a quorum has more
+/// uncommitted writes.
 const PROPOSED_MAX: usize = 1_024;

@@ -47,8 +47,9 @@ pub(super) fn publish_links(
             // total.
             series.increment(name, &[("peer", &peer)], total.saturating_sub(before));
         }
-        // The transport may still dial a removed member, which is not expected to answer. A node
-        // that is still joining does not know the membership yet.
+        // Only members count, because the transport may still dial a removed one, which is not
+        // expected to answer. A node that is still joining knows no members, so all of its peers
+        // count.
         if members.is_empty() || members.contains_key(id) {
             // A label that several peers share is connected only if all of them are.
             *connected.entry(peer).or_insert(true) &= link.connected;

@@ -37,10 +37,12 @@ impl PlaceholderMeter {
             return;
         }
         self.next_publication = now.saturating_add(INTERVAL);
-        // The exporter may have been installed since the last publication.
+        // The metrics are described again, because the exporter may have been installed since the
+        // last publication.
         series::describe();
         self.series.gauge("quorate_has_leader", &[], 0);
         self.series.gauge("quorate_waiting", &[], 1);
+        // This ends the publication, so that the drop finds its gauges.
         self.series.retire_others();
     }
 

@@ -25,7 +25,8 @@ pub struct Connection {
     pub address: String,
     /// Whether the handshake has completed.
     pub is_established: bool,
-    /// The other id that has refused the last attempt. This is not authenticated.
+    /// The id of the process that has answered the last attempt at `address`, if that is not
+    /// `peer`. This is not authenticated.
     pub answered_by: Option<NodeId>,
 }
 
@@ -110,7 +111,8 @@ impl Dialer {
         actions: &mut Vec<Action>,
     ) {
         let servers = wanted.iter().chain([&self.id]).map(|member| server(*member)).collect_set();
-        // A server's configured id is its first. It is dialed only until a current one is known.
+        // The configuration names a server by its first member id, which is dialed only while no
+        // current id of that server is known.
         wanted.extend(self.given.keys().filter(|id| !servers.contains(&server(**id))));
         wanted.remove(&self.id);
 
@@ -128,8 +130,8 @@ impl Dialer {
             self.links.insert(id, Link { given, recorded, dialed_at, wanted_at: now });
         }
 
-        // Stay connected to a removed member for a while, so that it learns of its removal, unless
-        // its server has a new id.
+        // Stay connected to a removed member for a while, so that it learns of its removal. If its
+        // server has a new id, the old member no longer runs, and is dropped at once.
         self.links.retain(|id, link| {
             let is_recent = now.saturating_sub(link.wanted_at) < REMOVAL_GRACE;
             let stays = wanted.contains(id) || (is_recent && !servers.contains(&server(*id)));

@@ -44,8 +44,9 @@ impl Ensemble {
         role: Role,
         has_state: bool,
     ) -> ConfigBuilder {
-        // The founders matter only until the bootstrap is complete. A store with data therefore
-        // also opens if its member is not listed, by naming that member as the only founder.
+        // The founders matter only until the bootstrap is complete. A founder must be among them,
+        // so a member that has data and is not listed as a voter is named as the only founder. So
+        // is a server for which no voters are listed.
         let is_sole_founder = self.voters.is_empty() || (has_state && !self.voters.contains(&id));
         let config = match role {
             Role::Joiner => Config::joining(cluster, id),
@@ -56,9 +57,10 @@ impl Ensemble {
         let mut configured = self.voters.clone();
         let mut voter_count = configured.len();
         if role == Role::Founder && has_state {
-            // The store may be a restored backup, whose member votes whatever its options say. It
-            // must not serve until it has a majority of all voters, or two restores would cause
-            // split brain. The servers that it was told to join therefore count as voters too.
+            // The store may be a restored backup, whose member votes whatever its options say. A
+            // restored cluster serves only once it has a majority of `voter_count`, or two restores
+            // would cause split brain. The servers that this one was told to join therefore count
+            // as voters too.
             configured.extend(self.join.iter().flatten().filter(|id| !self.is_observer(**id)));
             let is_listed = configured.iter().any(|other| is_same_server(*other, id));
             voter_count = configured.len();
@@ -72,6 +74,7 @@ impl Ensemble {
                 configured.insert(id);
             }
         }
+        // `configure` marks the member as that of a numbered server.
         configure(config.configured_voters(voter_count).configured_members(configured))
     }
 

@@ -58,19 +58,20 @@ pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
 }
 
 /// Returns whether a member that has stopped for this reason, and has no cluster state, must rejoin
-/// under a new id. Only the command lines of earlier releases decide that themselves.
+/// under a new id. Only earlier releases of the command line call this. They can be built with this
+/// library, and have no supervisor.
 pub fn needs_new_id(ended: &Ended) -> bool {
     ended.rejects_id()
 }
 
 /// Returns whether a founder must be reopened as a member that joins, because its peers have a
-/// cluster that it has not founded. Only the command line of 0.5 decides that itself.
+/// cluster that it has not founded. Only release 0.5 of the command line calls this.
 pub fn must_join(status: &Status) -> bool {
     status.is_late_founder
 }
 
-/// Returns a new member id for the server of `id`. If it was used before, the peers reject it like
-/// the previous one, and the server draws again.
+/// Returns a new member id for the server of `id`. If the result happens to be an id that was used
+/// before, the peers reject it, and the server draws again.
 pub fn replacement(id: NodeId, random: u64) -> NodeId {
     // The factors 0 and 1 belong to first ids: no id can be 0, so server 0 starts with `MODULUS`.
     let factor = 2 + random % FACTORS;

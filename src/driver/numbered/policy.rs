@@ -59,8 +59,8 @@ impl Controller {
         Self { client, change: None }
     }
 
-    /// Chooses the next change and [carries it out](Self::carry_out), for the command lines of
-    /// earlier releases.
+    /// Chooses the next change and [carries it out](Self::carry_out), for earlier releases of the
+    /// command line, which can be built with this library.
     pub fn update(&mut self, status: &Status, peers: &Peers) -> Option<Change> {
         self.carry_out(next_change(status, peers))
     }
@@ -106,7 +106,7 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
         return None;
     }
     for (&old, &new) in &peers.answered_by {
-        // Another server may have taken the address, which replaces nothing.
+        // If a different server has taken the address of `old`, that is no replacement.
         if !is_same_server(old, new) {
             continue;
         }
@@ -120,9 +120,9 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
 /// Returns the next step if the server of the member `old` now answers as `new`.
 ///
 /// An old voter is removed before the new member is promoted. With both as voters, a second failure
-/// of that server would count twice. The order is reversed only if the configuration does not list
-/// the server, or it was once added as an observer. Nothing else would then show that the new
-/// member should vote.
+/// of that server would count twice. The order is reversed only if nothing but the old voter shows
+/// that the new member should vote: the configuration does not list the server, the server was once
+/// added as an observer, or `new` is its first id.
 fn next_replacement_step(
     status: &Status,
     peers: &Peers,
@@ -145,6 +145,8 @@ fn next_replacement_step(
             return None;
         }
         // Under these conditions, `next_configured_step` promotes the new member after the removal.
+        // `configured` has the voters that the configuration lists, and `is_replacement` says that
+        // an id is not the first of its server.
         let is_promoted_later = status.configured.contains(&old)
             && is_replacement(new)
             && !status.added_as_observers.contains(&old);
@@ -153,7 +155,8 @@ fn next_replacement_step(
         }
     }
 
-    // The new member inherits the recorded address of the old one, which must stay until it has.
+    // The new member inherits the old one's address in the replicated state, so the old member must
+    // stay until that address has been copied.
     if peers.recorded.contains(&old) && !peers.recorded.contains(&new) {
         return None;
     }
@@ -167,16 +170,18 @@ fn next_configured_step(status: &Status, peers: &Peers) -> Option<Change> {
         return Some(Change::Add(id));
     }
 
-    // `configured` names a learner only once the voter that it replaces is gone, so this never lets
-    // a server vote twice.
+    // `configured` has the ids of the servers that should vote. It names a learner only once the
+    // voter that it replaces is gone, so this never lets a server vote twice. `promotable` leaves
+    // out the learners that an operator has added, and so must also promote.
     let mut caught_up = status.configured.intersection(&status.synced);
     caught_up.find(|id| status.promotable.contains(id)).map(|id| Change::Promote(*id))
 }
 
 /// Returns whether `applicant` belongs to a configured server that has no member yet.
 fn should_add(status: &Status, peers: &Peers, applicant: NodeId) -> bool {
-    // Only a restored cluster adds missing voters. In any other, a configured server without a
-    // member is one that an operator has yet to add.
+    // Only a restored cluster adds missing voters. It is recognized by the earlier lineages that it
+    // continues (`predecessors`). In any other cluster, a configured server without a member is one
+    // that an operator has yet to add.
     let is_restored = !status.predecessors.is_empty();
     let is_configured = (is_restored && has_server(&status.configured, applicant))
         || has_server(&peers.observers, applicant);

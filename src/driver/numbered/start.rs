@@ -62,7 +62,8 @@ pub enum Start {
     SetAsideAndJoin,
     /// Stop, because only an operator may give up data that the cluster has rejected.
     KeepRejectedData,
-    /// Stop, because the store waits for a cluster that cannot reach this server.
+    /// Stop, because the store waits to join a cluster, and this server does not listen for other
+    /// servers.
     KeepWaitingStore,
 }
 
@@ -73,7 +74,8 @@ impl StoreState {
         if restored.has_state() {
             return if is_joiner { Self::Joined } else { Self::Founded };
         }
-        // A server takes another id only when a cluster has rejected it, so it has met that one.
+        // A server takes an id other than its number only after a cluster has rejected or removed
+        // its member, so such a store has met a cluster too.
         if id != number || (is_joiner && restored.has_met_cluster()) {
             return Self::Expected;
         }
@@ -89,7 +91,8 @@ pub fn choose_start(store: StoreState, cause: StartCause, deployment: Deployment
         (Founded | Joined, StartCause::Rejected) => Start::KeepRejectedData,
         (Founded | Joined, StartCause::Removed) => Start::SetAsideAndJoin,
         (Joined, _) if has_peer_address => Start::Join,
-        // Without peers, the node refuses a store that has joined, and says why.
+        // A `Joined` store gets here only if the server does not listen for others. The node then
+        // refuses to open it as a founder, and says why.
         (Founded | Joined, _) => Start::Found,
         // The cluster will never accept this id again.
         (Empty | Waiting | Expected, StartCause::Rejected | StartCause::Removed) => {

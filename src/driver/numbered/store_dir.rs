@@ -45,6 +45,7 @@ impl StoreDir {
 
     /// Refers to the directory `path`, which need not exist.
     pub fn new(fs: Arc<dyn Fs>, path: &Path, cluster: ClusterId) -> Self {
+        // Streaming the entries keeps a restart from loading the whole log into memory.
         let options = Box::new(|| WalOptions { stream_entries: true, ..WalOptions::default() });
         Self { fs, path: path.to_owned(), cluster, options }
     }
@@ -89,8 +90,9 @@ impl StoreDir {
             }
         };
         if opening.role == Role::Joiner {
-            // A founder's unfinished bootstrap has the same index and term as that of the cluster
-            // that it now joins, and must not be mistaken for it.
+            // The store may have an unfinished bootstrap from its time as a founder. That has the
+            // same log index and term as the bootstrap of the cluster that it now joins, and must
+            // not be mistaken for it.
             store.restored.abandon_bootstrap();
         }
         Ok(store)
@@ -147,12 +149,13 @@ impl StoreDir {
         self.fs.sync_dir(&self.path)
     }
 
-    /// Describes the open store of `server`. Only the caller can know of other data that a
-    /// bootstrap would hide, so `hides_data` is `false`.
+    /// Describes the open store of `server`. Only the caller can know of other data that a new,
+    /// empty cluster would hide, such as ZooKeeper's, so `hides_data` is `false`.
     pub fn facts(&self, store: &OpenStore, server: NodeId) -> StoreFacts {
-        // The subdirectory is created before the store is moved, so that no crash leaves an empty
-        // directory in which a founder would bootstrap. A file system in memory lists no
-        // subdirectories, so the second condition looks for files in it.
+        // The subdirectory `REMOVED` proves a removal even while it is empty. It is created before
+        // the store is moved, so that no crash leaves a data directory in which a founder would
+        // bootstrap. A file system in memory lists no subdirectories, so the second condition looks
+        // for files in `REMOVED`.
         let was_removed = self.names(&self.path).iter().any(|name| name == REMOVED)
             || !self.names(&self.removed_path()).is_empty();
         let state = StoreState::of(&store.restored, store.id, server);

@@ -56,7 +56,8 @@ pub struct StoreFacts {
     pub id: NodeId,
     /// Whether an earlier store of the server was set aside after its removal.
     pub was_removed: bool,
-    /// Whether a bootstrap would hide other data, such as that of ZooKeeper.
+    /// Whether the server has other data, such as ZooKeeper's, which its clients would no longer
+    /// see if it founded an empty cluster.
     pub hides_data: bool,
 }
 
@@ -219,7 +220,8 @@ impl Supervisor {
             return actions;
         };
 
-        // A member that has no state yet must not erase the addresses that its predecessor knew.
+        // A member that has no state yet reports no addresses. That must not erase those that the
+        // previous member of this process knew.
         if !addresses.is_empty() {
             recorded.clone_from(addresses);
         }
@@ -241,7 +243,8 @@ impl Supervisor {
 
     /// Returns the step that follows from the member's status and the answers of its peers.
     pub(crate) fn decide(&mut self, status: &Status, peers: &Peers) -> Option<Action> {
-        // An empty founder that has met a cluster can never bootstrap, and must join that cluster.
+        // An empty founder can never bootstrap if a peer has restored a cluster, or if its peers
+        // have founded one without it (`is_late_founder`). It must join that cluster.
         let reason = if let Some(Waiting::RestoredPeer(id)) = status.waiting {
             JoinReason::Restored(id)
         } else if status.is_late_founder {
@@ -287,7 +290,9 @@ impl Supervisor {
         if matches!(ended, Ended::Removed { .. }) && self.ensemble.rejoins_after_removal {
             return Some(StartCause::Removed);
         }
-        // Under a new id, a server that knows no other one could never be found.
+        // `rejects_id` says that the cluster has known the member's id with another store, or has
+        // removed it. A new id then helps only if there are other servers to join. An earlier
+        // removal proves that there are.
         let has_peers = matches!(self.addressing, Addressing::ByNumber)
             || self.ensemble.has_other_servers()
             || self.was_removed;

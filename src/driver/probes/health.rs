@@ -126,8 +126,8 @@ impl Health {
 
 impl Unhealthy {
     /// Applies the node's rule for readiness, and adds two facts that only its owner knows: whether
-    /// the connection to the leader is open at this moment, and the names of the members, with
-    /// which `describe` words a wait.
+    /// the connection to the leader is open at this moment, and the names of the members, which
+    /// `describe` uses in the text of a `Waiting`.
     pub(crate) fn check(
         status: &Status,
         is_connected: impl Fn(NodeId) -> bool,
@@ -141,7 +141,8 @@ impl Unhealthy {
                 Err(Self::Waiting { message: describe(&cause), cause })
             }
             (Err(NotReady::NoLeader), _) => Err(Self::NoLeader),
-            // This is the likely cause of a lag, so it is reported first.
+            // An unreachable leader is the likely cause of a lag, so it is reported in place of the
+            // lag.
             (_, Some(leader)) => Err(Self::LeaderUnreachable { leader }),
             (Err(NotReady::Lagging { entries, .. }), None) => Err(Self::Lagging { entries }),
             (Err(cause), None) => Err(Self::NotReady(cause)),

@@ -97,7 +97,7 @@ struct Report {
     asked_at: Duration,
     /// The voters that have caught up, if the sender leads.
     synced: Option<BTreeSet<NodeId>>,
-    /// The voter in `synced` that has permission to stop.
+    /// The voter that has permission to stop, if the sender leads and that voter is in `synced`.
     stopping: Option<NodeId>,
 }
 
@@ -240,13 +240,16 @@ impl Probes {
 
     /// Records the report of another voter, if it answers a request of this boot.
     pub(super) fn receive(&self, message: ReportMessage) {
+        // `response` is set in an answer. It has the sender's id and, from the leader, the synced
+        // voters.
         let ReportMessage { nonce, asked_at, response: Some((id, synced)), stopping, .. } = message
         else {
             return;
         };
         let mut state = self.shared.state.lock();
         let State { status, reports, .. } = &mut *state;
-        // Responses may be reordered, and the times of an earlier boot are on another clock.
+        // Responses may be reordered, so only the newest counts. One with the nonce of an earlier
+        // boot is ignored, because its time is on another clock.
         let is_newer = reports.get(&id).is_none_or(|known| known.asked_at <= asked_at);
         if nonce == status.incarnation.boot.nonce && is_newer {
             reports.insert(id, Report { asked_at, synced, stopping });
@@ -261,11 +264,11 @@ impl Probes {
 }
 
 impl Voters for Probes {
-    /// A voter is up if it has answered, and the leader has reported it as synced. The answer shows
-    /// a crash an election timeout before the leader does.
+    /// A voter is up if it has answered, and the leader has reported it as synced. The leader's
+    /// report alone would count a crashed voter for up to an election timeout.
     fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder {
-        // One exchange yields both the leader's report and the signs of life, so it must satisfy
-        // both.
+        // The leader's report and the other voters' answers come from the same round of requests,
+        // so that round must be later than both times.
         let since = reported_since.max(probed_since);
         let state = self.shared.state.lock();
         let status = &state.status;
@@ -343,7 +346,8 @@ impl Shared {
         let status = &state.status;
         Unhealthy::check(
             status,
-            // Not every transport reports the state of its connections.
+            // An unknown peer counts as connected, because not every transport reports the state of
+            // its connections.
             |id| status.peers.get(&id).is_none_or(|peer| peer.connected),
             |waiting| self.describe(waiting, &status.mistakes),
         )
@@ -351,8 +355,9 @@ impl Shared {
 
     /// Returns the condition for which the member waits and its remedy, as text.
     fn describe(&self, waiting: &Waiting, mistakes: &[Mistake]) -> String {
-        // If messages arrive but are rejected, the application's transport is at fault. The usual
-        // text would send the reader to the network and the certificates.
+        // `mistakes` are the misuses that the node has detected in the application's loop. If
+        // messages arrive but are rejected, the application's transport is at fault. The usual text
+        // would send the reader to the network and the certificates.
         if let Waiting::Founders(ids) | Waiting::Voters(ids) = waiting {
             for mistake in mistakes {
                 if matches!(mistake, Mistake::MessagesRejected { .. }) {
@@ -381,7 +386,8 @@ impl Shared {
             ));
         }
         let voters = stopping::voters(status).collect_set();
-        // A member that has not joined knows no voters yet, and an empty configuration lists none.
+        // `configured` has the voters that the configuration lists, if it lists any. A member that
+        // does not belong to a cluster yet knows no voters to compare them with.
         if status.belongs && !status.configured.is_empty() && voters != status.configured {
             warnings.push(format!(
                 "the voters are {}, but the configuration lists {}: unless a member is being \

@@ -82,7 +82,8 @@ impl Permission {
         let read = znodes.client().get(&STOPPING, Consistency::Linearizable);
         client.spawn(async move {
             if let Some((_, stat)) = read.await.ok().filter(|(holder, _)| is_holder(holder, id)) {
-                // A copy that arrives after its timeout must not end a later permission.
+                // The delete may be applied after it has timed out, and must not end a later
+                // permission then.
                 let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
                 let delete = Op::Delete { path: STOPPING.clone(), version: Some(stat.version) };
                 // If this fails, the host finds the permission stale and releases it again.
@@ -93,12 +94,13 @@ impl Permission {
     }
 
     /// Renews the permission, if this process was granted it and `view` shows that the member `id`
-    /// still has it.
+    /// still has it. The znode has a TTL, which each write to it restarts.
     pub(crate) fn renew(&self, client: &Client, view: &View, id: NodeId) {
         let Ok((holder, stat)) = view.read(&STOPPING) else { return };
         let is_granted = self.state.lock().is_granted;
         if is_granted && is_holder(&holder, id) {
-            // A copy that arrives late must not overwrite the permission of another member.
+            // The write may be applied late, and must not overwrite the permission of another
+            // member then.
             let unchanged = Guard { path: STOPPING.clone(), check: Check::Czxid(stat.czxid) };
             let renew = Op::Set { path: STOPPING.clone(), data: holder, version: None };
             // If this fails, the next renewal comes long before the permission expires.

@@ -26,7 +26,8 @@ pub(super) fn requests(node: &Node, status: &Status, now: Duration) -> Vec<Messa
         response: None,
         stopping: None,
     };
-    // With self-healing, an address is a server number, which an earlier id of this server shares.
+    // The filter compares addresses and not ids. With self-healing, an address is a server number,
+    // and an earlier id of this very server may still be a voter.
     voters(status)
         .map(|id| node.address_of(id))
         .filter(|address| *address != node.address_of(status.id))
@@ -45,7 +46,8 @@ pub(in crate::driver) fn respond(request: &ReportMessage, node: &Node) -> Option
         ReportMessage { response: Some((status.id, None)), stopping: None, ..*request };
     if status.role == Role::Leader {
         let synced = synced_voters(&status);
-        // A requester that cannot take the permission itself must not count on its holder.
+        // `stopping` is the voter that has permission to stop. A requester whose disk hangs cannot
+        // take that permission, and so must leave its holder out of the quorum.
         response.stopping = status.stopping.filter(|id| synced.contains(id));
         response.response = Some((status.id, Some(synced)));
     }

@@ -25,6 +25,7 @@ impl ReservedZnodes {
 
     /// Submits a transaction that may change reserved znodes.
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
+        // `internal` exempts the transaction from the protection of reserved znodes.
         self.0.txn(txn.internal())
     }
 

@@ -80,8 +80,10 @@ impl<V: Voters> StopRequest<V> {
     /// Obtains the permission for the voter `id`, or returns the reason why it must not stop.
     pub(crate) async fn run(self, id: NodeId, permission: &Arc<Permission>) -> Result<(), String> {
         if permission.is_disk_hung() {
-            // This member cannot write the znode, but the other voters do not count on it either.
-            // It withdraws, so that they do not start to if its disk recovers before it stops.
+            // This member cannot write the znode, but it is of no use to the quorum either. It
+            // *withdraws*: it takes no part in the cluster for the lifetime of a permission, so
+            // that no other voter counts on it if its disk recovers before it stops. If the disk
+            // has recovered during the wait, the usual steps follow.
             self.await_quorum(self.client.now()).await?;
             if permission.withdraw_if_hung(self.client.now().saturating_add(PERMISSION_TTL)) {
                 return Ok(());
@@ -110,8 +112,9 @@ impl<V: Voters> StopRequest<V> {
         let request = permission.begin_request();
         // A release that is still in flight could delete the znode of this request.
         self.before_deadline(permission.released()).await?;
-        // Waiting for a voter with the permission in hand would keep that voter from stopping. A
-        // report of any age will do here, because the quorum is checked again afterwards.
+        // The first wait precedes the acquisition, because holding the permission during a long
+        // wait would keep all other voters from stopping. A report of any age will do here, because
+        // the quorum is checked again afterwards.
         self.await_quorum(Duration::ZERO).await?;
 
         // An earlier grant no longer counts, so that a failure from here on releases the znode.
@@ -122,7 +125,8 @@ impl<V: Voters> StopRequest<V> {
         drop(request);
 
         if result.is_err() {
-            // If a write that has timed out is applied only later, the host releases it.
+            // If the creation of the znode has timed out and is applied only after this release,
+            // the host releases the znode later.
             permission.release(&self.client, id);
             // The caller needs the original error, even if the release times out.
             let _ = self.before_deadline(permission.released()).await;
@@ -251,7 +255,8 @@ impl Remainder {
         } else if voter_count == 0 {
             Self::Undecided("this member has not joined its cluster yet: retry".to_owned())
         } else if others.len() < quorum {
-            // The cluster is too small to lose any voter, but it may still be growing.
+            // The cluster is too small to lose any voter. It may still be growing, if the
+            // configuration lists more voters.
             let shortage = describe_shortage(others.len(), voter_count);
             if voter_count < status.configured.len() {
                 Self::Undecided(format!("{shortage}: wait until all configured members vote"))
@@ -287,5 +292,5 @@ pub(crate) fn timed_out(timeout: Duration) -> String {
 const PERMISSION_TTL: Duration = Duration::from_secs(60);
 /// The interval at which a request looks for new answers of the voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The shortest interval between probes of a voter. A probe in flight is never repeated.
+/// The interval at which a request that is still undecided probes the voters again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);

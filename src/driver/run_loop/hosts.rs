@@ -106,7 +106,8 @@ impl RunLoop {
     /// none will.
     pub(super) fn await_host(&mut self) -> bool {
         let log_closed = self.running_host.as_mut().and_then(|running| running.log_closed.take());
-        // The old node's gauges keep showing that it has ended, until it is replaced or stopped.
+        // The gauges (metrics) of the old node keep showing that it has ended. `retire_previous`
+        // resets them when the node is replaced or the member is stopped.
         let gauges = self.running_host.as_mut().map(|running| running.host.take_gauges());
         self.drop_host();
 
@@ -114,7 +115,7 @@ impl RunLoop {
             return false;
         };
         if let Some(closed) = log_closed {
-            // The next host may open the same directory.
+            // Wait until the old log is closed, because the next host may open the same directory.
             let _ = closed.recv_timeout(DISK_TIMEOUT);
             // The log's background tasks name their files by path, and must not touch those of the
             // next store.

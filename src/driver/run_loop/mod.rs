@@ -173,16 +173,17 @@ impl RunLoop {
             let is_disk_thread = running_host.disk_thread == thread;
             let has_lone_write = queue.as_ref().is_some_and(|queue| queue.has_lone_write());
 
-            // No other thread performs a lone write, so this one must not sleep before it does.
+            // A pending lone write is left to this thread, which therefore must not sleep.
             let pause = if has_lone_write { Duration::ZERO } else { pause };
             let signal = &self.spawner.signal;
+            // A paused host waits for its disk and takes no input, so input must not end the wait.
             let is_paused = running_host.host.is_paused();
             self.sockets.serve_until(pause, || signal.has_work(is_paused));
 
             let kept = match &queue {
                 // The disk thread has taken over during a stalled write, and returns the loop as
-                // soon as it can. Allocators keep per-thread arenas, so one thread should modify
-                // the tree.
+                // soon as it can. Allocators keep memory for each thread, so the tree takes less if
+                // one thread modifies it.
                 Some(queue) if is_disk_thread => queue.hand_back(self),
                 Some(queue) if has_lone_write => queue.write_lone(self),
                 _ => Some(self),
@@ -199,8 +200,8 @@ impl RunLoop {
         if self.spawner.signal.poll_stopped()
             && !running_host.prepare_to_stop(self.clock.now().mono)
         {
-            // A requested stop has no cause to report, and that of an earlier host must not pass
-            // for one.
+            // A requested stop has no cause to report, so the cause for which an earlier host has
+            // ended is cleared.
             self.loop_status.lock().ended = None;
             return None;
         }
@@ -210,6 +211,7 @@ impl RunLoop {
             host.background_task_done(finished);
         }
         let turn = host.turn(self.clock.now());
+        // These are the background tasks.
         for task in turn.housework {
             if let Some(finished) = self.tasks.submit(task) {
                 host.background_task_done(finished);
@@ -238,8 +240,10 @@ impl RunningHost {
     /// Advances a graceful stop. Returns `true` while the host needs further turns for it.
     fn prepare_to_stop(&mut self, now: Duration) -> bool {
         let requested_at = *self.stop_requested_at.get_or_insert(now);
-        // Without a quorum, the releases and the transfer would never finish, so the wait is
-        // limited. It allows for one write and one transfer at the latest measured speed.
+        // A stopping host releases its locks and sessions, and transfers the leadership. Without a
+        // quorum, these steps would never finish, so the wait is limited. It allows for one write,
+        // at twice the duration of the latest one, and for the round trips of one leadership
+        // transfer.
         let release_time = self.host.client().shared().write_latency.allowance(1);
         let timeout = SHUTDOWN_TIMEOUT + release_time + self.host.node().transfer_time();
         now.saturating_sub(requested_at) < timeout && self.host.prepare_to_stop()

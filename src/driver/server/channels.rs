@@ -58,9 +58,10 @@ pub(super) struct Channels {
     connections: BTreeMap<u64, Connection>,
     /// The token of each connection, by its client and nonce.
     tokens: BTreeMap<(ClientName, u64), u64>,
-    /// The connections that have new input or output, or unacknowledged segments.
+    /// The connections that have new input or output, or sent data that is not acknowledged yet.
     active: BTreeSet<u64>,
-    /// The token at which the last turn has run out of budget. The next one starts there.
+    /// The token of the connection at which the last turn has run out of budget. The next turn
+    /// starts there.
     first_unserved: u64,
     events: Events,
     /// The packets that the next flush sends.
@@ -114,7 +115,8 @@ impl Channels {
             Some(Packet::Data { token, ack, segment }) => {
                 let connection = match self.connections.get_mut(&token) {
                     Some(connection) if connection.belongs_to(&from) => connection,
-                    // This lets a client notice at once that the member has restarted.
+                    // The token is unknown, or belongs to another client. The reply lets a client
+                    // notice at once that the member has restarted.
                     _ => return self.send(from, &Packet::Close { token }),
                 };
                 // For the first packet, this is the round trip since the channel was accepted.
@@ -223,7 +225,8 @@ impl Channels {
             if frame.is_empty() { None } else { Some(frame.into()) }
         });
         for packet in packets {
-            // Retransmissions and the rest of a large frame are copied without being encoded.
+            // The backlog charges the turn's budget only for encoding a frame. Retransmissions and
+            // the later packets of a large frame take work too, so each packet is charged here.
             cost::count(Unit::Byte, packet.len());
             self.outgoing.push((client.clone(), packet));
         }

@@ -158,8 +158,9 @@ impl Gateways {
         submitted
     }
 
-    /// Refuses the clients that wait for a session while there is no leader. Another member may be
-    /// able to serve them, and waiting here would use up their session's TTL.
+    /// Refuses the clients that wait for a session while the node has no leader, or refuses clients
+    /// for another reason. Another member may be able to serve them, and waiting here would use up
+    /// their session's TTL.
     pub(super) fn tick(&mut self, node: &Node) {
         if node.has_leader() && node.refusal().is_none() {
             return;
@@ -254,8 +255,9 @@ impl Gateways {
         }
     }
 
-    /// Tells a client if automatic recovery was turned on or off since its last renewal. While it
-    /// is on, the gateway must not let the client trust its session beyond the last renewal.
+    /// Tells a client if automatic recovery was turned on or off since its last renewal. While
+    /// recovery is on, another cluster may replace this one, so the gateway must not let the client
+    /// trust its session beyond the deadline of the last renewal.
     fn announce_recovery(&mut self, id: ConnectionId, node: &Node) {
         let is_replaceable = node.is_replaceable();
         let Some(client) = self.client(id) else { return };
@@ -277,7 +279,9 @@ impl Gateways {
             return;
         };
         client.attachment = None;
-        // The response to its attach request tells the client whether it still has the session.
+        // While the client attaches its session again, `Moved` may only mean that the new
+        // attachment has ended the old one. The response to the attach tells the client whether it
+        // still has the session.
         if client.attaching.is_none() || cause != Detach::Moved {
             self.deliver(id, GatewayAnswer::Over(cause));
         }
@@ -299,7 +303,8 @@ impl Gateways {
             }
         }
         for id in overflowed {
-            // The gateway's own queue is full, so there is no capacity of the inbox to name.
+            // `max` usually names the capacity of the inbox. It is 0 here, because it is the
+            // gateway's own queue that is full.
             self.end_gateway(id, Error::Full { max: 0 }, node, routes);
         }
     }
@@ -447,7 +452,8 @@ impl Gateways {
         }
 
         client.count(&request);
-        // Requests without a session get a fair share for each source, such as this connection.
+        // Flow control gives the requests without a session a fair share for each source. All
+        // clients of a gateway count as one source.
         node.set_source(id.source());
         let submitted = client.submit(request, node, &mut routes.sessions);
         node.set_source(Source::Local);
@@ -455,11 +461,11 @@ impl Gateways {
         match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
-                // Responses are in the order of the requests, so they need no request number.
+                // Responses are in the order of the requests, so the request number is always 0.
                 routes.expect(ticket, write, Waiter::Connection(id, 0));
             }
-            // The client has no session here. That is a notice and not a response, so it is neither
-            // counted nor held back.
+            // `Over` says that the client has no session here. It is no response to the request, so
+            // it is neither counted nor held back.
             Err(over @ GatewayAnswer::Over(_)) => {
                 gateway.events.push(GatewayEvent::Guest(id.number, over));
             }
@@ -585,8 +591,9 @@ impl Client {
         identities: Identities,
         node: &mut Node,
     ) -> Result<Ticket, SubmitError> {
-        // A client that reattaches its own session must fail if the session has moved. Otherwise
-        // its delayed writes could follow those of the session's next owner.
+        // A client that reattaches its own session continues from its own epoch, without retries,
+        // so that it fails if the session has moved. Otherwise its delayed writes could follow
+        // those of the session's next owner.
         let (previous, retries_left) = match self.attachment {
             Some(own) if own.session == session => (own.epoch, 0),
             _ => (node.session_epoch(session).unwrap_or(0), RETRIES_MAX),
@@ -609,7 +616,8 @@ impl Client {
         let others_have_room = node.others_have_room();
         let error = match sessions.submit(node, session, request) {
             Ok((ticket, write)) => return Ok((ticket, Some(write))),
-            // Another member has disk space, so make the client move there.
+            // Another member may have disk space, so the client is told that its session has moved,
+            // which makes it connect to another member.
             Err(SubmitError::DiskFull) if others_have_room => {
                 Error::SessionOver { session, cause: Detach::Moved }
             }

@@ -98,8 +98,8 @@ pub(super) fn ip_address(identities: &Identities) -> String {
     address.unwrap_or_default()
 }
 
-/// The most clients in a report. With this and the next two limits, a report is smaller than a
-/// chunk of an image.
+/// The most clients in a report. With this and the next two limits, a report can be sent as one
+/// chunk of an admin response.
 const CLIENTS_MAX: usize = 4_096;
 /// The most clients whose names are reported.
 const NAMES_MAX: usize = 1_024;

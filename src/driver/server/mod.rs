@@ -2,7 +2,7 @@
 //!
 //! Only a member serves clients, so this code works with the node itself. It shares the
 //! dispatcher's routing tables, because a session has one owner, whether a handle or a connection.
-//! The two protocols number writes differently: remote clients number their own.
+//! The member numbers the writes of a gateway's clients, whereas remote clients number their own.
 //!
 //! A *gateway* is an adapter for another protocol, such as the ZooKeeper listener. A *remote
 //! client* speaks this crate's own protocol, over TCP or over the host's transport.
@@ -103,12 +103,14 @@ impl Server {
             if let Routed::Answer(number, Output::Session { result: Ok(attachment), .. }) = &routed
             {
                 let routes = &mut dispatcher.routes;
-                // An open that has repeated a secret may need a second commit before it is
-                // answered.
+                // An open that has repeated a secret returns a session that another client may
+                // still use. The member then attaches the session again, and the result of that
+                // attach answers the open.
                 if self.remote.replace_opened(id, *number, attachment, node, routes) {
                     continue;
                 }
-                // A client that has left would never release the session again.
+                // The connection becomes the session's owner only if it is still open. A client
+                // that has left would never give the session up again.
                 if self.is_connected(id) {
                     dispatcher.attach_connection(id, attachment, node);
                 }

@@ -26,8 +26,8 @@ pub(crate) struct ClientChannels {
     /// The members by the addresses that the dialer has for them.
     members: SmallMap<String, NodeId>,
     limits: Limits,
-    /// The nonce of the latest dial. It starts at random, so that a restarted client does not take
-    /// a delayed response to its predecessor for its own.
+    /// The nonce of the latest dial. It starts at random, so that a restarted client does not
+    /// mistake a delayed response to its previous run for its own.
     last_nonce: u64,
     dials: SmallMap<SocketId, Dial>,
     connection: Option<Connection>,
@@ -142,7 +142,7 @@ impl ClientChannels {
         }
         // The member names the lower of the two limits, but a faulty one must not raise ours.
         let bytes_max = bytes_max.min(self.limits.message_bytes);
-        // This is too long if a packet was lost, so the channel caps it.
+        // This estimate is too high if a packet was lost, so `Channel::new` caps it.
         let round_trip = now.saturating_sub(dial.opened_at);
         dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
         self.dialer.established(id, now);
@@ -152,7 +152,8 @@ impl ClientChannels {
     pub(crate) fn disconnected(&mut self, member: NodeId, link: &mut Link, now: Duration) {
         const WHY: &str = "the transport has reported that the connection is closed";
         if let Some(used) = self.connection.as_ref().filter(|used| used.member == member) {
-            // If the report is false, the member need not wait for the channel to time out.
+            // The transport may be wrong. If the member still gets this packet, it need not wait
+            // for the channel to time out.
             self.outgoing.push((member, Packet::Close { token: used.channel.token }.encode()));
             self.disconnect(&WHY, link, now);
         }
@@ -219,7 +220,8 @@ impl ClientChannels {
     fn act(&mut self, action: DialAction, now: Duration) {
         match action {
             DialAction::Open { socket, address, .. } => {
-                // Members report no addresses over a channel.
+                // The lookup does not fail: the dialer has only the addresses from `new`, because
+                // members report no further ones over a channel.
                 let Some(&member) = self.members.get(&address) else { return };
                 self.last_nonce = self.last_nonce.wrapping_add(1);
                 let nonce = self.last_nonce;

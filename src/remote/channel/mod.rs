@@ -11,9 +11,9 @@
 //! so a receiver that stops reading also stops the sender.
 //!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
-//! limit. At most a window of segments and one incomplete frame are buffered in each direction. The
-//! first is asserted in `next_frame`, the second is asserted in `encode`, and the third is
-//! checked by `check_invariants`.
+//! limit. At most a window of segments and one incomplete frame are buffered in each direction.
+//! `next_frame` asserts the order, `encode` asserts the size, and `check_invariants` checks the
+//! buffers.
 
 mod client;
 mod packet;

@@ -119,7 +119,8 @@ impl Sender {
             if sent.state == State::InFlight {
                 self.congestion.count_received();
             }
-            // The acknowledgement of a repeated segment may be for any of its copies.
+            // A repeated segment gives no sample of the round trip, because the acknowledgement may
+            // be for any of its copies.
             if !sent.is_repeated {
                 sample = Some(now.saturating_sub(sent.sent_at));
             }
@@ -321,7 +322,7 @@ impl Congestion {
 /// The initial and the lowest limit of segments in flight.
 const IN_FLIGHT_FIRST: usize = 16;
 const IN_FLIGHT_MIN: usize = 8;
-/// The highest initial estimate of the round trip. A handshake that took longer includes a lost
+/// The highest initial estimate of the round trip. A handshake that took longer has probably lost a
 /// packet.
 const ESTIMATE_MAX: Duration = Duration::from_millis(300);
 /// The least time beyond the round trip that an overtaken segment gets to arrive.

@@ -156,7 +156,8 @@ impl Candidates {
 
     /// Returns the addresses that may be dialed, each with the time from which it is due.
     fn waiting(&self) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
-        // Each class has its own limit, so that silent learners never hold up a voter.
+        // The preferred addresses and the others each have their own limit of sockets, so that
+        // silent learners never hold up a voter.
         let preferred_have_room = self.has_room(true);
         let others_have_room = self.has_room(false);
         let has_alternative = self.0.values().any(Candidate::may_serve);
@@ -183,7 +184,9 @@ impl Candidate {
     /// Returns the time from which the address may be dialed. `has_alternative` says whether any
     /// address [may serve](Self::may_serve) the client.
     fn due_at(&self, has_alternative: bool) -> Duration {
-        // An abandoned member that is near would win every race against a sound one that is far.
+        // A member that accepts connections and then fails to serve is avoided for a while, if
+        // another address may serve. Dials overlap, so such a member nearby would otherwise connect
+        // before a healthy one far away every time.
         if has_alternative && !self.may_serve() {
             self.retry_at.max(self.avoided_until)
         } else {
@@ -211,8 +214,9 @@ impl Candidate {
 /// The backoff after the first failure of an address, and the limit of its doubling.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The time for which an abandoned member is avoided. It covers an election or a distant handshake,
-/// and is limited because members without a leader would otherwise keep the client from it.
+/// The time for which an address is avoided after `Failure::Abandoned`. It covers an election or a
+/// distant handshake. It is limited because the other members may go on declining the client, while
+/// the avoided one has recovered.
 const AVOIDANCE: Duration = Duration::from_secs(2);
 /// The number of sockets that may be open to preferred addresses, and also to the others.
 const DIALS_MAX: usize = 32;

@@ -47,8 +47,8 @@ pub(crate) struct Dialer {
     dial_time: Duration,
     /// Whether the last member declined the client before the search had ended, as in an election.
     was_declined_at_once: bool,
-    /// The time at which the last connection ended, and the share of the link's reconnect delay
-    /// that must pass from then on.
+    /// The time at which the last connection ended, and the random share (0 to 1) of the link's
+    /// longest reconnect delay that must pass from then on.
     pause: Option<(Duration, f64)>,
 }
 
@@ -198,17 +198,19 @@ impl Dialer {
     fn staggered_until(&self) -> Duration {
         let Some((newest, opened_at)) = self.newest else { return Duration::ZERO };
         let earliest = opened_at.saturating_add(STAGGER_MIN);
-        // A dial that has failed holds back nothing.
+        // Once the newest dial has failed, only the minimum applies.
         if !self.sockets.contains_key(&newest) {
             return earliest;
         }
 
-        // Members that are slow to turn clients away would only get slower with more handshakes. A
-        // dial then runs alone for 1.5 times as long as the last one took.
+        // During an election, all clients dial again and again, and more overlapping handshakes
+        // would only slow the members down. After a member has declined at once, a dial therefore
+        // runs alone for 1.5 times as long as the last one took.
         let stagger =
             if self.was_declined_at_once { self.dial_time / 2 * 3 } else { Duration::ZERO };
         let mut until = opened_at.saturating_add(stagger.max(STAGGER));
-        // After a long silence, most of the known addresses are likely to be out of date.
+        // If no dial has succeeded for a while, most of the known addresses are likely to be out of
+        // date, so the remaining ones are dialed in quick succession.
         if let Some(since) = self.dialing_since {
             let hurry_after = (2 * self.dial_time).clamp(HURRY_AFTER_MIN, HURRY_AFTER_MAX);
             until = until.min(since.saturating_add(hurry_after));
@@ -222,6 +224,7 @@ impl Dialer {
         if let Some(reported) = link.take_addresses() {
             self.candidates.learn(reported);
         }
+        // With only one address, the link waits longer before it leaves a silent member.
         link.set_has_choice(self.candidates.len() > 1);
         let Some(current) = self.current else { return };
         if let Some(why) = link.reason_to_leave().map(str::to_owned) {
@@ -238,8 +241,9 @@ impl Dialer {
     fn settle(&mut self, current: SocketId, link: &Link) {
         self.is_settled = true;
         self.dialing_since = None;
-        // A member without a leader is accepted only for admin requests. Forgetting the failures
-        // for it would end the backoff in the middle of an outage.
+        // The failures are forgotten only if the member serves all requests (`is_up`). The link
+        // also accepts a member without a leader, for admin requests, and that must not end the
+        // backoff in the middle of an outage.
         if link.is_up() {
             self.candidates.reset();
         }
@@ -261,6 +265,8 @@ impl Dialer {
         info!(self.logger, "connected to a member"; "address" => &socket.address);
         self.current = Some(id);
         link.connected();
+        // The link is stricter about the cluster at an address that only other members have named,
+        // and adapts its timeouts to the time of the dial.
         link.set_address_learned(!self.candidates.is_given(&socket.address));
         link.set_dial_time(socket.dial_time?);
         Some(id)
@@ -319,7 +325,8 @@ impl Dialer {
 /// The highest socket number. It is small enough for the event loop to derive the tokens of a
 /// socket's connection attempts from it, even on a 32-bit platform.
 const SOCKET_ID_MAX: usize = 1 << 22;
-/// The time that a handshake gets. The kernel of a paused process still accepts connections.
+/// The time that a handshake gets. It needs a limit of its own, because the kernel of a paused
+/// process still accepts connections.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a connection to an address that has failed before.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

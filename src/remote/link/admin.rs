@@ -38,8 +38,8 @@ impl PendingAdminRequest {
         self.chunks.clear();
     }
 
-    /// Returns whether a member without a leader can answer this request. Its image may be out of
-    /// date, so that needs the application's consent (`allows_images`).
+    /// Returns whether a member without a leader can answer this request. The image of such a
+    /// member may be out of date, so an image needs the application's consent (`allows_images`).
     fn needs_no_leader(&self, allows_images: bool) -> bool {
         matches!(self.kind, AdminRequest::Status | AdminRequest::Loads)
             || (self.kind == AdminRequest::Image && allows_images)
@@ -96,6 +96,8 @@ impl Link {
         }
 
         for (number, needed) in unsupported {
+            // `held_back_by` would list the members that run an earlier release, which a client
+            // does not know.
             let error = SubmitError::NeedsRelease { needed, held_back_by: [].into() };
             self.refuse_admin_request(number, error);
         }
@@ -130,7 +132,8 @@ impl Link {
         let Some(request) = self.admin_requests.get_mut(&number) else { return };
         request.progress_at = self.now;
         request.chunks.push(data);
-        // The link leaves a silent member without a leader, but a long transfer is not silence.
+        // The link leaves a member without a leader a few seconds after `since`. Each chunk
+        // restarts that time, so that a long transfer can finish.
         if let ConnectionState::Leaderless { since, .. } = &mut self.connection {
             *since = self.now;
         }

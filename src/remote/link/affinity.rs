@@ -63,11 +63,13 @@ impl Affinity {
                     return Err(ForeignMember::OtherLineage { pinned, found });
                 };
                 // The predecessors are listed newest first, and the cluster has kept the tree of
-                // only the first `inherited` ones.
+                // only the first `inherited` ones. Only a cluster that was founded with automatic
+                // recovery enabled reports that count.
                 let lacks_tree = member.inherited.is_some_and(|count| position >= count as usize);
-                // Another environment with a copy of the anchor's record also recovers as an empty
-                // successor, and may have taken the address of a former member. Only an address
-                // from the application shows that this cluster is the intended one.
+                // A successor without the tree proves only that it has read the anchor's record.
+                // Another environment, such as staging, with a copy of that record recovers in the
+                // same way, and may have taken the address of a former member. Only an address from
+                // the application shows that this cluster is the intended one.
                 if lacks_tree && is_learned {
                     return Err(ForeignMember::UnprovenSuccessor);
                 }

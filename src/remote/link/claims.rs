@@ -56,9 +56,11 @@ impl Link {
             if watch.claim.is_none() {
                 continue;
             }
-            // The member tracks a claim only for one attachment, so the claim is requested again.
+            // The member tracks a claim only for one attachment. This marks the claim as not
+            // requested, so that it is requested again.
             watch.disconnected();
-            // A claim that has never been checked has not been granted, so no job relies on it.
+            // Only a claim that a member has confirmed before (`is_established`) withholds
+            // renewals. Any other has not been granted yet, so no job relies on it.
             if watch.is_established {
                 self.unchecked_claims.insert((session, number));
             }
@@ -76,6 +78,7 @@ impl Link {
         match status {
             ClaimStatus::Present => {
                 watch.is_established = true;
+                // The claim can no longer time out as a new watch does.
                 self.arming_watches.remove(&number);
                 self.claim_updates.push_back((WatchId(number), status));
                 self.release_renewals(number);
@@ -109,5 +112,6 @@ impl Link {
 
 /// The first version of the protocol in which a member tracks claims.
 const CLAIM_VERSION: u32 = 5;
-/// The credit of the watch on a claim. It reports one event, and its progress uses credit too.
+/// The credit of the watch that stands in for a claim. That watch reports only one event, but each
+/// of its progress notifications uses credit too.
 const FALLBACK_CREDIT: u32 = 16;

@@ -30,7 +30,8 @@ impl Link {
             self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty();
         let probe_interval = if is_unused { UNUSED_PROBE_INTERVAL } else { PROBE_INTERVAL };
         let awaits_admin_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
-        // Only sessions keep the measurement of commits up to date.
+        // Without a session there is no slack, because only attaches and keep-alives measure the
+        // time of a commit.
         let has_session = !self.sessions.is_empty() || !self.attach_attempts.is_empty();
         let slack = if has_session { self.liveness.slack() } else { Duration::ZERO };
 
@@ -78,7 +79,8 @@ impl Link {
 
         self.rejection = state.refusal;
         let has_history = state.lineage != Lineage::NONE;
-        // A member that refuses clients may be a restored copy of a cluster that is still running.
+        // The lineage of a member that refuses clients is not pinned, because that member may be a
+        // restored copy of a cluster that is still running.
         if self.rejection.is_none() && has_history && state.lineage != self.affinity.lineage() {
             self.pin_lineage(state.lineage);
         }
@@ -93,7 +95,8 @@ impl Link {
             self.reported_addresses = Some(ReportedAddresses {
                 addresses: state.addresses,
                 voters: state.voters,
-                // A member that has had a leader until now still knows the current members.
+                // The list is complete if the member has a leader, or has served this link until
+                // now.
                 is_complete: (state.has_leader && has_history) || self.is_up(),
             });
         }
@@ -107,6 +110,7 @@ impl Link {
             ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
         ) {
             self.connection = ConnectionState::Up { quorum_at: self.now, probe: None };
+            // This ends the backoff of reconnects.
             self.liveness.unusable_connections = 0;
             self.failed_addresses = None;
             // A repeated state of a member that is already in use does not get here.
@@ -117,7 +121,8 @@ impl Link {
     /// Accepts only members of `lineage` and its successors from now on.
     fn pin_lineage(&mut self, lineage: Lineage) {
         self.affinity = Affinity::Pinned(lineage);
-        // Positions in different lineages are not comparable, and would look like a rollback.
+        // The zxids and sequence numbers of the old lineage are forgotten. Lower ones in the new
+        // lineage would otherwise look like a rollback.
         self.seen_zxid = Zxid::ZERO;
         for session in self.sessions.values_mut() {
             session.applied_seq = 0;
@@ -130,16 +135,19 @@ impl Link {
             // The status of such a member is how an operator finds out what is wrong with it.
             ConnectionState::New { .. } if self.has_leaderless_request(allows_images) => {
                 self.connection = ConnectionState::Leaderless { since: self.now, allows_images };
-                // An image needs the identities of a superuser.
+                // Only an image needs the login, because it requires the identities of a superuser.
                 if allows_images {
                     self.send_login();
                 }
                 self.send_admin_requests();
             }
-            // The member repeats its state while an image is being transferred.
+            // The member repeats its state from time to time, which must not end the transfer of an
+            // image.
             ConnectionState::Leaderless { allows_images: true, .. } if allows_images => {}
             ConnectionState::Up { .. } if self.rejection.is_some() => {
-                // The wait is a fraction of the TTL, because no keep-alives are sent meanwhile.
+                // The member has begun to refuse clients, and gets some time to answer the requests
+                // in flight. The wait is a fraction of the shortest TTL, because no keep-alives are
+                // sent meanwhile.
                 let until = self.now + (self.ttl_min / 4).clamp(LEAVE_WAIT_MIN, LEAVE_WAIT_MAX);
                 self.connection = ConnectionState::Leaving { until };
             }
@@ -147,7 +155,8 @@ impl Link {
         }
     }
 
-    /// Leaves a member that refuses new requests, once no outcome depends on staying.
+    /// Leaves a member that refuses new requests, once its time is up or no request is in flight
+    /// that could not be repeated on another member.
     pub(super) fn finish_leaving(&mut self) {
         if let ConnectionState::Leaving { until } = self.connection {
             if self.now >= until || !self.has_unrepeatable() {
@@ -166,7 +175,8 @@ impl Link {
         }
     }
 
-    /// Resends all unanswered requests, once a member that has applied `zxid` is usable.
+    /// Resumes the sessions, watches and unanswered requests on a member that has just become
+    /// usable. `zxid` is the last transaction that this member has applied.
     fn resume(&mut self, zxid: Zxid) {
         self.send_login();
         self.open_receive_window();
@@ -205,9 +215,9 @@ impl Link {
         true
     }
 
-    /// Restarts the timeout of the probe, because an event or a confirmation has arrived. The
-    /// probe's response may be queued behind such messages, and only a member with a quorum keeps
-    /// producing them.
+    /// Restarts the timeout of the probe, because an event or the confirmation of a keep-alive has
+    /// arrived. The probe's response may be queued behind such messages, and only a member with a
+    /// quorum keeps producing them.
     pub(super) fn restart_probe_timeout(&mut self) {
         if let ConnectionState::Up { probe: Some((_, waits_since)), .. } = &mut self.connection {
             *waits_since = self.now;

@@ -26,7 +26,8 @@ impl Endpoint for Link {
     }
 
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
-        // A link has a backlog only while it paces a session after a refusal.
+        // A link has a backlog only while it limits the rate of a session's requests after a
+        // refusal.
         self.check_throttle(session)
     }
 
@@ -109,7 +110,8 @@ impl Endpoint for Link {
     }
 
     fn assign_opened(&mut self, _: &Attachment, _: OpenerKind) -> Option<u64> {
-        // If the session needs a new holder, the member has attached it before it responded.
+        // If another client may still use the opened session, the member has already attached it
+        // under a higher epoch before it responded.
         None
     }
 
@@ -125,12 +127,13 @@ impl Endpoint for Link {
     }
 
     fn has_leader(&self) -> bool {
-        // Without a leader, the dispatcher would load followers from the local tree. A link has
-        // none, and looks for a member with a leader instead.
+        // With `false`, the dispatcher would load followers from the local tree. A link has no
+        // tree, and looks for a member with a leader instead.
         true
     }
 
     fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
+        // The TTL is shortened by the drift, because the leader's clock may run faster.
         lease_deadline(requested_at, ttl, self.options.max_drift_ppm)
     }
 }

@@ -31,7 +31,8 @@ impl Link {
         matches!(self.connection, ConnectionState::New { .. })
     }
 
-    /// Checks that each unanswered request either waits for its response, or has one queued.
+    /// Checks that `unanswered` counts the requests that wait for a member's response, and those
+    /// whose response is queued for the host.
     fn check_responses(&self) -> Result<(), String> {
         if self.pending.len() > SCAN_MAX || self.link_events.len() > SCAN_MAX {
             return Ok(());

@@ -7,8 +7,8 @@
 //! `liveness`).
 //!
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
-//! one confirms it. Waiting for the next one instead would use up a third of the TTL. Checked by
-//! `check_invariants`.
+//! one confirms it. Waiting for the handles' next keep-alive instead would use up a third of the
+//! TTL. Checked by `check_invariants`.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub(super) struct KeptLease {
     waiting_since: Option<Duration>,
     /// The send time of the newest renewal that a member has confirmed.
     confirmed_at: Duration,
-    /// The confirmed deadline, while the handles are not told of it because a claim is unchecked.
+    /// The confirmed deadline, while the handles are not told of it because the new member has yet
+    /// to check that a claim of the session still exists.
     withheld: Option<Duration>,
 }
 
@@ -78,7 +79,8 @@ impl KeptLease {
 
     /// Records a renewal by an attach request that was sent at `sent_at`.
     pub(super) fn attached(&mut self, sent_at: Duration, ttl: Duration) {
-        // The confirmation of a shorter TTL may have been lost with the last connection.
+        // A TTL can only fall. The member may have lowered it in a confirmation that was lost with
+        // the last connection.
         self.ttl = self.ttl.min(ttl);
         // The attach request has served as the keep-alives that were requested before it.
         if self.requested_at <= sent_at {
@@ -96,8 +98,9 @@ impl KeptLease {
     /// Returns the time that a member gets to confirm a keep-alive, before any slack.
     ///
     /// A keep-alive is sent after a third of the TTL, so a wait of a sixth leaves half of the TTL
-    /// for a failover. A short TTL needs a larger share, because members batch keep-alives. Five
-    /// twelfths still leave a quarter.
+    /// for a failover. A short TTL needs a larger share, because the leader holds keep-alives back
+    /// to commit them in batches. That share is at most five twelfths, which still leaves a quarter
+    /// of the TTL.
     fn timeout(&self) -> Duration {
         (self.ttl / 6).max(RENEWAL_TIMEOUT_MIN.min(self.ttl / 12 * 5))
     }
@@ -118,9 +121,10 @@ impl KeptLease {
         let Some(since) = self.waiting_since else { return false };
         let mut timeout = self.timeout();
         if self.sign_of_life_due_at().is_some_and(|due_at| liveness.received_at >= due_at) {
-            // Under load, the queues may take all the time that a renewal has (`QueueTime`). A move
-            // would discard a renewal that is on its way, and start over behind the same queues.
-            // The member is alive, so it gets the remaining two thirds of the lease.
+            // Under load, a keep-alive and its confirmation wait behind other data, which may take
+            // all the time that a short lease has. A move would discard a renewal that is on its
+            // way, and start over behind the same queues. The member is alive, so it gets the
+            // remaining two thirds of the lease.
             timeout = self.ttl / 3 * 2;
         }
         let waited = now.saturating_sub(since);
@@ -131,7 +135,9 @@ impl KeptLease {
             return true;
         }
 
-        // The slack must not use up the lease, if another member can still renew it.
+        // From here on, the wait is within the slack. The link leaves nevertheless if the lease is
+        // running out, and another member can still renew it. `move_time` is the least time to dial
+        // that member and attach the session.
         let Some(move_time) = liveness.move_time() else { return false };
         // If all members are slow, a move takes too long to help. A healthy member also needs time
         // for a batch and a commit, so only a longer wait counts against it.
@@ -203,8 +209,9 @@ impl Link {
         }
     }
 
-    /// Renews a session and its leases while its close waits behind a backlog, because the handles
-    /// have stopped doing so. Once the close has timed out, the session is left to expire.
+    /// Renews a session and its leases while its close waits behind the session's earlier requests,
+    /// because the handles stop their keep-alives when they close it. Once the close has timed out,
+    /// the session is left to expire.
     pub(super) fn keep_alive_until_close(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
         let Some(close) = state.close_request.and_then(|number| self.pending.get(&number)) else {
@@ -277,6 +284,7 @@ impl Link {
         let ttl = kept.ttl;
         // Rule 4: the member may have started the TTL at any time after the keep-alive was sent.
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
+        // A confirmation shows that the member has a quorum, which is also what a probe tests.
         self.restart_probe_timeout();
         self.report_renewal(session, lease, self.earliest_end(from, ttl));
     }
@@ -318,8 +326,8 @@ impl Link {
         }
     }
 
-    /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while
-    /// the client was not connected.
+    /// Handles the refusal of a keep-alive. That is the only way to learn of an additional lease
+    /// that has ended while the client was not connected.
     pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
         let Some(Renewal { session, lease, .. }) = self.renewals.remove(&number) else { return };
         if let (Some(lease), SubmitError::NoLease { .. }) = (lease, error) {
@@ -381,8 +389,8 @@ impl Link {
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_due_keep_alives(session);
         }
-        // A member confirms only the newest of several keep-alives, so the others are never
-        // answered.
+        // Old keep-alives are forgotten. A member confirms only the newest of several, so the
+        // others are never answered.
         let oldest = now.saturating_sub(RENEWALS_KEPT);
         self.renewals.retain(|_, renewal| renewal.sent_at >= oldest);
     }
@@ -390,7 +398,8 @@ impl Link {
 
 /// The first version of the protocol in which a session can ask for a short TTL.
 const SHORTENING_VERSION: u32 = 4;
-/// The least timeout of a keep-alive, if the TTL allows it. Members batch keep-alives.
+/// The least timeout of a keep-alive, if the TTL allows it. It exceeds the wait for the leader's
+/// next batch of renewals.
 const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(800);
 /// The time after which an unconfirmed keep-alive is forgotten.
 const RENEWALS_KEPT: Duration = Duration::from_secs(60);

@@ -75,10 +75,11 @@ impl Liveness {
         (2 * self.slack()).min(SLACK_MAX)
     }
 
-    /// Corrects the commit time with that of a keep-alive, which also includes an unknown wait for
-    /// the leader's next batch.
+    /// Corrects the commit time with the `time` that a keep-alive has taken. That also includes an
+    /// unknown wait, because the leader commits keep-alives in periodic batches.
     pub(super) fn renewed_in(&mut self, time: Duration) {
-        // The estimate changes only if it is impossible with any wait for the batch.
+        // The commit took between `time` less the longest wait and `time`, so the estimate moves
+        // only if it lies outside that range.
         self.commit_time = self.commit_time.clamp(time.saturating_sub(BATCH_WAIT_MAX), time);
         self.note_commit(time);
     }
@@ -154,7 +155,7 @@ impl Link {
     /// Returns the longest random delay before the client reconnects. The delay spreads the load
     /// when all clients of a member move at once.
     pub(crate) fn reconnect_delay_max(&self) -> Duration {
-        // If no caller waits, only the leases limit the delay, and it uses a small part of them.
+        // If no caller waits, the delay only has to be short compared with the shortest TTL.
         let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { BUSY_RECONNECT_DELAY };
         delay
             .saturating_mul(1 << self.liveness.unusable_connections.min(DOUBLINGS_MAX))
@@ -164,8 +165,8 @@ impl Link {
     /// Pings a member that owes a response, and leaves it if it stays silent.
     pub(super) fn check_liveness(&mut self) {
         let now = self.now;
-        // The doubling prevents constant moves while all members are slow, and must not outlast
-        // that.
+        // The doubled timeouts prevent constant moves while all members are slow. They are reset
+        // once no timeout has occurred for a while.
         if now.saturating_sub(self.liveness.timed_out_at) >= TIMEOUTS_KEPT {
             self.liveness.timeouts = 0;
         }
@@ -196,11 +197,14 @@ impl Link {
         let is_waiting = probe.is_some()
             || !self.pending.is_empty()
             || !self.attach_attempts.is_empty()
-            // The slack is for slow commits, and does not excuse silence.
+            // The keep-alive gets no slack here: that is for slow commits, and does not excuse
+            // silence.
             || self.has_overdue_keep_alive(Duration::ZERO);
-        // The ping passes the requests that wait, but not those in the network.
+        // A ping passes the requests that wait in the link, but not those in the network. With more
+        // than twice the smallest window in flight, a healthy member could answer it late.
         let has_backlog = self.send_window.bytes() > 2 * WINDOW_BYTES_MIN;
-        // Leaving would make the outcome of an unrepeatable request unknown.
+        // A request that cannot be repeated on another member, such as a write without a session,
+        // would have an unknown outcome if the link left.
         is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
     }
 

@@ -10,7 +10,8 @@
 //!
 //! The *host* is the loop that owns the link, and the *handles* are the application's `Client` and
 //! the values that derive from it. The *dialer* chooses the member, and owns the policy for
-//! connections.
+//! connections. To *arm* a watch is to register it with the member, and an *established* watch has
+//! been registered at least once.
 //!
 //! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
 //! session's writes keep their sequence numbers across connections until answered. Both are checked
@@ -111,8 +112,9 @@ pub(crate) struct Link {
     unanswered: usize,
     /// The limit on the pages of scans in flight.
     pages: pages::PageWindow,
-    /// The session and request number of each write whose caller still waits. Sequence numbers are
-    /// not unique: a close can take one that the handles use again.
+    /// The session and request number of each write whose caller still waits. The key is not the
+    /// sequence number, because two writes can have the same: a close takes over that of a refused
+    /// write, which the handles may also use again.
     awaited_writes: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
     /// The sessions whose requests are paced after a refusal, or were until recently.
@@ -121,8 +123,9 @@ pub(crate) struct Link {
     attach_attempts: BTreeMap<u64, Attempt>,
     /// The link's latest attempt to attach each of its sessions again.
     reattachments: BTreeMap<SessionId, Reattachment>,
-    /// The latest attempt of a call to take over each session, until the result is known. It
-    /// belongs to a new holder, so it outlives an attachment that the link already has.
+    /// The application's latest attempt to take over each session from another client, until the
+    /// result is known. It is kept apart from `sessions`, because it must outlive an attachment of
+    /// that session that the link already has.
     takeovers: BTreeMap<SessionId, Takeover>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
@@ -139,7 +142,8 @@ pub(crate) struct Link {
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
     /// New watches that are not established yet, each with the time of its last progress.
     arming_watches: BTreeMap<u64, Duration>,
-    /// Watches whose content is requested again as soon as no request is in flight.
+    /// The watches of followers whose znodes are requested again as soon as no request is in
+    /// flight.
     reloads: Vec<u64>,
     /// The protocol version of the connected member.
     member_version: u32,
@@ -223,7 +227,8 @@ pub(crate) enum LinkEvent {
     Output(Output),
     /// The request was rejected and has no effect. A session write's sequence number is free again.
     Refused(Ticket, SubmitError),
-    /// The write was withheld, because an earlier write of its session was rejected.
+    /// The write was dropped without being applied, because an earlier write of its session was
+    /// rejected.
     Withheld(Ticket),
     /// A watch was registered, and reports all changes after `zxid`.
     Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
@@ -345,8 +350,8 @@ impl Link {
         self.lagging_watches.clear();
         self.unchecked_claims.clear();
         self.reloads.clear();
-        // Until the next member reports its version, all requests are accepted. `send` checks
-        // again.
+        // Until the next member reports its version, all requests are accepted. `send` refuses
+        // those that this member then turns out to be too old for.
         self.member_version = PROTOCOL_VERSION;
 
         // These outlive the connection, and are resumed on the next one.
@@ -462,14 +467,16 @@ impl Link {
     /// Passes a message from the member to the handler for its kind, unless the message must wait
     /// or be discarded.
     fn handle_message(&mut self, message: ServerMessage) {
+        // Most messages wait while the link checks whether the cluster has lost data.
         let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
         self.send_window.received(number, &what, self.now);
 
         let is_leaving =
             matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Leaving { .. });
         if is_leaving && !self.is_needed_while_leaving(number, &what) {
-            // The watch's later events would move its cursor past the message that it has missed.
-            // Marking it as not requested discards those too.
+            // The message is discarded. If it belongs to a watch, the later events of that watch
+            // would move its resume position past this message. `disconnected` marks the watch as
+            // not requested, so that those are discarded too.
             if let Some(watch) = self.watches.get_mut(&number) {
                 watch.disconnected();
             }
@@ -478,10 +485,12 @@ impl Link {
         if self.admin_requests.contains_key(&number) {
             return self.handle_admin_response(number, what);
         }
-        // A page whose request has timed out keeps its place in the window until it arrives.
+        // If this is a page of a scan whose request has timed out, its place in the window of pages
+        // becomes free only now.
         if !self.pending.contains_key(&number) {
             self.pages.answered_late(number);
         }
+        // A request that was sent behind a refused one is sent again, so its response is ignored.
         if self.discard_if_superseded(number) {
             return;
         }
@@ -531,7 +540,7 @@ impl Link {
             | ServerPayload::Progress(_) => {
                 self.watches.get(&number).is_some_and(LinkWatch::is_requested)
             }
-            // The holder must stop as early as possible.
+            // The holder of the claim must stop as early as possible.
             ServerPayload::ClaimRemoved => true,
             _ => self.is_sessionless(number),
         }
@@ -612,8 +621,10 @@ const IDLE_TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of pending requests, and their total size.
 const PENDING_MAX: usize = 8_192;
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// The longest wait for a response from a member, apart from the slack for slow commits.
+/// The longest wait for a response from a member, before the extra time that `liveness` allows for
+/// slow commits.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The reason for leaving a member that has said that it cannot serve this client. It also marks
-/// that case for the dialer, so it is used even if `Link::rejection` has a more exact text.
+/// The reason for leaving a member that has said that it cannot serve this client.
+/// `was_turned_away` recognizes that case by this text, so it is stored even if `Link::rejection`
+/// has a more exact one.
 const CANNOT_SERVE: &str = "it has no leader";

@@ -85,10 +85,12 @@ impl PageWindow {
         }
     }
 
-    /// Records the size of a page. A large one shrinks the window at once; small ones widen it
-    /// gradually, unless they are only the remainder of a scan with larger pages.
+    /// Records the size of a page. A large one raises the expected size at once, so that fewer
+    /// pages are in flight. A small one lowers it by at most a quarter, and not at all if it is
+    /// only the last page of a longer scan (`is_remainder`).
     pub(super) fn record(&mut self, bytes: usize, is_remainder: bool) {
-        // The first page of a session's scan bypasses the window, and must not size an empty one.
+        // With nothing in flight, this page has bypassed the window, as the first page of a
+        // session's scan does. Its size must not become the estimate for later scans.
         if !self.in_flight.is_empty() {
             let expected = self.expected_bytes();
             let least = if is_remainder { expected } else { expected / 4 * 3 };

@@ -49,12 +49,14 @@ impl Link {
                 pending.refusals = 0;
                 self.retry_later(number, &error, RETRY_DELAY_MAX);
             }
-            // The link has caused the burst: the application made these requests over time.
+            // A request that has waited in the link (`is_delayed`) has reached the member in a
+            // burst that the application did not cause, so the link retries it. So it does for a
+            // write that has timed out, which must not be dropped.
             Disposition::Retry if pending.is_delayed || pending.timeout_reported => {
                 let delay = error.retry_after().unwrap_or(RETRY_DELAY);
                 match pending.operation.session() {
                     Some(_) => self.retry_later(number, &error, delay),
-                    // Only the requests of a session are paced.
+                    // The link retries only the requests of a session, whose rate it can limit.
                     None => self.report_refusal(number, error),
                 }
             }
@@ -119,8 +121,8 @@ impl Link {
         }
     }
 
-    /// Withholds a session's writes that follow a rejected one. Only a close is kept, and takes the
-    /// freed sequence number.
+    /// Withholds a session's writes that follow a rejected one. A close is not withheld: it is sent
+    /// with the sequence number that the rejected write has freed.
     fn withhold(&mut self, session: SessionId, freed_seq: u64) {
         let mut behind = Vec::new();
         let mut close = None;

@@ -62,7 +62,9 @@ impl Pending {
     /// Returns whether the request may be sent to another member after it has reached one.
     pub(super) fn is_repeatable(&self) -> bool {
         match &self.operation {
-            // A retry with the same secret could move the session that it has opened.
+            // A retry needs a new secret, which is impossible if the application has chosen it.
+            // With the same secret, a delayed copy of the first attempt could move the session back
+            // to the old member.
             Operation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
             Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
             Operation::Request(_) => self.operation.sequence().is_some(),
@@ -88,8 +90,9 @@ impl Operation {
         }
     }
 
-    /// Returns the kind of page that this reads, if it may be overtaken. The first page of a
-    /// session's scan may not, because it places the snapshot among the session's requests.
+    /// Returns the kind of page that this reads, if it is a page of a scan that may wait while
+    /// later requests are sent. The first page of a session's scan must not wait, because it takes
+    /// the snapshot, which must not include the session's later writes.
     fn page(&self) -> Option<PageKind> {
         let Self::Read(Read { caller, op: ReadOp::Scan { snapshot, .. }, .. }) = self else {
             return None;
@@ -114,7 +117,8 @@ impl Link {
     /// Checks and accepts any request other than a read.
     pub(super) fn submit_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
         self.check_request_version(&request)?;
-        // The handles acknowledge all that they have seen, which may be more than is safe here.
+        // The handles acknowledge every write that has had a result, even a timeout. That may
+        // include the reply that an earlier, unanswered write still needs, so the link lowers it.
         if let Request::KeepAlive { session, acked, .. }
         | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
         | Request::CloseSession { seq: Seq { session, acked, .. } } = &mut request
@@ -219,6 +223,8 @@ impl Link {
             4.. => Release::V0_5,
         };
         if needed > known {
+            // `held_back_by` would list the members that run an earlier release, which a client
+            // does not know.
             return Err(SubmitError::NeedsRelease { needed, held_back_by: [].into() });
         }
         Ok(())
@@ -230,11 +236,13 @@ impl Link {
             let max = PENDING_MAX as u64;
             return Err(SubmitError::Overloaded { what: "requests in flight", max });
         }
+        // The first transaction is always admitted, and `check_txn` has limited its size.
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
             let max = PENDING_BYTES_MAX as u64;
             return Err(SubmitError::Overloaded { what: "bytes in flight", max });
         }
 
+        // After a refusal, a session's requests wait in a backlog, and are sent at a limited rate.
         let is_throttled = match operation.session() {
             Some(session) => self.join_backlog(session),
             None => false,
@@ -310,7 +318,8 @@ impl Link {
                 let Some(secret) = secret else { return };
                 ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
-            // The attach would overtake a waiting close, whose epoch would then be outdated.
+            // The attach waits for a pending close of its session. It would otherwise overtake that
+            // close, whose epoch would then be outdated.
             Operation::Request(Request::Attach { session, .. })
                 if self.sessions.get(&session).is_some_and(|own| own.close_request.is_some()) =>
             {
@@ -319,7 +328,8 @@ impl Link {
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_over(number, session, secret, epoch);
             }
-            // Rule 7: closing a session discards its retained replies.
+            // Rule 7: a close waits until all earlier writes are answered, because it discards the
+            // session's retained replies.
             Operation::Request(Request::CloseSession { seq })
                 if self.first_write_of(seq.session) != Some(number)
                     && !Mutant::ClosesFirst.active() =>
@@ -496,6 +506,7 @@ impl Link {
             // Unlike a timeout, this error tells the caller that the write has had no effect.
             Operation::Request(_) => RequestError::NoLeader,
         };
+        // A page that is still on its way keeps its place among the pages in flight.
         let awaits_page = self.send_window.has_sent(number) && pending.operation.page().is_some();
         self.fail_request(number, error);
         if awaits_page {
@@ -547,7 +558,7 @@ impl Link {
             let has_ended = cause != Detach::Moved;
             self.emit(match pending.operation {
                 Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
-                // The close has achieved its purpose.
+                // The session has ended, which is what the close has asked for.
                 Operation::Request(Request::CloseSession { .. }) if has_ended => {
                     Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
                 }
@@ -569,7 +580,8 @@ impl Link {
 
     /// Returns whether a caller is still waiting for a response.
     pub(crate) fn has_waiting_caller(&self) -> bool {
-        // The caller of a request without a timeout keeps a handle for as long as it waits.
+        // A request without a timeout does not count. Its caller keeps a handle for as long as it
+        // waits, and that keeps the client running.
         !self.admin_requests.is_empty()
             || !self.arming_watches.is_empty()
             || self.pending.values().any(|pending| pending.has_timeout && !pending.timeout_reported)

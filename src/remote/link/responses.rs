@@ -40,7 +40,8 @@ impl Link {
                 self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
             }
             (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
-                // The session's state is reported next, or on the next connection.
+                // The member may only have detached the session, so the read waits. A later
+                // message, or the next connection, either ends the session or attaches it again.
                 self.mark_for_resend(number);
             }
             (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
@@ -95,8 +96,8 @@ impl Link {
         self.note_zxid(zxid);
         let Some(pending) = self.remove_request(number) else { return };
         let Some((session, seq)) = pending.operation.sequence() else { return };
-        // A later attachment with a lower sequence number then proves that the cluster was rolled
-        // back.
+        // Remember the write. If a later attachment reports a lower last sequence number, the
+        // cluster has lost it, which proves a rollback.
         if result.is_ok() {
             if let Some(state) = self.sessions.get_mut(&session) {
                 state.applied_seq = state.applied_seq.max(seq);
@@ -122,6 +123,8 @@ impl Link {
     /// Handles the result of a read that has no equivalent in a transaction, such as a probe or a
     /// page of a scan.
     pub(super) fn handle_found(&mut self, number: u64, zxid: Zxid, outcome: ReadOutcome) {
+        // A probe is the link's own linearizable read. Its zxid also shows whether the cluster has
+        // lost changes that this client has seen.
         if self.finish_probe(number) {
             return self.finish_rollback_check(zxid);
         }
@@ -137,8 +140,8 @@ impl Link {
             let is_remainder = is_later && page.head.resume.is_none();
             self.pages.record(page.children_bytes(), is_remainder);
         }
-        // The link needs the TTL to renew a lease that an earlier holder of the session has
-        // created.
+        // The session may have been taken over with leases that its previous client has created.
+        // The link learns their TTLs here, which it needs to renew them.
         if let ReadOutcome::Lease(stat) = &outcome {
             if let Some(session) = read.caller.session() {
                 self.learn_lease(session, stat.lease, stat.ttl);

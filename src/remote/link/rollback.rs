@@ -21,7 +21,8 @@ pub(super) struct RollbackCheck {
 }
 
 impl Link {
-    /// Starts the check if the member that has just reported `zxid` needs one.
+    /// Starts the check if the member's `zxid` is older than one that this client has seen. The
+    /// *probe* is the linearizable read.
     pub(super) fn check_for_rollback(&mut self, zxid: Zxid) {
         if zxid < self.seen_zxid {
             self.rollback_check = Some(RollbackCheck::default());
@@ -55,7 +56,8 @@ impl Link {
     /// Ends the check, if there is one, with the zxid of a linearizable read.
     pub(super) fn finish_rollback_check(&mut self, zxid: Zxid) {
         let Some(check) = self.rollback_check.take() else { return };
-        // Such a read reflects everything that was committed before it was sent.
+        // Such a read reflects everything that was committed before it was sent, so a lower zxid
+        // proves that changes were lost.
         if zxid < self.seen_zxid {
             self.seen_zxid = zxid;
             self.end_rolled_back();

@@ -90,8 +90,9 @@ impl LinkSession {
         self.is_attached
     }
 
-    /// Returns the epoch that the handles see. It is the last that this link can use, so the next
-    /// holder's attachment supersedes all of this link's.
+    /// Returns the epoch that the handles see, and put into the session's key. It is the highest
+    /// epoch of this holder, so a takeover with that key supersedes all attachments of this link,
+    /// even later ones.
     pub(super) fn reported_epoch(&self) -> u64 {
         last_epoch_of(holder(self.epoch))
     }
@@ -146,6 +147,7 @@ impl Link {
             return self.end_session(session, Detach::Moved);
         }
         if Mutant::TakenBack.active() {
+            // This jumps to a later holder, and so takes the session back from another client.
             next += 1 << 40;
         }
         let number = self.next_number();
@@ -169,20 +171,22 @@ impl Link {
             self.begin_attempt(number, Purpose::TakeOver(session), secret);
             self.attach(number, session, secret, tried + 1);
         } else {
-            // The epoch of a new holder is far above the key's, so the cluster would accept it even
-            // if the key was outdated. This request always fails, and reports the current epoch.
+            // The key must be checked first. The epoch of a new holder is far above the key's, so
+            // the cluster would accept it even if the key was outdated. An attach with the lowest
+            // epoch always fails, and its error reports the current epoch.
             self.begin_attempt(number, Purpose::CheckKey { session, epoch }, secret);
             self.attach(number, session, secret, FIRST_EPOCH);
         }
     }
 
-    /// Returns the latest epoch of a takeover of `session`, if its holder follows that of `epoch`.
+    /// Returns the epoch of the latest attempt to take over `session`, if the holder in that epoch
+    /// is higher than the holder in `epoch`.
     fn takeover_epoch(&self, session: SessionId, epoch: u64) -> Option<u64> {
         let tried = self.takeovers.get(&session)?.epoch;
         (holder(tried) > holder(epoch)).then_some(tried)
     }
 
-    /// Sends the call `number` again, with a holder that follows that of `epoch`.
+    /// Sends the call `number` again, with a holder that is higher than the holder in `epoch`.
     fn continue_as_new_holder(&mut self, number: u64, session: SessionId, epoch: u64) {
         if self.takeover_epoch(session, epoch).is_none() {
             // Another client may be taking the session over concurrently. A random offset makes it
@@ -193,7 +197,8 @@ impl Link {
                 None => 0,
             };
             let next = holder(epoch) + 1 + u64::from(offset);
-            // The epoch would wrap around, and the key would be checked again and again.
+            // The holders are used up. The epoch would wrap around, and the key would be checked
+            // again and again.
             if next > holder(u64::MAX) {
                 return self.fail_request(number, OpError::Moved { session, epoch }.into());
             }
@@ -243,10 +248,13 @@ impl Link {
             if let Some(own_lease) = state.leases.get_mut(&None) {
                 own_lease.attached(requested_at, ttl);
             }
+            // The renewal reaches the handles only once the member has checked that the session's
+            // claims still exist.
             self.mark_claims_unchecked(session);
             self.report_renewal(session, None, until);
-            // A call has repeated the secret of this session. A member before 0.6 then makes no new
-            // holder, although the earlier handle may have writes in flight.
+            // A pending call here is an open that has repeated the secret of this session. A member
+            // before 0.6 then makes no new holder, although the earlier handle may have writes in
+            // flight. The link therefore turns the call into a takeover.
             if let Some(call) = self.pending.get_mut(&number) {
                 let identities = Identities::none();
                 let attach = Request::Attach { session, secret, epoch, identities };
@@ -276,6 +284,7 @@ impl Link {
 
         self.send_short_ttl(session);
         self.send_due_keep_alives(session);
+        // This registers the session's watches and claims with the member.
         self.arm_all_of(session);
         self.send_all_of(session);
     }

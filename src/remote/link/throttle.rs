@@ -4,7 +4,8 @@
 //! limit. The link then sends them again at an even rate. Each refusal lowers that rate, and time
 //! without one raises it.
 //!
-//! A refusal costs two round trips in which nothing is accepted, so the pace must provoke few.
+//! A refusal costs two round trips in which nothing is accepted, so the pace should cause few
+//! refusals.
 //!
 //! The *backlog* is the session's requests that wait in the link, and the *pace* is the rate at
 //! which they are sent.
@@ -42,8 +43,8 @@ struct RateLimit {
 }
 
 impl Throttle {
-    /// Returns the throttle that follows the refusal `error`. It is slower than `earlier`, if there
-    /// was one.
+    /// Returns the throttle that follows the refusal `error`. `earlier` is the throttle under which
+    /// the refused request was sent, if any.
     fn after(error: &SubmitError, earlier: Option<Self>, due_at: Duration) -> Self {
         let (per_second, limit) = match *error {
             SubmitError::RateLimited { what, max, .. } => {
@@ -121,8 +122,8 @@ impl Link {
     ) {
         let names_limit = matches!(error, SubmitError::RateLimited { .. });
         let throttle = match self.throttles.get(&session).copied() {
-            // The request was sent directly, after the backlog, so the pace is not at fault. It is
-            // kept, unless it was chosen for the other kind of refusal.
+            // The request was sent directly, after the backlog, so the pace is not at fault. The
+            // pace is kept if both refusals have named a rate limit, or neither has.
             Some(earlier)
                 if refused > earlier.last_paced && names_limit == earlier.limit.is_some() =>
             {
@@ -185,7 +186,8 @@ impl Link {
     fn send_batch(&mut self, session: SessionId) {
         // The throttle is taken out meanwhile, because it would make `send_request` do nothing.
         let Some(mut throttle) = self.throttles.remove(&session) else { return };
-        // A superseded request is sent again only after its response, and none may overtake it.
+        // A *superseded* request is in flight behind a refused one. It is sent again only after its
+        // response has arrived, and no later request may overtake it.
         if !self.may_send() || self.requests_of(session).any(|(_, pending)| pending.is_superseded) {
             throttle.due_at = self.now.saturating_add(PAUSE);
             self.throttles.insert(session, throttle);
@@ -199,14 +201,16 @@ impl Link {
             self.requests_of(session).find_map(|(_, pending)| pending.operation.sequence());
         let count = throttle.take_batch(waiting.len(), self.now);
         for &number in &waiting[..count] {
-            // The member retains only a limited number of unacknowledged replies. With the
-            // acknowledgement from the time of its call, the write could be refused again.
+            // The member retains only a limited number of unacknowledged replies. The write
+            // therefore acknowledges all that have arrived by now. With the older acknowledgement
+            // from the time of its call, it could be refused again.
             if let (Some((_, oldest)), Some(seq)) = (oldest, self.seq_mut(number)) {
                 seq.acked = seq.acked.max(oldest.saturating_sub(1));
             }
             self.send_request(number);
             throttle.last_paced = number;
         }
+        // If a close waits in the backlog, the handles no longer renew the session.
         self.keep_alive_until_close(session);
         self.throttles.insert(session, throttle);
     }
@@ -233,6 +237,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(5);
 const LAG_MAX: Duration = Duration::from_millis(100);
 /// The time after which a session that could not send is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The time after a backlog in which a refusal is attributed to it. The last batch may be sent
-/// before the refusal of the first arrives, and it leaves the member's token bucket empty.
+/// The time for which a throttle is kept after its backlog has ended, so that a late refusal is
+/// still retried. The last batch may be sent before the refusal of the first arrives, and it uses
+/// up the member's allowance for bursts.
 const KEPT_AFTER_BACKLOG: Duration = Duration::from_secs(2);

@@ -43,14 +43,15 @@ pub(super) struct LinkWatch {
     znodes: Vec<ZnodeEntry>,
     /// The events of a transaction whose last part has not arrived.
     first_events: Vec<Event>,
-    /// The data that was delivered last, if the member may send the next as edits to it.
+    /// The data that was delivered last, if the member may send the next value as *edits*: only the
+    /// lines that differ from this data.
     base: Option<Base>,
     /// Whether the watch was requested from the current member.
     pub(super) is_requested: bool,
     /// Whether that request still waits in the link. Credit and requests for progress wait too,
     /// because the member ignores them for a watch that it does not have.
     is_unsent: bool,
-    /// Whether the registration was reported to the application.
+    /// Whether any member has confirmed the registration, and the application was told.
     pub(super) is_established: bool,
     /// The zxid and lineage up to which all events were delivered.
     cursor: Option<(Zxid, Lineage)>,
@@ -103,7 +104,7 @@ impl LinkWatch {
     /// member has no credit, so it gets all of the application's, except during a replay.
     fn target_credit(&self) -> u32 {
         if self.content.is_some() {
-            // A follower consumes its events at once.
+            // A follower consumes its events at once, so it needs no limit.
             return u32::MAX;
         }
         if !self.is_replaying {
@@ -117,8 +118,9 @@ impl LinkWatch {
         self.is_requested
     }
 
-    /// Handles the end of the connection. After a failed replay, the next one has less credit. A
-    /// follower's credit cannot be limited, so the follower is loaded again instead.
+    /// Handles the end of the connection. If it ends during a replay, that replay has *failed*.
+    /// After a failed replay, the next one has less credit. A follower's credit cannot be limited,
+    /// so after repeated failures it is loaded again instead.
     pub(super) fn connection_lost(&mut self) {
         if self.is_requested && self.is_replaying {
             self.failed_replays = FAILED_REPLAYS_MAX.min(self.failed_replays + 1);
@@ -141,8 +143,8 @@ impl LinkWatch {
     fn start_request(&mut self, seen: Zxid) -> ClientPayload {
         self.is_requested = true;
         self.is_unsent = true;
-        // A new watch that starts in the past replays too. That matters only if its credit exceeds
-        // the limit of a replay.
+        // A resumed watch replays events from the history, and so does a new one that starts in the
+        // past. The new one is marked only if `REPLAY_CREDIT_MAX` would lower its credit.
         let has_large_credit = self.watch.credit > REPLAY_CREDIT_MAX;
         self.is_replaying = self.is_established || (self.watch.from.is_some() && has_large_credit);
         self.granted = self.target_credit();
@@ -258,8 +260,8 @@ impl Link {
             }
         }
 
-        // Requests are held back even while the watch waits for its session. A watch without credit
-        // could never catch up, so it holds back nothing.
+        // An established watch lags from now on, even if it must first wait for its session to be
+        // attached. A watch without credit could never catch up, so it holds back nothing.
         let lags = state.is_established && state.target_credit() > 0;
         if lags {
             self.lagging_watches.insert(number);
@@ -294,7 +296,8 @@ impl Link {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         let was_loading = watch.needs_content();
         watch.content = Some(Load::Pending);
-        // In the other cases, the next request or the current transfer brings the content anyway.
+        // A watch that is not requested gets the content with its next request, and one that is
+        // loading gets it from the current transfer.
         if !was_loading && watch.is_requested {
             self.lagging_watches.insert(number);
             self.reloads.push(number);
@@ -372,7 +375,8 @@ impl Link {
         state.cursor.get_or_insert((state.watch.from.unwrap_or(zxid), lineage));
         if !state.is_established {
             state.is_established = true;
-            // An older member cannot check a claim, so an established watch has to do.
+            // A claim gets here only if the member is too old to check it. The claim then counts as
+            // present once its watch is registered.
             if state.claim.is_some() {
                 self.claim_updates.push_back((WatchId(number), ClaimStatus::Present));
             }
@@ -449,7 +453,8 @@ impl Link {
         state.granted = state.granted.saturating_sub(count);
         state.advance_cursor(zxid, lineage);
         state.catch_up_events_left = state.catch_up_events_left.saturating_sub(count);
-        // A watch that has needed its whole buffer may never catch up with the load.
+        // A watch that has used up its credit, or has replayed as many events as its buffer holds,
+        // may never catch up with the load. It then stops holding back requests.
         let is_full = state.watch.credit == 0 || state.catch_up_events_left == 0;
         let has_fired = state.watch.once;
 
@@ -480,7 +485,8 @@ impl Link {
 
         // The link also asks for notifications of its own, which the application must not see.
         let is_wanted = state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
-        // This may be the response to an earlier request, in which case another one follows.
+        // A notification below the wanted zxid answers an earlier request. The wish then stays, and
+        // another notification follows.
         state.wanted_progress.take_if(|wanted| *wanted <= zxid);
         state.is_replaying = false;
         state.failed_replays = 0;
@@ -559,8 +565,8 @@ impl Link {
             // Another member would limit the rate just as this one does.
             SubmitError::RateLimited { .. } if state.is_established => {
                 self.watches_to_retry.push(number);
-                // If this stands for a claim, its session's renewals do not wait for the retry.
-                // With many claims, that could take longer than the lease.
+                // If the watch stands for a claim, its session's renewals are no longer withheld
+                // from the handles. With many claims, the retries could take longer than the lease.
                 self.release_renewals(number);
             }
             SubmitError::Compacted { resume_at, .. } if state.is_established => {
@@ -601,7 +607,8 @@ impl Link {
         self.grant_if_missing(number, u32::MAX);
     }
 
-    /// Like [`top_up_credit`](Self::top_up_credit), but already if `least` events are missing.
+    /// Like [`top_up_credit`](Self::top_up_credit), but also grants credit as soon as the member
+    /// has `least` less than it should.
     fn grant_if_missing(&mut self, number: u64, least: u32) {
         let Some(state) = self.watches.get_mut(&number) else { return };
         if !state.is_requested || state.is_unsent {

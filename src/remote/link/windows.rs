@@ -30,8 +30,9 @@ use crate::{
 pub(super) struct SendWindow {
     /// The requests that wait for room. Their flows take turns.
     waiting: FairQueue<ClientMessage>,
-    /// The watches that start when the member gets them. They go before all that are `waiting`,
-    /// because they would miss the changes of a later write that passed them.
+    /// The watches that report only the changes after the member has received them. They go before
+    /// all requests in `waiting`, because they would miss the changes of a later write that passed
+    /// them.
     new_watches: VecDeque<ClientMessage>,
     /// The requests in flight, by number. A request stays until its response arrives, even if it
     /// has timed out.
@@ -136,8 +137,9 @@ impl SendWindow {
         if has_room || Mutant::LinkSendsAll.active() {
             return Admission::Take;
         }
-        // The requests in flight may be waiting for their own flow's backlog at the member, so a
-        // flow with little in flight may exceed the window.
+        // The window may be full of one busy flow's requests, which wait at the member. That must
+        // not block the other flows, so a *light* flow, which has little in flight, may exceed the
+        // window.
         let is_light = self.counts.get(&flow).is_none_or(|own| *own < LIGHT_COUNT_MAX);
         if is_light && count < COUNT_MAX && bytes <= LIGHT_BYTES_MAX {
             Admission::Take
@@ -163,9 +165,11 @@ impl SendWindow {
 impl Link {
     /// Returns the next message to send. Only the requests of the application wait for the window.
     pub(super) fn next_message(&mut self) -> Option<ClientMessage> {
+        // The window shrinks with the shortest TTL, so that a keep-alive waits behind it for only a
+        // fraction of that TTL.
         self.send_window.throughput.expire(self.now, QueueTime::for_ttl(self.ttl_min));
         if self.send_window.lists == 0 && self.send_window.waiting.is_empty() {
-            // The next lists may be of other znodes.
+            // The measured size is forgotten, because the next lists may be of other znodes.
             self.send_window.list_bytes = None;
         }
 
@@ -186,6 +190,7 @@ impl Link {
     /// move to the queues of the window.
     fn next_from_outbox(&mut self) -> Option<ClientMessage> {
         while let Some(message) = self.outbox.pop_front() {
+            // Keep-alives, attaches and control messages bypass the window.
             if message.what.traffic() != Traffic::Windowed {
                 return Some(message);
             }
@@ -257,7 +262,8 @@ impl Link {
         if matches!(message.what, ClientPayload::Watch { .. }) {
             self.watch_sent(number);
         }
-        // The session's TTL and the timeout of the attempt count from now, and not from the wait.
+        // The TTL of a new session and the timeout of its opening count from now, and leave out the
+        // wait for the window.
         if let ClientPayload::Request(Request::OpenSession { secret, .. }) = message.what {
             self.begin_opening(number, secret);
         }
@@ -294,8 +300,8 @@ impl Link {
     }
 
     /// Returns the flow and the approximate size of a windowed request, or `None` if no caller
-    /// waits for it. A list counts with its response, which later responses cannot pass on the
-    /// member.
+    /// waits for it. The size of a list includes its expected response, because the member sends no
+    /// later response before that one.
     fn flow_and_size(&self, message: &ClientMessage) -> Option<(Flow, u64)> {
         let (flow, bytes) = match &message.what {
             ClientPayload::Watch { watch, .. } => {
@@ -360,7 +366,7 @@ const COUNT_MAX: usize = UNANSWERED_MAX - URGENT_RESERVE;
 /// The room for the requests that bypass the window, such as pings and attachments. A member stops
 /// reading at `UNANSWERED_MAX`, and would then miss keep-alives.
 const URGENT_RESERVE: usize = 32;
-/// The number of requests in flight from which only light flows may add to them.
+/// The number of requests in flight at which only light flows may send more.
 const SHARED_COUNT_MAX: usize = COUNT_MAX - LIGHT_FLOWS * LIGHT_COUNT_MAX;
 /// The number of light flows that find room while busy ones fill the rest of the window.
 const LIGHT_FLOWS: usize = 24;

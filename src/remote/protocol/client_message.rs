@@ -51,11 +51,12 @@ pub(crate) enum ClientPayload {
         content: bool,
         /// Whether the client takes the events of a transaction in several messages.
         in_parts: bool,
-        /// Whether the watch guards a claim (the znode of a lock), so that its messages overtake
-        /// data. This stands in for [`Claim`](Self::Claim) if the client or the member has version
-        /// 4.
+        /// Whether the watch guards a claim (the znode of a lock), so that the member sends its
+        /// messages ahead of large responses. This stands in for [`Claim`](Self::Claim) if the
+        /// client or the member has version 4 of the protocol (release 0.5).
         is_claim: bool,
-        /// Whether the client takes new data as edits to that of the previous event.
+        /// Whether the member may send only the lines that have changed since the previous event,
+        /// in place of the whole data.
         takes_edits: bool,
     },
     /// Checks a claim, and tracks it until [`Unwatch`](Self::Unwatch).
@@ -63,7 +64,8 @@ pub(crate) enum ClientPayload {
     /// Allows data to be sent until the frames of the connection have this many bytes in all. Has
     /// no response.
     WindowEnd(u64),
-    /// Makes the later keep-alives of a session ask for a short TTL. Has no response.
+    /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum. Has no
+    /// response.
     Shorten {
         session: SessionId,
         epoch: u64,
@@ -243,7 +245,8 @@ fn request_to_record(request: &Request) -> client_message_record::Kind {
         Request::Remove(id) => member_record(*id, codes::REMOVE),
         Request::ForceRemove(id) => member_record(*id, codes::FORCE_REMOVE),
         Request::FinishUpgrade => Record::FinishUpgrade(true),
-        // `Link` refuses these. Members reject change 0 as malformed.
+        // These are never sent, because `Link` refuses them. The default record has the change code
+        // 0, which a member would reject as malformed.
         Request::SetLimits(_) | Request::Demote(_) => Record::Member(Default::default()),
     }
 }
@@ -323,10 +326,12 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
             list: Some(list_to_record(&list)),
             snapshot: snapshot.map(snapshot_to_record),
         }),
-        // A view cannot leave the member's process, so `Link` refuses that read.
+        // `View` is listed only to make the match complete. A view cannot leave the member's
+        // process, so `Link` refuses that read.
         ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
     };
-    // A waiter for a lock names its own znode, so that the member can shorten the listing.
+    // A waiter for a lock names its own znode, so that the member can leave out the parts of the
+    // lock's queue that this waiter does not need.
     let contender = read.op.list().and_then(|list| list.range.contender()).map(text_to_bytes);
     proto::ReadAsk {
         session: session_number(&read.caller),

@@ -125,8 +125,9 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
         },
         SubmitError::DiskFull => record(refused::DISK_FULL, 0, 0, 0),
         SubmitError::DiskHangs { waited } => record(refused::DISK_HANGS, as_micros(*waited), 0, 0),
-        // A conflict has no code of its own. Like a quarantine, it concerns only this member, and
-        // this code makes clients of all releases try another.
+        // A conflict (a peer has another history under the same cluster name) has no code of its
+        // own. Like a quarantine (this member's state has diverged), it concerns only this member,
+        // and this code makes clients of all releases try another.
         SubmitError::Quarantined | SubmitError::Conflict { .. } => {
             record(refused::QUARANTINED, 0, 0, 0)
         }

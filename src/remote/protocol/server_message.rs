@@ -64,7 +64,7 @@ pub(crate) enum ServerPayload {
     RenewedFor(Duration),
     /// The response to the request to track a claim.
     ClaimChecked(ClaimStatus),
-    /// A claim that was present has been removed. This precedes all later confirmations.
+    /// A claim that was present has been removed. No later `Renewed` overtakes this message.
     ClaimRemoved,
     /// An additional lease of an attached session has ended.
     LeaseEnded { session: SessionId, lease: LeaseId },
@@ -72,7 +72,7 @@ pub(crate) enum ServerPayload {
     Detached { session: SessionId, epoch: u64, cause: Detach },
     /// The events of one transaction for a watch, or the last part of them.
     Events { zxid: Zxid, events: EventList },
-    /// Events of a transaction that the next message of the watch continues.
+    /// A part of a transaction's events. The next message of the watch has more of them.
     FirstEvents { zxid: Zxid, events: EventList },
     /// The only event of a transaction, with the changed lines in place of its data (see `edits`).
     EditedEvent {
@@ -500,7 +500,8 @@ fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
             Some(after) => Some(Box::new(content_from_record(after)?)),
             None => None,
         },
-        // The ACLs only decide on the member which watches may see the event.
+        // The ACLs are not sent. Only the member needs them, to decide which watches may see the
+        // event.
         acl: None,
         acl_above: None,
     })

@@ -55,7 +55,8 @@ pub(crate) struct Backlog {
     claim_watches: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
-    /// The zxid of the last list of events that several watches share.
+    /// The zxid of the last queued list of events that several watches share. Its memory beyond the
+    /// data is counted only once.
     last_shared: Option<Zxid>,
     /// The part of `event_bytes` that is in large messages, by transaction.
     large_event_bytes: BTreeMap<Zxid, usize>,
@@ -163,7 +164,8 @@ impl Backlog {
         } else if is_result && (follows_value || (may_reorder && is_large_value(&message.what))) {
             self.push_value(message, session);
         } else {
-            // An event or a notice must not overtake the earlier responses of its own session.
+            // An event, or the end of a session or lease, must not overtake the earlier responses
+            // of its own session.
             if follows_value {
                 if let Some(session) = session {
                     self.order_values_of(session);
@@ -201,8 +203,8 @@ impl Backlog {
         !self.control.is_empty() || (has_data && self.has_room())
     }
 
-    /// Returns whether more requests may be read. Waiting events do not count, because keep-alives
-    /// arrive behind the requests.
+    /// Returns whether more requests may be read. Queued events do not pause the reading, because
+    /// that would also hold up the client's keep-alives.
     pub(crate) fn takes_more(&self) -> bool {
         // Keep-alives are not counted, so the length of `control` limits their confirmations.
         self.unanswered < UNANSWERED_MAX
@@ -229,8 +231,8 @@ impl Backlog {
 
     /// Returns whether the client's window allows more data to be sent.
     fn has_room(&self) -> bool {
-        // While unanswered requests stop the reading, the next end of the window is not read
-        // either, so their responses would wait for ever.
+        // The window is ignored while unanswered requests stop the reading. The client's next
+        // `WindowEnd` is not read then either, so their responses would wait for ever.
         self.window_end.is_none_or(|end| self.sent_bytes < end) || self.unanswered >= UNANSWERED_MAX
     }
 
@@ -268,8 +270,10 @@ impl Backlog {
             is_counted = self.last_shared == Some(zxid);
             self.last_shared = Some(zxid);
         }
-        // The memory beyond the data is mostly that of the paths. For a client that takes no parts,
-        // no transaction is exempt, so this share is capped to let a large deletion through.
+        // The overhead is the memory beyond the data, mostly that of the paths.
+        // `has_too_many_events` exempts the largest transaction only for a client that takes parts.
+        // For any other client the overhead is capped, so that the deletion of a large subtree does
+        // not close the connection.
         let overhead_max = if self.takes_parts { usize::MAX } else { EVENT_BYTES_MAX / 8 };
         let overhead = if is_counted { 0 } else { events.other_bytes().min(overhead_max) };
         let bytes = events.data_bytes() + overhead;
@@ -320,8 +324,9 @@ impl Backlog {
         self.ordered_sent += 1;
 
         if let ServerPayload::Events { zxid, events } = &what {
-            // Routing and encoding a small message takes several times as long as its events and
-            // bytes, so the budget of the turn is charged for the message too.
+            // The budget of the turn is charged for the message itself, at the cost of one change
+            // of the tree. Routing and encoding a small message takes several times as long as is
+            // charged for its events and bytes.
             cost::count(Unit::Change, 1);
             self.discharge(*zxid, bytes);
             if let Some(what) = self.edits.encode(number, events) {
@@ -329,8 +334,8 @@ impl Backlog {
             }
         }
         if let ServerPayload::Content { zxid, nodes, .. } = &what {
-            // The empty last chunk that follows a large value must not replace it as the base of
-            // edits.
+            // The initial content of a watch is the data that its first edits (changed lines) refer
+            // to. The empty last chunk that follows a large value must not replace that data.
             if !nodes.is_empty() {
                 self.edits.replace(number, Base::of_content(*zxid, nodes));
             }
@@ -356,7 +361,8 @@ impl Backlog {
                 self.values_of.insert(session, count);
             }
         }
-        // The value itself counts once. The messages in `ordered` then get as many bytes.
+        // The next value waits for twice the size of this one: once for this value itself, and once
+        // for the equal share of `ordered`.
         self.next_value_from = self.sent_bytes + 2 * value_bytes(&message.what) as u64;
         Some(message)
     }
@@ -429,7 +435,7 @@ const EVENT_BYTES_MAX: usize = 32 << 20;
 /// would slow down the usual ones.
 const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
 /// The size from which a value may be overtaken. Even `UNANSWERED_MAX` smaller values take only
-/// about 3 s on the slowest supported link.
+/// about 3 s at 10 Mbit/s, the slowest link for which flow control gives guarantees.
 const VALUE_BYTES_MIN: usize = 4 << 10;
 /// The size after which the events of a transaction continue in another message.
 const PART_BYTES: usize = 128 << 10;

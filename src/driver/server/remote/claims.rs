@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct RemoteClaim {
     /// The node's id for the claim. Claims and watches share their ids and their routes.
     pub(super) id: WatchId,
-    /// Set if the client has asked for a watch, and so expects an event about this claim.
+    /// The claim, if the client has asked for a watch on it, and so expects an event with its path.
     watched: Option<Claim>,
 }
 
@@ -64,6 +64,7 @@ impl RemoteServer {
             return self.send(id, number, ServerPayload::Refused(error));
         }
         let view = node.view();
+        // `Armed` confirms the registration of a watch.
         self.send(id, number, ServerPayload::Armed { zxid: view.zxid(), lineage: view.lineage() });
         if status == ClaimStatus::Removed {
             self.send_deletion(id, number, claim, node.zxid());
@@ -74,8 +75,8 @@ impl RemoteServer {
     /// claim has ended.
     pub(super) fn report_claim_progress(&mut self, id: ConnectionId, number: u64, node: &Node) {
         let claim = self.clients.get(&id).and_then(|client| client.claims.get(&number));
-        // This message makes the client report its renewals again, so it must not overtake the
-        // notice of a removal.
+        // After a failover, such a client trusts renewals again once it has this message. The
+        // message must therefore not overtake the report of a removal.
         if claim.is_some_and(|claim| node.tracks_claim(claim.id)) {
             self.send(id, number, ServerPayload::Progress(node.zxid()));
         }
@@ -110,7 +111,8 @@ impl RemoteServer {
             zxid,
             kind: EventKind::Deleted,
             path: claim.path,
-            // The creation zxid is no longer known, and the client ignores it.
+            // The creation zxid is no longer known, and the client ignores it. This is only a zxid
+            // at which the znode existed.
             czxid: claim.as_of,
             before: None,
             after: None,
@@ -142,7 +144,8 @@ impl RemoteClient {
         // The client names its claims again, under the same numbers, whenever it attaches the
         // session.
         self.forget_claim(number, node, routes);
-        // No ACL applies, so a client must not ask about the znodes of other sessions.
+        // The check of a claim ignores ACLs, so a client may ask only about the sessions that it
+        // has attached.
         if !self.sessions.contains_key(&claim.session) {
             return ClaimStatus::Detached;
         }
@@ -155,7 +158,8 @@ impl RemoteClient {
     }
 }
 
-/// Returns the claim that a client of release 0.5 means by a watch, if it has the form of one.
+/// Returns the claim that a client of release 0.5 means by a watch, or `None` unless the watch is
+/// on one znode, belongs to a session and has a starting zxid.
 pub(super) fn watched_claim(watch: &Watch) -> Option<Claim> {
     let Filter::Node(path) = &watch.filter else { return None };
     Some(Claim { session: watch.caller.session()?, path: path.clone(), as_of: watch.from? })

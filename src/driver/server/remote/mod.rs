@@ -70,8 +70,8 @@ struct OpenQueue {
     remote_queue: Arc<RemoteQueue>,
     /// The messages that were not yet passed to the queue.
     outgoing: Vec<(u64, ServerMessage)>,
-    /// The addresses that were last sent to this queue's clients, or `None` if those differ between
-    /// clients.
+    /// The members' addresses that were last sent to this queue's clients, or `None` if those
+    /// differ between clients.
     announced: Option<AddressList>,
 }
 
@@ -99,8 +99,8 @@ struct RemoteClient {
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// The responses to admin requests that are still being sent.
     chunks: HashMap<u64, Chunks, FixedState>,
-    /// The latest snapshots in which the client has begun a scan of several pages. It may end only
-    /// these.
+    /// The zxids of the latest snapshots in which the client has begun a scan of several pages. The
+    /// client may release only these snapshots.
     scanned: BTreeSet<Zxid>,
 }
 
@@ -206,8 +206,9 @@ impl RemoteServer {
                 self.respond(id, number, ServerPayload::Refused(error))
             }
             Routed::Renewed { session, asked, ttl, .. } => {
-                // The renewal of a session names the time up to which it covers keep-alives. That
-                // of an additional lease names only its new deadline.
+                // The renewal of a session covers the keep-alives that the node had accepted by the
+                // time `asked`. The renewal of an additional lease, below, names only its new
+                // deadline, and covers the keep-alives that promise no later one.
                 self.renewed(id, session, Some(ttl), |renewal| {
                     renewal.lease.is_none() && renewal.accepted_at <= asked
                 });
@@ -354,6 +355,7 @@ impl RemoteServer {
                 self.record_submission(id, number, submitted, node, routes);
             }
             ClientPayload::Watch { watch, content, is_claim, .. } => match watched_claim(&watch) {
+                // A client of release 0.5 guards a claim with a watch.
                 Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
                 _ => self.watch(id, number, watch, content, node, routes),
             },
@@ -382,8 +384,9 @@ impl RemoteServer {
                 }
             }
             ClientPayload::EndScan(zxid) => {
-                // If the client's scan began on another member, this member's snapshot with the
-                // same zxid belongs to other scans.
+                // The client may release only a snapshot that it has read here. If its scan began
+                // on another member, this member's snapshot with the same zxid belongs to other
+                // scans.
                 if client.scanned.contains(&zxid) {
                     node.end_scan(zxid);
                 }
@@ -452,6 +455,7 @@ impl RemoteServer {
         let registered = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
+            // This registers the watch, and returns the tree as of that moment.
             node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match registered {
@@ -459,7 +463,8 @@ impl RemoteServer {
             Err(error) => return self.send(id, number, ServerPayload::Refused(error)),
         };
 
-        // A follower that reloads its content uses the number of its previous watch.
+        // A client that reloads its copy of the znodes reuses the number of its previous watch,
+        // which ends here.
         if let Some(previous) = client.watches.insert(number, watch) {
             routes.unwatch(previous, node);
         }
@@ -534,9 +539,9 @@ impl RemoteClient {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
             Request::OpenSession { secret, ttl, .. } => {
                 let request = Request::OpenSession { secret, ttl, identities };
-                // A member with a full disk refuses new sessions, so that clients move. If all
-                // disks are full it accepts them, because a service needs a session to delete
-                // anything.
+                // `submit` refuses a new session on a full disk, so that the client moves to a
+                // member with room. If the disks of all others are full, `reopen_session` skips
+                // that check, because a service needs a session to delete anything.
                 let ticket = if node.others_have_room() {
                     Endpoint::submit(node, request)?
                 } else {
@@ -605,6 +610,7 @@ impl RemoteClient {
     /// Remembers the snapshot of a scan that has further pages.
     fn record_page(&mut self, found: &ReadOutcome) {
         let ReadOutcome::Scanned { page, snapshot: (_, zxid) } = found else { return };
+        // The last page names no position at which to resume.
         if page.head.resume.is_none() {
             return;
         }
@@ -663,10 +669,10 @@ fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
     SubmitError::NotAttached { session, epoch }
 }
 
-/// The number of a session's uncommitted keep-alives from which those of ended leases are
-/// forgotten, and each lease keeps only its newest `LEASE_RENEWALS_MAX`. Keep-alives pile up while
+/// The number of a session's uncommitted keep-alives at which they are pruned. They pile up while
 /// there is no quorum.
 const RENEWALS_MAX: usize = 64;
+/// The number of its newest keep-alives that a lease keeps when it is pruned.
 const LEASE_RENEWALS_MAX: usize = 8;
 /// The size limits of one chunk of initial content.
 const CONTENT_NODES: usize = 2_048;

@@ -63,8 +63,9 @@ impl RemoteServer {
                 self.announce(node, Announce::IfAddressesChanged);
             }
         } else if is_overdue || (is_isolated && !was_isolated) {
-            // A usual election ends before it is overdue, and clients gain nothing by moving. A
-            // leader that has lost its quorum is probably partitioned, so it tells them at once.
+            // A usual election ends within `LEADERLESS_MAX`, so clients are told only after that
+            // time. A leader that has stepped down for lack of a quorum (`is_isolated`) is probably
+            // partitioned, so it tells them at once.
             announcer.served_or_announced_at = now;
             self.announce(node, Announce::Always);
         }
@@ -81,8 +82,10 @@ impl RemoteServer {
             return false;
         }
 
-        // The last position that a quiet watch has reported may have left the history. The node
-        // takes a turn to report a new one, which must precede the state that makes clients leave.
+        // A client resumes each watch on the next member from its last reported position. For a
+        // quiet watch, that may have left the history, so all watches report a new one first. The
+        // node needs a turn for that, so the state that makes clients leave waits for the next
+        // call.
         if !self.announcer.has_requested_progress {
             self.announcer.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
@@ -149,6 +152,9 @@ impl RemoteServer {
         } else {
             node.refusal()
         };
+        // `predecessors` are the earlier lineages that this cluster continues, newest first.
+        // `inherited` below counts those whose tree it has kept, if it was founded with automatic
+        // recovery enabled.
         let (lineage, predecessors) = node.lineages();
         ServerPayload::State(MemberState {
             zxid: node.zxid(),
