@@ -1,7 +1,8 @@
 //! The result of a read, and the decoders that turn an endpoint's `Output` into a typed result.
 //!
-//! An output of the wrong kind becomes `Error::unexpected_response`. Its argument says whether the
-//! request may have been applied, which is true of a write and false of a read.
+//! An output of the wrong kind becomes `Error::unexpected_response`. The flag that is passed to
+//! that function says whether the request may have been applied, which is true of a write and false
+//! of a read.
 
 use crate::{
     client::{Error, Written, completion::Promise},

@@ -100,7 +100,8 @@ pub(crate) enum Call {
     },
     /// Stops the keep-alives without closing the session.
     Leave(Arc<SessionCell>),
-    /// Asks for a TTL below the cluster's minimum.
+    /// Asks for a session TTL below the cluster's minimum, so that the session's locks pass on
+    /// sooner after a crash (the option `fast_takeover`).
     Shorten {
         session: Arc<SessionCell>,
         ttl: Duration,
@@ -128,7 +129,8 @@ pub(crate) enum Call {
     },
     /// Ends the `Observe` with this id.
     Unobserve(u64),
-    /// Reports that the last handle of a followed path was dropped.
+    /// Reports that the last handle of a *followed path*, a local copy that a watch keeps current,
+    /// was dropped.
     Unfollow(u64),
     /// Loads a followed path again, because an ACL has hidden a change.
     Reload(u64),
@@ -136,6 +138,7 @@ pub(crate) enum Call {
     /// for this before it exits.
     #[cfg(feature = "tcp")]
     Flush(Promise<()>),
+    /// A call that the member answers at once, without the log.
     Local(LocalCall),
     /// Requests from the clients of a protocol adapter, each with the number of its client. The
     /// first call registers the gateway.
@@ -206,8 +209,9 @@ impl Call {
     /// znode, a session or a watch, stall a watch, or leave a session with too long a TTL. A
     /// rejected `Remote` call would end all connections of its transport.
     pub(crate) fn is_bounded(&self) -> bool {
-        // Without `Flush`, a process would exit before it has sent its releases. Without a command,
-        // a node would miss a tie-break or a conflict. A member sends a few for each of its turns.
+        // If `Flush` were rejected, a process would exit before it has sent its releases. A
+        // `Command` is how a `Member` tells its node of a tie-break or a conflict, which the node
+        // must not miss. A member sends only a few in each turn, so they need no bound.
         #[cfg(feature = "tcp")]
         if matches!(self, Self::Flush(_) | Self::Local(LocalCall::Command(_))) {
             return false;
@@ -221,7 +225,7 @@ impl Call {
                 | Self::Leave(_)
                 | Self::Shorten { .. }
                 | Self::Release { .. }
-                // Nothing else would delete the znode.
+                // The znode already exists, and only this contender would delete it.
                 | Self::Contend { start: Start::Adopt(_), .. }
                 | Self::Unobserve(_)
                 | Self::Unfollow(_)
@@ -230,7 +234,8 @@ impl Call {
         )
     }
 
-    /// Returns the session and the refusals that were seen, if this is a session's write.
+    /// If this is a session's write, returns the session and the number of its refused writes that
+    /// the caller had seen.
     pub(crate) fn session_write(&self) -> Option<(&SessionCell, Seen)> {
         match self {
             Self::SessionTxn { session, seen, .. } => Some((session, *seen)),
@@ -241,7 +246,7 @@ impl Call {
 
     /// Fails the call without executing it.
     pub(crate) fn fail(self, failure: Failure<'_>) {
-        // The call was never submitted, so it has had no effect.
+        // `false`: the call was never submitted to the node, so it has had no effect.
         let error = |failure: Failure<'_>| failure.into_error(false).0;
         match self {
             Self::Submit { reply, .. }

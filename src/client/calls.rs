@@ -70,7 +70,7 @@ macro_rules! calls {
 
         /// Deletes a range of any size: atomically if it fits into one transaction, and otherwise
         /// in steps of 1,000 znodes. It ends when the range is empty, so znodes that are created in
-        /// it meanwhile are deleted too, or after the range's
+        /// it meanwhile are deleted too, or once it has deleted as many znodes as the range's
         /// [`limit`](crate::tree::ChildRange::limit).
         ///
         /// Each step waits for at most the request timeout. Dropping the result stops the deletion
@@ -239,8 +239,9 @@ macro_rules! calls {
         /// Like [`watch`](Self::watch), but with all options of a [`Watch`].
         ///
         /// The watch's caller is replaced by this handle. Its credit is the maximum number of
-        /// buffered events, and is replenished as they are consumed. A transaction is never split,
-        /// and the watches of one member share the events of a large one.
+        /// buffered events, and is replenished as they are consumed. A transaction is delivered
+        /// whole, even if it has more events than that. The watches of one member share one copy of
+        /// the events of a large transaction.
         pub fn watch_with(&self, watch: Watch) -> Completion<Watcher> {
             let watch = Watch { caller: self.caller(), ..watch };
             self.request(identity, |promise| Call::Watch { watch, promise })
@@ -262,7 +263,7 @@ macro_rules! calls {
             self.request(identity, |promise| Call::Local(LocalCall::past(caller, promise)))
         }
 
-        /// Performs a read, and takes its typed result from the answer with `pick`. That returns
+        /// Performs a read, and takes its typed result from the answer with `pick`, which returns
         /// `None` for an outcome of another kind, which only a faulty member sends.
         pub(super) fn read_as<T: Send + 'static>(
             &self,

@@ -241,7 +241,7 @@ impl<T> Promise<T> {
         }
     }
 
-    /// Fills the promise, and adds its waker to `wakers` to be woken in a batch.
+    /// Fills the promise, and adds the waiter's waker to `wakers` to be woken in a batch.
     pub(crate) fn fill_quietly(mut self, result: Result<T, Error>, wakers: &mut Vec<Waker>) {
         wakers.extend(self.put(result, None));
     }
@@ -297,8 +297,9 @@ impl<T> fmt::Debug for Promise<T> {
 /// The reason why a request gets no response.
 #[derive(Debug)]
 pub(crate) enum Failure<'a> {
-    /// The request had no effect. For a session's write, the second field withholds later writes
-    /// until the application has read the error.
+    /// The request had no effect. For a session's write, the second field is a guard: until the
+    /// application reads the error and so drops it, the session's later writes fail instead of
+    /// overtaking this one.
     Refused(Error, Option<UnreadRefusal>),
     /// The request timeout has passed.
     TimedOut,
@@ -337,8 +338,8 @@ struct Slot<T, D: ?Sized = dyn Send + Sync> {
 enum SlotState<T> {
     /// There is no result yet. The waker is that of the latest poll.
     Waiting(Option<Waker>),
-    /// The result has not been read. If it is a refusal, the second field withholds the session's
-    /// later writes until it is dropped.
+    /// The result has not been read. If it is a refusal, the second field is the guard of
+    /// `Failure::Refused`.
     Done(Result<T, Error>, Option<UnreadRefusal>),
     Taken,
 }

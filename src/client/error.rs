@@ -56,8 +56,9 @@ pub enum Error {
     /// [`Candidate`](crate::service::Candidate) reports this for good once it has resigned.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
-    /// The lock was lost, or a shutdown or a move interrupted the work under it. The effects of
-    /// the work so far remain. Check what it has done, and request the lock again.
+    /// The lock was lost, or the work under it was interrupted by a shutdown, or in order to move
+    /// it to another instance. The effects of the work so far remain. Check what it has done, and
+    /// request the lock again.
     #[error("the lock was lost, or the service shut down, before the work completed")]
     LockLost,
     /// A write through a [`Term`](crate::service::Term) failed because the lock or leadership is no
@@ -76,8 +77,9 @@ pub enum Error {
         /// The failed fencing guard, if the cluster refused the write.
         cause: Option<Box<OpError>>,
     },
-    /// The job has finished, but the cluster refused to release its lock or leadership. That stays
-    /// taken until the permission is granted or the session ends; the release is retried every 5 s.
+    /// The job has finished, but the cluster refused to release its lock or leadership. The lock or
+    /// leadership stays taken until the permission is granted or the session ends; the release is
+    /// retried every 5 s.
     #[error(
         "the job finished, but the cluster refused to release its lock, which is retried \
          automatically: {0}"
@@ -215,7 +217,7 @@ pub enum Error {
 pub(crate) enum NodeGone {
     /// The member has stopped, for this reason.
     Closed(String),
-    /// A new node of the same member replaces it, and accepts retries.
+    /// The member has replaced this node with a new one, which accepts retries.
     Replaced,
 }
 
@@ -262,8 +264,8 @@ impl Error {
     }
 
     /// Returns whether the cause is temporary: no quorum, a timeout, overload, a full disk, or a
-    /// lost session, lock, watch or scan. The operation can succeed later, with a new one if that
-    /// was lost.
+    /// lost session, lock, watch or scan. The operation can succeed later, once the lost session,
+    /// lock, watch or scan is replaced.
     ///
     /// All other errors are permanent, such as an invalid path, a denied permission, an exceeded
     /// limit or a stopped member.
@@ -338,8 +340,9 @@ impl Error {
         matches!(self.op_cause(), Some(OpError::NoNode { .. }))
     }
 
-    /// Returns whether the request had no effect because its session had ended, or the node that
-    /// served it. A `Member` may go on with a new node.
+    /// Returns whether the request had no effect because its session had ended or had been attached
+    /// elsewhere, or because the node that served the session had ended. A new session can then
+    /// succeed, since a `Member` may go on with a new node.
     pub(crate) fn is_session_lost(&self) -> bool {
         match self {
             Self::SessionOver { .. } => true,

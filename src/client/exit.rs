@@ -41,8 +41,8 @@ pub(crate) fn register(shared: &Arc<Shared>) {
 
 /// Installs the hook if this is the main thread.
 pub(super) fn install() {
-    // On other platforms the client's thread is killed before the hook runs. The hook would wait
-    // for that thread, or for a lock that it held.
+    // Where other threads do not run during the exit, the client's thread is killed before the hook
+    // runs. The hook would wait in vain for that thread, or for a lock that it held.
     if THREADS_RUN_AT_EXIT {
         // The first access initializes the thread-local. It fails only if the thread is already
         // exiting.
@@ -56,8 +56,8 @@ struct ExitHook;
 impl Drop for ExitHook {
     fn drop(&mut self) {
         let clients: Vec<_> = CLIENTS.lock().iter().filter_map(Weak::upgrade).collect();
-        // The clients share one time limit, so that the delay of the exit does not grow with their
-        // number.
+        // The clients share one time limit (`close_wait`, about the time of a commit plus a
+        // second), so that the delay of the exit does not grow with their number.
         let mut waited = Duration::ZERO;
         for shared in clients {
             let start = shared.clock.now();

@@ -84,8 +84,8 @@ impl LeaseState {
     /// Returns the state of a lease that is not known to have ended, and cannot expire before
     /// `until`.
     ///
-    /// This is a safety rule. The clock is read after `until`, so that a delay between the two
-    /// readings can only make the result more conservative.
+    /// This is a safety rule. The caller has read `until` before this reads the clock, so a delay
+    /// between the two readings can only make the result more conservative.
     pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
         // A stopped host sends no keep-alives, and would not report the end of the lease.
         if client.is_stopped() {

@@ -23,7 +23,7 @@ pub(crate) enum LocalCall {
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
     /// Asks for the request counts of the member's clients. The server for remote clients keeps
-    /// those, so only a remote client can ask.
+    /// those and answers over the connection, so this call fails in a member's own process.
     Loads(Promise<ClientLoads>),
     /// Runs a function on the node, which is possible only in a member's process.
     OnNode {

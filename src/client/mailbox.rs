@@ -52,8 +52,9 @@ pub(crate) struct Mailbox {
 #[derive(Debug, Default)]
 struct MailboxState {
     calls: Calls,
-    /// While a member with an anchor starts, the calls that wait for the end of that start. They
-    /// are kept from the node, which would apply its own, shorter timeout, and may yet be replaced.
+    /// While a member with an anchor starts, that is, until it has joined or founded a cluster, the
+    /// calls that wait for the end of that start. They are kept from the node, because the node
+    /// would time them out too early, and may itself be replaced before the start ends.
     deferred: Option<Calls>,
     /// Whether a host is attached. It stays set once the mailbox is closed, so that no other host
     /// can attach.
@@ -166,9 +167,11 @@ impl Mailbox {
             return Some(Error::Closed { why: why.clone(), submitted: false }.into());
         }
 
+        // A session has two gates: `mailbox_gate` for refusals by a full mailbox, and `host_gate`
+        // for those by the host.
         let gate = call.session_write().map(|(session, _)| &session.mailbox_gate);
-        // The caller is making this write now, so the refusals that it has seen are the gate's
-        // current count.
+        // A write is withheld unless its caller has seen every refusal. The caller is making this
+        // write now, so it has seen as many as the gate has recorded as seen.
         if gate.is_some_and(|gate| !gate.admits(gate.seen())) {
             return Some(Error::Withheld.into());
         }
@@ -378,7 +381,8 @@ impl RemovedCalls {
                 call if is_withheld(&call) => {
                     self.refused.push((call, Error::Withheld.into()));
                 }
-                // A contender has no timeout, so cancelled ones would pile up behind a hung disk.
+                // The caller has stopped waiting for this lock. A contender has no timeout, so
+                // cancelled ones would otherwise pile up behind a hung disk.
                 Call::Contend { start: Start::Join { .. }, ref ownership, .. }
                     if ownership.has_left() =>
                 {
@@ -408,8 +412,9 @@ impl RemovedCalls {
     }
 }
 
-/// Returns whether `call` waits for the end of a member's start. The start itself depends on local
-/// calls. Remote clients must learn why it takes long, and send no requests without a leader.
+/// Returns whether `call` waits for the end of a member's start. Local calls do not, because the
+/// start itself depends on them. Nor do those of remote clients, which must learn why the start
+/// takes long, and which send no requests while there is no leader.
 fn is_deferrable(call: &Call) -> bool {
     !matches!(call, Call::Local(_) | Call::Remote { .. })
 }

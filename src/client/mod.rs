@@ -157,8 +157,8 @@ impl Clone for HandleCount {
 
 impl Drop for HandleCount {
     fn drop(&mut self) {
-        // The thread that drops a handle may be about to end the process, and must then wait until
-        // the client has sent its last requests.
+        // The thread that drops a handle may be about to end the process. This hook makes it wait
+        // at its exit until the client has sent its last requests.
         #[cfg(feature = "tcp")]
         exit::install();
         let Some(handles) = &self.0.handles else { return };
@@ -234,8 +234,8 @@ impl Client {
         self.open_or_reopen_session(ttl, false)
     }
 
-    /// Opens a session. `is_reopening` is whether it replaces a session that was given up unused,
-    /// in which case a full disk does not prevent it.
+    /// Opens a session. `is_reopening` is whether it replaces a session that a service has closed
+    /// for being unused, in which case a full disk does not prevent it.
     pub(crate) fn open_or_reopen_session(
         &self,
         ttl: Duration,
@@ -263,8 +263,9 @@ impl Client {
     ///
     /// Once the session has been attached again, a retry fails with
     /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the
-    /// session of that error, and a greater epoch. A remote client attaches its sessions after each
-    /// failover, and a retry itself does so if an earlier handle may still be in use.
+    /// session of that error, and a greater epoch. That can happen without a call of `attach`: a
+    /// remote client attaches its sessions again after each failover, and a retry attaches the
+    /// session if an earlier handle may still be in use.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.identities.clone();
         self.request(identity, |promise| Call::Open {
@@ -397,8 +398,9 @@ impl Client {
     ///
     /// Keep the removed member running until the [`status`](Self::status) of another member no
     /// longer lists it. In a two-member cluster, the remaining member may need a message from it to
-    /// learn that it is now the only one. It needs the removed member again if it crashes before it
-    /// has saved that, so keep the removed member's data until a later write has succeeded.
+    /// learn that it is now the only one. If the remaining member crashes before it has saved that
+    /// fact, it needs the removed member again, so keep the removed member's data until a later
+    /// write has succeeded.
     #[doc(alias = "member_remove")]
     pub fn remove(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Remove(id))
@@ -444,8 +446,8 @@ impl Client {
         self.shared.clock.now()
     }
 
-    /// Returns the view of the tree that the host has published in its latest turn, if it has. It
-    /// bypasses ACLs.
+    /// Returns the view of the tree that the host has published in its latest turn. The host
+    /// publishes none while views are not in use. The view bypasses ACLs.
     pub(crate) fn published_view(&self) -> Option<View> {
         self.shared.published.view()
     }
@@ -478,7 +480,8 @@ impl Client {
         (completion.needing(self.shared.signal.loop_thread()), promise)
     }
 
-    /// Returns the timeout of a call that consists of several requests.
+    /// Returns the timeout of a call that consists of several requests. It is the request timeout
+    /// plus 5 %, so that a request's more precise error arrives first.
     pub(crate) fn call_timeout(&self) -> Duration {
         crate::time::with_margin(*self.shared.request_timeout.lock())
     }
@@ -489,7 +492,8 @@ impl Client {
         self.shared.start.counts_from(self.now()).saturating_add(self.call_timeout())
     }
 
-    /// Waits until a call that begins now has timed out, and returns the error for that.
+    /// Waits until a call that begins now has timed out, and returns its error: `NotStarted` if the
+    /// member is still starting, and otherwise `TimedOut`.
     pub(crate) fn call_times_out(&self) -> impl Future<Output = Error> + Send + use<> {
         let expiry = self.sleep(self.call_deadline().saturating_sub(self.now()));
         let shared = Arc::clone(&self.shared);
@@ -527,7 +531,8 @@ impl Client {
         &self.shared.signal
     }
 
-    /// Returns this client. The methods of `calls!` need this, because `Session` has them too.
+    /// Returns this client. The macro `calls!` is shared with `Session`, and reaches the client of
+    /// either type through this method.
     fn client(&self) -> &Self {
         self
     }

@@ -3,10 +3,10 @@
 //! The host writes the record. Guards and terms read it, so they all agree on whether the lock is
 //! held.
 //!
-//! A *contender* is one position in such a queue, and has one znode. A *claim* is what a job holds.
-//! It is usually one contender, but several permits of a semaphore are one claim with a record for
-//! each znode. The *fence* is the guard that makes a write fail once the holder's znode is gone,
-//! and the *token* is the czxid of that znode.
+//! A *contender* is one position in such a queue, and has one znode. A job usually holds one such
+//! znode, its *claim*. If it takes several permits of a semaphore, their znodes count as one claim
+//! here, with a record for each znode. The *fence* is the guard that makes a write fail once the
+//! holder's znode is gone, and the *token* is the czxid of that znode.
 
 use std::{
     fmt, mem,
@@ -43,8 +43,8 @@ pub(crate) struct Ownership {
     znode: OnceLock<OwnZnode>,
     /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
     has_left: AtomicBool,
-    /// If several znodes make up one claim, the record of the znode that fences the whole claim.
-    /// Losing this znode marks that record as incomplete.
+    /// If several znodes make up one claim, the record of the one whose fence guards the job's
+    /// writes. The loss of this record's own znode marks that other record as incomplete.
     fencing_record: OnceLock<Weak<Self>>,
     /// Whether this znode fences a claim of which another znode was lost. If so, this znode does
     /// not count as held either.
@@ -119,8 +119,8 @@ impl Ownership {
     /// Marks the claim that this znode is part of as incomplete, if this znode was lost.
     fn propagate_loss(&self) {
         let is_lost = *self.standing.lock() == Standing::Lost;
-        // A release deletes the other znodes of a claim before the fencing one, and that is no
-        // loss.
+        // A handle that has left is being released. A release deletes the other znodes of a claim
+        // before the fencing one, and that is no loss.
         if !is_lost || self.has_left() {
             return;
         }
@@ -174,9 +174,9 @@ impl Ownership {
     /// Returns the state of the session's lease if this contender holds the lock, and `Lost`
     /// otherwise.
     pub(crate) fn lease_state(&self) -> LeaseState {
-        // The host publishes the loss of a claim before it publishes a later renewal. Reading them
-        // in the opposite order keeps another thread from combining the old standing with the new
-        // deadline.
+        // The host publishes the loss of a claim before it publishes a later renewal. This reads in
+        // the opposite order, the lease first, so that it cannot combine the old standing with the
+        // new deadline.
         let lease = self.session.state(&self.client);
         let is_first = *self.standing.lock() == Standing::First;
         let is_incomplete = self.is_incomplete.load(Ordering::Acquire);

@@ -113,7 +113,8 @@ impl<T> Acquire<T> {
     pub(crate) fn blocked(&self) -> impl Future<Output = ()> + Send + use<T> {
         let ownership = self.place.as_ref().map(|place| Arc::clone(&place.ownership));
         async move {
-            // The wait has ended, so no contender can be ahead any more.
+            // Without a position, the result has been taken. No contender can be ahead any more, so
+            // this never completes.
             let Some(ownership) = ownership else { return pending().await };
             ownership.blocked().await;
         }
@@ -297,8 +298,8 @@ impl LeaderGuard {
     }
 }
 
-/// The owner of a position in a queue, whether that still waits or holds the lock. Dropping it
-/// leaves the queue. [`Acquire`] hands it out once the position is the first.
+/// The owner of a position in a queue. Despite the name, the position may still be waiting for the
+/// lock. Dropping it leaves the queue. [`Acquire`] hands it out once the position is the first.
 pub(crate) struct Held {
     ownership: Arc<Ownership>,
     /// Keeps the session open.

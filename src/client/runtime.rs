@@ -108,7 +108,8 @@ impl Client {
     /// has completed for [`close_wait`](super::Shared::close_wait).
     pub(crate) fn close_services(&self) {
         let _stop_guard = self.shared.services.stop_lock.lock();
-        // No `end_shutdown` follows, because the host is about to stop.
+        // This records that a shutdown is in progress, and since when. No `end_shutdown` follows,
+        // because the host is about to stop.
         self.shared.services.begin_shutdown(self.shared.clock.wall());
         let services = std::mem::take(&mut *self.shared.services.open.lock());
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
@@ -150,8 +151,9 @@ impl Client {
             }
         });
         while !remaining.is_zero() {
-            // This check also wakes the jobs. If the same check holds after `POLL_WAIT`, no other
-            // thread has polled them, and none is going to.
+            // `jobs_need_this_thread` tells whether this thread was the last to poll a service's
+            // jobs, and if so wakes them. If it is still true after `POLL_WAIT`, no other thread is
+            // going to poll them, so the shutdown goes on without them.
             let suspects: Vec<_> =
                 services.iter().filter(|service| service.jobs_need_this_thread()).collect();
             if self.block_on_timeout(Some(POLL_WAIT), &mut all_ended).is_some() {

@@ -36,9 +36,9 @@ use crate::{
 /// those of finished scans, and then the least recently used. A member without the snapshot, such
 /// as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for that, if it
-/// fails over to a member of an earlier release, or if the caller loses the permission to read a
-/// descendant whose children are being scanned or come next.
+/// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for it to be
+/// rebuilt, if it fails over to a member of an earlier release, or if the caller loses the
+/// permission to read a descendant whose children are being scanned or come next.
 pub struct Scan {
     source: Arc<PageSource>,
     /// The number of children within the bounds, if the list has asked for it.
@@ -56,8 +56,8 @@ struct PageSource {
     caller: Caller,
     list: List,
     snapshot: (Lineage, Zxid),
-    /// Whether the reader is waiting for the page in flight. The thread that decodes that page then
-    /// requests the next one at once.
+    /// Whether the reader is waiting for the page in flight. The host's thread, which receives that
+    /// page, then requests the next one at once.
     is_awaited: AtomicBool,
     /// Whether the member keeps the snapshot for a further page.
     is_open: AtomicBool,
@@ -81,7 +81,8 @@ impl Scan {
         mut list: List,
         consistency: Consistency,
     ) -> Completion<Self> {
-        // `u32::MAX` stands for no limit.
+        // `scan_limit` bounds the whole scan, where `u32::MAX` stands for no limit. `limit` is the
+        // requested size of a page, and `limit_in_force` the size that the member uses.
         let has_limit = list.scan_limit < u32::MAX;
         let left = has_limit.then_some(list.scan_limit);
         // A page need not be larger than the whole scan.
@@ -197,7 +198,8 @@ impl PageSource {
     /// Determines the page that follows `page`, which has just arrived. If the reader is waiting,
     /// this requests that page at once, so that the request does not wait for the reader's thread.
     fn page_after(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
-        // The member releases the snapshot by itself with the last page, which has no `resume`.
+        // `resume` is the name after which the next page starts. The last page has none, and with
+        // it the member releases the snapshot by itself.
         self.is_open.store(page.head.resume.is_some(), Ordering::Relaxed);
         match page.head.resume.take() {
             Some(after) if self.is_awaited.swap(false, Ordering::Relaxed) => self.request(after),
@@ -223,7 +225,7 @@ impl PageSource {
                 let next_page = source.page_after(&mut page);
                 Ok((page, next_page))
             }
-            // The client has failed over to a member that cannot scan.
+            // The client has failed over to a member whose release is too old for scans.
             Err(Error::Submit(SubmitError::NeedsRelease { .. })) => {
                 Err(RequestError::Op(OpError::ScanExpired { zxid }).into())
             }
@@ -241,7 +243,8 @@ impl PageSource {
     }
 }
 
-/// A page in flight shares the source, so the release cannot overtake it.
+/// The request of a page in flight holds a reference to the source, so the snapshot is released
+/// only after that page has been read.
 impl Drop for PageSource {
     fn drop(&mut self) {
         self.release();

@@ -92,7 +92,8 @@ impl Session {
     #[doc(alias = "lease_grant")]
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
-        // A grant is a write, so it too must not overtake a refused one.
+        // A grant is a write, so it too must not overtake a refused one. `seen` is the number of
+        // refused writes whose results the application has read.
         let seen = session.cell().host_gate.seen();
         self.client().request(identity, |promise| Call::Grant { session, seen, ttl, promise })
     }
@@ -109,7 +110,8 @@ impl Session {
     pub fn view(&self) -> Completion<View> {
         let epoch = self.handle.cell.epoch.load(Ordering::Acquire);
         let published = self.client().published_view();
-        // A view that predates the attachment does not have its identities.
+        // A view from before this attachment does not know the session's current identities. The
+        // host is then asked for a newer one.
         match published.and_then(|view| view.seen_by_session(self.id(), epoch).ok()) {
             Some(view) => Completion::ready(Ok(view)),
             None => {
@@ -165,8 +167,9 @@ impl Session {
 
     /// Closes the session after all earlier writes and reads, and deletes its ephemeral znodes.
     ///
-    /// Closing discards the retained replies. If the member is partitioned meanwhile, the outcome
-    /// of an earlier write can therefore be unknown; await the write first to rule that out.
+    /// Closing discards the replies that the cluster keeps for answering retries. If the member is
+    /// partitioned meanwhile, the outcome of an earlier write can therefore be unknown; await the
+    /// write first to rule that out.
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
         // Report `Lost` first. The locks may have new holders before the response arrives.
@@ -192,7 +195,8 @@ impl Session {
         self.handle.cell.ttl()
     }
 
-    /// Asks for a TTL below the cluster's minimum, which is granted once the cluster allows that.
+    /// Asks for a TTL below the cluster's minimum, for the option `fast_takeover`. It is granted
+    /// with a later keep-alive, once the cluster allows such short sessions.
     pub(crate) fn shorten(&self, ttl: Duration) {
         self.client().call(Call::Shorten { session: Arc::clone(&self.handle.cell), ttl });
     }
@@ -297,6 +301,7 @@ struct SessionHandle {
 
 impl Drop for SessionHandle {
     fn drop(&mut self) {
+        // `begin_closing` returns `false` if `close` or `leave` has already called it.
         if self.cell.begin_closing() && self.cell.over().is_none() {
             let session = Arc::clone(&self.cell);
             self.client.call(Call::Close { session, promise: Promise::default() });

@@ -43,12 +43,14 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) published: Published,
     pub(crate) timers: Arc<Timers>,
+    /// The open services, which are closed before the host stops.
     pub(crate) services: Services,
     /// The background work of the handles, which the host polls in its turns.
     pub(crate) tasks: Arc<Executor>,
     /// The write queues of the services, which bypass the mailbox.
     pub(crate) writes: WriteQueues,
-    /// The followed paths whose watches the host has yet to set, by the ids of their cells.
+    /// The followed paths (local copies that a watch keeps current) whose watches the host has yet
+    /// to set, by their ids.
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
     /// The newest state that the handles may have read on a node that has stopped. The next node
     /// serves no older state, so that reads never go back in time.
@@ -57,14 +59,17 @@ pub(crate) struct Shared {
     pub(crate) request_timeout: Mutex<Duration>,
     /// The progress of the member's start, which extends the timeouts of early calls.
     pub(crate) start: StartProgress,
-    /// The short TTL of new services, if the member is configured with one.
+    /// The session TTL that new services ask for, so that their jobs move soon after a crash.
+    /// `None` unless the member is configured with `fast_takeover`.
     pub(crate) fast_takeover: Mutex<Option<Duration>>,
-    /// The name under which an operator sees this instance. `None` until it is set, or first
-    /// defaults to the host name.
+    /// The name under which an operator sees this instance. `None` until the application sets it,
+    /// or its first use fills in the host name.
     pub(crate) name: Mutex<Option<String>>,
     pub(crate) name_changed: Notify,
     logger: Mutex<Logger>,
+    /// The measured time of recent writes, by which fixed waits are extended.
     pub(crate) write_latency: WriteLatency,
+    /// The latest refusal that the host retried without telling a caller, for warnings.
     pub(crate) retried: RetriedRefusal,
     #[cfg(test)]
     pub(crate) test_hooks: super::state::test_hooks::TestHooks,
@@ -142,7 +147,7 @@ impl Shared {
     }
 
     /// Returns the time that a stopping host waits for a write or the closing of a session to
-    /// commit.
+    /// commit: a fixed time, plus an allowance for one write at the measured latency.
     pub(super) fn close_wait(&self) -> Duration {
         CLOSE_WAIT + self.write_latency.allowance(1)
     }
@@ -167,7 +172,8 @@ impl Shared {
 }
 
 /// The latest view of the tree, which handles read without waiting for a turn. It is published only
-/// while in use, because each write must copy the parts of the tree that a view shares.
+/// while handles ask for it, because a write must first copy each part of the tree that it changes
+/// and that a view shares.
 #[derive(Default)]
 pub(crate) struct Published {
     view: Mutex<Option<View>>,

@@ -85,7 +85,8 @@ impl States {
         if self.reported == Some(discriminant(&LeaseState::Lost)) {
             return Poll::Ready(None);
         }
-        // The first item is ready in any case, so it needs no subscription.
+        // Nothing has been yielded yet. The first item is the current state, so there is nothing to
+        // wait for.
         if self.reported.is_none() {
             return Poll::Ready(self.changed_state());
         }

@@ -65,7 +65,8 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
             None,
             [version.map(|version| (DELETE_VERSION, version)), None],
         ),
-        // A put has no null data, so empty data is omitted like any default value.
+        // `given` above returns `None` for ZooKeeper's null data, whose field is omitted. A put has
+        // no null data, so empty data is omitted like any default value.
         Op::Put { path, data } => {
             (TXN_PUT, path.as_str(), Some(data).filter(|data| !data.is_empty()), [None, None])
         }
@@ -225,7 +226,8 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         let mut fields = Fields::new(create);
         let path = fields.bytes(PATH)?;
         let data = fields.bytes(DATA);
-        // The encoder leaves creates with a TTL or a lease to the generated codec.
+        // The encoder leaves creates with a TTL or a lease to the generated codec, so the TTL is 0
+        // and the lease `None`.
         let mode = mode_from_code(u32::try_from(fields.number(CREATE_MODE)).ok()?, 0, None)?;
         let acl = fields.flag(CREATE_OPEN)?.then(Acl::open);
         fields.end()?;

@@ -82,7 +82,8 @@ pub(crate) enum Command {
     },
     /// Ends a session after its earlier commands, and deletes its ephemeral znodes.
     CloseSession { session: SessionId, epoch: u64, seq: u64 },
-    /// Keep-alives coalesced by the leader. Each has the highest number that it covers.
+    /// Keep-alives coalesced by the leader. Each item stands for all keep-alives of its session or
+    /// lease up to its number.
     KeepAlives(Vec<KeepAlive>),
     /// Expires a session or a lease if its deadline has passed.
     Expire { lease: LeaseId },
@@ -93,12 +94,14 @@ pub(crate) enum Command {
     PinStore { node: NodeId, store: StoreId },
     /// Replaces the cluster's limits, but not its intervals.
     SetLimits { origin: Origin, limits: Parameters },
-    /// Activates the rules of this release. `origin` is `None` if the leader initiated it.
+    /// Makes the state machine behave as in `release`, which every member must support. `origin` is
+    /// `None` if the leader initiated it.
     RaiseRelease { origin: Option<Origin>, release: Release },
     /// Sets the number of voters that a restored cluster needs before it serves clients. 0 puts it
     /// into service.
     AwaitVoters { count: u32 },
-    /// Lets keep-alives shorten their sessions (docs/design/sessions.md, "Short sessions").
+    /// Lets a keep-alive lower its session's TTL below the cluster's minimum
+    /// (docs/design/sessions.md, "Short sessions").
     AllowShortSessions,
     /// Changes or removes the cluster wait of automatic recovery (docs/design/recovery.md, "The
     /// rules"). It is the only command of its entry.
@@ -175,7 +178,8 @@ impl Entry {
         out.freeze()
     }
 
-    /// Returns the release that is needed to apply an entry, if it is later than this one.
+    /// Returns the release that has written an entry, if it is later than that of this build. A
+    /// member that cannot apply the entry reports it as the release to install.
     pub(crate) fn needs(bytes: Bytes) -> Option<Release> {
         let record = proto::EntryRecord::decode(bytes).ok()?;
         Release::from_u32(record.needs_release).filter(|needs| *needs > Release::OWN)

@@ -89,6 +89,8 @@ struct Group {
     is_in_sync: bool,
     /// Whether a remote client has requested a new snapshot for the same watch.
     is_reloading: bool,
+    /// The state of the periodic check for changes that an ACL hides. It includes the *denial*: the
+    /// error, if any, that keeps the group from following its path.
     check: GroupCheck,
 }
 
@@ -164,6 +166,7 @@ impl Follows {
         routes: &mut Routes,
     ) {
         let Some(group) = self.groups.get_mut(&id) else { return };
+        // Updates the check's count of znodes, and tells whether the events end a denial.
         let is_readable_again = group.count_changes(&changes);
         let Some(feed) = &group.feed else { return };
         let cell = group.any_cell();
@@ -244,7 +247,8 @@ impl Follows {
             return;
         }
         // An application may call `Followed::error` as soon as its call completes. If the path may
-        // be unreadable, the call therefore waits for a check.
+        // be unreadable, the call therefore waits for a check. Only the application's followers are
+        // checked, and not those of recipes.
         if group.check.may_be_denied && group.any_cell().is_checked {
             group.check.delays_calls = true;
             self.start_check(id, endpoint, routes);
@@ -279,14 +283,16 @@ impl Follows {
                 Err(error) if self.shared.is_remote() => self.load_failed(id, error.clone()),
                 // The tree may still be empty, so the group must not be loaded from it.
                 Err(_) if !self.has_caught_up => self.retries.push(id),
-                // A node that has caught up once may load from its own tree even after an error.
+                // The barrier has succeeded, or this node has caught up before and so may load from
+                // its own tree in spite of the error.
                 _ => self.arm(id, endpoint, routes),
             }
         }
     }
 
     /// Records that this node has applied a request of its own, and so everything before it. The
-    /// followers of the previous node are loaded now, because they must reflect that request.
+    /// followers that were taken over from this member's previous node are loaded now, because they
+    /// must reflect that request before its caller gets the response.
     pub(super) fn set_caught_up(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         if self.has_caught_up || self.shared.is_remote() {
             return;
@@ -316,6 +322,7 @@ impl Follows {
         // If a call waits for too long, the service's warning names this error as the cause.
         self.shared.retried.record(error.clone(), self.shared.clock.now());
         self.forget_watch(id);
+        // The member has no room for another watch. That is logged, and shown to the application.
         if matches!(error, Error::Submit(SubmitError::Overloaded { .. })) {
             self.report_lack_of_room(id, error.clone(), self.shared.clock.now());
         }
@@ -421,7 +428,8 @@ impl Follows {
             // Both groups are at the same transaction, so the cell needs no new snapshot.
             cell.join(feed, None);
             cell.set_denial(group.check.denial.clone());
-            // The call may wait for a check of the removed group, whose answer is ignored.
+            // The call that has created the cell may still wait for a check of the removed group.
+            // The answer to that check will be ignored, so the call is completed here.
             cell.set_loaded(Ok(()));
             self.group_of.insert(id, to);
             group.cells.insert(id, cell);
@@ -449,6 +457,7 @@ impl Follows {
     fn reload(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let Some(watch) = group.watch else { return };
+        // A link can ask for a new snapshot on the same watch. A node needs a new watch.
         if endpoint.reload(watch) {
             // A merge could cancel the watch, and with it the reload.
             group.is_reloading = true;

@@ -178,8 +178,8 @@ impl Routes {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
-        // A read in a session waits behind that session's requests, so it is subject to the limit
-        // on their backlog.
+        // A read in a session waits behind that session's requests, so it fails if too many of them
+        // are waiting already.
         if let Some(session) = read.caller.session() {
             if let Err(error) = endpoint.check_backlog(session) {
                 promise.fill(Err(error.into()));
@@ -230,7 +230,8 @@ impl Routes {
     }
 
     /// Takes the recipient of a response, and the time that it has waited. If the request was a
-    /// session's write, the session's later commands acknowledge this response.
+    /// session's write, the session's later commands tell the cluster that it can drop its cached
+    /// copy of this response.
     pub(super) fn take_answered(
         &mut self,
         ticket: Ticket,
@@ -249,7 +250,8 @@ impl Routes {
                 Output::Reply { result: Err(RequestError::Unknown(Unknown::TimedOut)), .. } => {
                     self.sessions.timed_out(write);
                 }
-                // Errors and replies without an outcome take no room worth counting.
+                // The size matters because the cluster caches each reply until it is acknowledged.
+                // Errors and replies without an outcome are too small to count.
                 _ => self.sessions.replied(write, 0, self.now),
             }
         }
@@ -366,7 +368,8 @@ impl Waiter {
         }
     }
 
-    /// Returns whether the application reads the result of this write.
+    /// Returns whether the application reads the result of this write directly. That is not so for
+    /// the writes of a runner or of a service's queue.
     pub(super) fn is_read_by_application(&self) -> bool {
         match self {
             Self::Reply(reply) => reply.has_completion(),

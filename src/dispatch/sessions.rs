@@ -77,8 +77,8 @@ pub(super) enum Owner {
 #[derive(Debug)]
 pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
-    /// Whether a refusal has left a gap in the order of the writes, and no result for the
-    /// application reports that yet.
+    /// Whether a remote member has refused a write, so that it and all later ones were taken back,
+    /// and no result for the application reports that yet.
     has_unreported_gap: bool,
     leases: BTreeMap<LeaseId, KeptLease>,
     /// Set while the session has a longer TTL than it has asked for.
@@ -207,6 +207,8 @@ impl Sessions {
         if !self.is_owned_by(cell) {
             return Err(session_over_error(cell));
         }
+        // Fails if too many of the session's requests are waiting. Contenders call `submit`
+        // directly, so that the application's load cannot keep them from releasing a lock.
         endpoint.check_backlog(cell.id)?;
         Ok(self.submit(endpoint, cell.id, |seq| Request::SessionTxn { seq, txn })?)
     }
@@ -249,7 +251,8 @@ impl Sessions {
     /// Records that a write has timed out.
     ///
     /// If the write is applied later, the cluster caches its reply, which may fill the session's
-    /// window. Nothing reports that here, so one keep-alive is sent early to acknowledge the reply.
+    /// window. This host is not told when that happens, so one keep-alive is sent early to
+    /// acknowledge the reply.
     pub(super) fn timed_out(&mut self, write: SessionWrite) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acknowledge(write);
@@ -405,7 +408,8 @@ impl Sessions {
 
     /// Submits the keep-alives that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
-        // Collect first, so that each is sent once even if its successor is already due.
+        // Collect first, so that each session and lease sends one keep-alive, even if its next one
+        // is already due.
         let due = self.keep_alives.iter().take_while(|(at, ..)| *at <= now);
         let due: Vec<_> = due.copied().collect();
         for (at, id, lease) in due {
@@ -554,10 +558,11 @@ pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
 /// The regular keep-alives within one TTL. With three, a lease survives the loss of one.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
 /// The size of unacknowledged replies at which a keep-alive is sent early. It is well below the
-/// part of `Limits::window_bytes_max` that a session can fill without a pause.
+/// size at which the cluster, with the default `Limits::window_bytes_max`, pauses a session's
+/// writes.
 const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
 /// The delay of the first warning that a short TTL is not granted. A cluster that has just started
-/// needs up to this long to allow and grant one.
+/// needs up to this long to allow short TTLs and grant one.
 const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The time between two further warnings.
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -56,7 +56,8 @@ impl<'a> TxnAcls<'a> {
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
         let has_several = changes.clone().into_iter().nth(1).is_some();
-        // Otherwise each change can be judged by itself, and the usual write needs no index.
+        // A single change, or changes without ACLs, can be judged one by one. The usual write thus
+        // needs no index.
         if has_several && changes.clone().into_iter().any(Change::involves_acl) {
             for change in changes {
                 by_path.entry(change.path.as_str()).or_insert_with(Vec::new).push(change);
@@ -277,8 +278,9 @@ impl Tree {
         self.require_delete(path, who).map_err(|error| match error {
             OpError::NoAuth { path, right } => {
                 let known = self.discoverable_prefix(top.as_str(), path.as_str(), who);
-                // A session reserves space for each reply (`room_bytes`). That space only fits a
-                // path of this length, or one from the request.
+                // A session reserves space for caching each reply. That space fits only a path from
+                // the request, or one within the first release's limit. A longer path is replaced
+                // by `top`, which is from the request.
                 let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
                 let known = if is_long { top.as_str() } else { known };
                 OpError::NoAuth { path: Path::from_shared_checked(Arc::from(known)), right }
@@ -347,7 +349,8 @@ impl Tree {
             metered: None,
             hash: 0,
         };
-        // The data has not changed, so its hash is left out as 0.
+        // A change's part of the state digest covers the hashes of the znode and of the data that
+        // it has replaced. It has replaced no data, so that hash is 0.
         Ok((Outcome::AclSet { stat }, change.with_hash(hash, [znode_hash, 0])))
     }
 
@@ -381,8 +384,8 @@ pub(super) fn special_of(
             StoredAcl::shared_with_parent(acl, parent)
         }
     };
-    // A transient container is removed together with its last child, so its lifetime does not start
-    // here. 0 stands for that.
+    // A transient container is removed together with its last child, so it has no grace period that
+    // could start now. A `since_us` of 0 stands for that.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
     let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };
     Ok(Some(shared(Special { is_transient: new.is_transient, ..special }, parent)))

@@ -34,11 +34,14 @@ impl Namespace {
     pub(crate) fn into_anchored(mut self, start: &AnchoredStart) -> Result<Self, OpError> {
         let state = &mut self.state;
         assert!(state.sessions.after(None).is_none(), "a new cluster has no sessions");
-        // A survivor's state has gone through `into_restored`.
+        // A survivor's state has gone through `into_restored`, which has recorded its ancestry. An
+        // empty state has none.
         let has_survivor = state.ancestry.is_restored();
         let origin = if has_survivor { "survivor" } else { "empty" };
         state.lineage = start.lineage;
         let predecessors = start.predecessors.iter().take(Lineage::PREDECESSORS_MAX);
+        // The new cluster awaits no voters before it serves. `inherited` is the number of
+        // predecessors whose tree it continues, which only automatic recovery needs.
         state.ancestry = Ancestry {
             predecessors: predecessors.copied().collect(),
             awaited_voters: None,
@@ -46,9 +49,10 @@ impl Namespace {
             inherited: if start.recovery.is_some() { Some(start.inherited) } else { None },
             recovery: None,
         };
-        // A survivor keeps its rules, so that an unfinished upgrade can still be rolled back. But
-        // an anchor needs those of 0.6, and automatic recovery those of 0.7: a member of 0.6 would
-        // go on serving while a recovery replaces its cluster.
+        // `release` selects the *rules*: the release whose behaviour the state machine has. A
+        // survivor keeps its rules, so that an unfinished upgrade can still be rolled back. But an
+        // anchor needs those of 0.6, and automatic recovery those of 0.7: a member of 0.6 would go
+        // on serving while a recovery replaces its cluster.
         let rules = match (has_survivor, start.recovery) {
             (false, _) => Release::NEWEST_RULES,
             (true, Some(_)) => Release::V0_7,
@@ -72,8 +76,8 @@ impl Namespace {
             // Limits that leave no room for this znode must not prevent the founding.
             let _ = self.change_initial_state(put);
         }
-        // A survivor's tree may have the positions that the predecessor has inherited. Those in the
-        // anchor are newer.
+        // A survivor's tree may still have the positions that the predecessor got at its own
+        // founding. Those in the anchor are newer.
         self.delete_positions()?;
         for position in &start.positions {
             let path = StoredPosition::path(position.key);
@@ -96,7 +100,9 @@ impl Namespace {
             has_deleted = true;
             for name in StoredPosition::ZNODES {
                 let Ok(path) = Path::new(&format!("{schedule}/{name}")) else { continue };
-                // If a child keeps the record in place, the schedule continues as after a restore.
+                // The deletion fails if the record has an unexpected child. The remaining records
+                // then stay, and the schedule continues from them, as after a restore from a
+                // backup.
                 if self.change_initial_state(Op::DeleteIfPresent { path }).is_err() {
                     break;
                 }
@@ -165,7 +171,7 @@ impl Namespace {
         parameters.ttl_us_min = parameters.ttl_us_min.min(parameters.ttl_us_max);
     }
 
-    /// Applies `op` outside the log, and without an event.
+    /// Applies `op` as a superuser, outside the log, and without an event.
     fn change_initial_state(&mut self, op: Op) -> Result<(), OpError> {
         // A full quota must not prevent a rescue.
         let enforced = self.state.parameters;
@@ -230,7 +236,9 @@ impl Frozen {
     fn store_recovery(&mut self, wait: Option<RecoveryWait>) {
         self.ancestry.recovery = wait.map(|wait| ClusterWait { wait, zxid: self.zxid });
         if let Some(wait) = wait {
-            // Otherwise a snapshot with a TTL below the configured minimum would be refused.
+            // The wait can force TTLs below the configured minimum. The decoder of a snapshot
+            // checks TTLs against `widest`, the most permissive limits so far, and must accept
+            // those.
             self.widest.ttl_us_min = self.widest.ttl_us_min.min(as_micros(wait.ttl_max()));
         }
     }

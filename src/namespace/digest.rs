@@ -55,8 +55,9 @@ impl Fingerprint {
     /// Returns the same value before and after `txn` has been encoded for the log.
     pub(super) fn of(txn: &Txn) -> Self {
         let hash = of_simple_write(txn).unwrap_or_else(|| {
-            // Before the rules of 0.6, a member removes this option at submission. A retry after an
-            // upgrade may thus have it although its original did not.
+            // `creates_parents` is left out. Until the cluster is upgraded to release 0.6, a member
+            // removes that option at submission. A retry after an upgrade may thus have it although
+            // its original did not.
             let record = TxnRecord { creates_parents: false, ..txn_to_record(txn) };
             let mut hash = Hash::new(Kind::EncodedTxn);
             hash.bytes(&record.encode_to_vec());
@@ -91,6 +92,7 @@ pub(super) struct Head<'a> {
     pub(super) widest: &'a Parameters,
     pub(super) release: Release,
     pub(super) lineage: Lineage,
+    /// The clusters that this one was restored from or has replaced, and its cluster wait.
     pub(super) ancestry: &'a Ancestry,
     pub(super) allows_short_sessions: bool,
     pub(super) zxid: Zxid,
@@ -144,8 +146,9 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     Digest { version: Digest::VERSION, value }
 }
 
-/// Returns a *mark*: a digest of only the frequently changing state, which is cheap enough for
-/// every transaction. It is compared between running members, and is never stored.
+/// Returns a *mark* (unrelated to that in an anchor): a digest of only the frequently changing
+/// state, which is cheap enough for every transaction. It is compared between running members, and
+/// is never stored.
 pub(super) fn mark(numbers: [u64; 4], parts: [Sum; 3]) -> u64 {
     let mut hash = Hash::new(Kind::Mark);
     for word in numbers {
@@ -190,6 +193,7 @@ pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
     ] {
         hash.word(word);
     }
+    // `special` has the attributes that few znodes use.
     if let Some(special) = &znode.special {
         hash.word(special.aversion);
         hash.lifetime(special.lifetime);
@@ -263,12 +267,14 @@ pub(super) fn of_lease(id: LeaseId, lease: &Lease) -> u64 {
 /// `None` for any other transaction.
 fn of_simple_write(txn: &Txn) -> Option<u64> {
     let Body::One(step) = txn.body() else { return None };
+    // A *fence* is the check of a czxid by which the holder of a lock guards its writes.
     let fence = match txn.guards() {
         [] => None,
         [Guard { path, check: Check::Czxid(czxid) }] => Some((path, czxid)),
         _ => return None,
     };
     // `kind` is an arbitrary tag of the operation, and `number` its mode or expected version.
+    // `given` returns `None` for ZooKeeper's null data.
     let (kind, path, data, number) = match &step.op {
         Op::Create { path, data, mode, acl: None }
             if mode.lifetime() == Lifetime::Unlimited && mode.lease().is_none() =>

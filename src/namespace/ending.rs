@@ -20,7 +20,8 @@ impl Namespace {
     /// Closes a session. The flag is `true` if this command ended it.
     pub(super) fn close_session(&mut self, id: SessionId, epoch: u64, seq: u64) -> (Reply, bool) {
         let state = &mut self.state;
-        // A close needs no room in the reply window, because its reply is not cached.
+        // `admit` checks the epoch and the sequence number. `None` skips the check for room among
+        // the session's cached replies, because the reply to a close is not cached.
         let admission = state.sessions.admit(id, epoch, seq, None, &state.parameters);
         match admission {
             Admission::Refuse(error) => (self.reply(Err(error)), false),
@@ -59,8 +60,8 @@ impl Namespace {
         let Some(end_us) = state.tree.lifetime_end(&path, czxid) else {
             return Applied::NotReaped { path };
         };
-        // The margin makes up for the lag of the replicated clock, so that no TTL ends early.
-        // Earlier releases apply this command without it, and all members must agree.
+        // The margin of one tick makes up for the lag of the replicated clock, so that no TTL ends
+        // early. Releases before 0.6 apply this command without it, and all members must agree.
         let has_margin = state.release >= Release::V0_6;
         let deadline_us = if has_margin { state.parameters.with_margin(end_us) } else { end_us };
         if state.clock_us < deadline_us {
@@ -81,6 +82,7 @@ impl Namespace {
 
     /// Deletes childless znodes in one transaction, which takes a zxid even if there are none.
     fn remove_znodes(&mut self, paths: impl IntoIterator<Item = Arc<str>>) {
+        // The zxid and the times of this transaction.
         let at = self.stamp();
         for path in paths {
             let change = self.state.tree.remove_leaf(path, at);

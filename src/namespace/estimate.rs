@@ -17,8 +17,9 @@ use crate::{
 };
 
 impl Namespace {
-    /// Returns about the most work that `txn` can cause beyond that for its bytes. Commands that
-    /// are still in flight may create up to `unapplied` znodes before `txn` is applied.
+    /// Returns about the most work that `txn` can cause beyond that for its bytes, as processor
+    /// time. Commands that are still in flight may create up to `unapplied` znodes before `txn` is
+    /// applied.
     pub(crate) fn work_of(&self, txn: &Txn, unapplied: u64) -> Duration {
         // A transaction fails once it has visited this many znodes, which bounds its work.
         let max = self.state.parameters.subtree_nodes_max;
@@ -50,19 +51,21 @@ impl Namespace {
         }
         // Each deletion counts twice, because it is undone if a later operation fails.
         let changes = 2 * (nodes.min(max) + revoked);
-        // The transaction fails once its lists have skipped this many znodes.
+        // A list is charged one znode for every `SKIPS_PER_NODE` that it skips, so the transaction
+        // fails once its lists have skipped this many.
         let looks_max = max.min(SKIPPED_NODES_MAX) * SKIPS_PER_NODE;
         Unit::Change.time(changes) + Unit::Visit.time(looks.min(looks_max))
     }
 
-    /// Returns the work of closing `session`.
+    /// Returns the work of closing `session`, which deletes the ephemeral znodes that it owns.
     pub(crate) fn work_of_closing(&self, session: SessionId) -> Duration {
         Unit::Change.time(self.state.sessions.get(session).map_or(0, |session| session.owned))
     }
 
     /// Returns the most znodes that one page of `list` examines.
     fn looks_of(&self, list: &List, unapplied: u64) -> u64 {
-        // A filter skips children, which do not count against the page's limit.
+        // A filter (`only`) skips children, which do not count against the page's limit. Only the
+        // bound on examined znodes, `LOOKS_MAX`, then applies.
         let most = if list.only == Children::All { list.limit_in_force() } else { LOOKS_MAX };
         let children = self.state.tree.get(list.path.as_str()).map_or(0, |znode| znode.children());
         let present = if list.is_recursive { u64::MAX } else { children + unapplied };

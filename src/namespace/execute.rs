@@ -38,6 +38,7 @@ use crate::{
 impl Namespace {
     /// Checks the guards and executes the branch that they select. On failure, nothing has changed.
     pub(super) fn execute(&mut self, txn: &Txn, actor: &Actor) -> Result<Outcome, OpError> {
+        // `excess` finds the first of the cluster's limits that the transaction exceeds.
         if let Some((limit, value, max)) = txn.excess(&self.state.parameters) {
             return Err(OpError::Limit { limit, value, max });
         }
@@ -51,8 +52,9 @@ impl Namespace {
                 return match &step.op {
                     // A move can fail after it has deleted the znode.
                     Op::PutLeased { .. } | Op::PutWithTtl { .. } => self.atomically(run),
-                    // A create can fail after it has made parents, but not after it has changed its
-                    // session. Saving the sessions would make each new lock copy its own.
+                    // A create can fail after it has made parents, but not after it has added the
+                    // znode to its session, so only the tree needs undoing. Saving a copy of the
+                    // sessions too would make each new lock clone its session on write.
                     Op::Create { path, .. }
                         if txn.creates_parents()
                             && self.state.tree.get(path.parent_str()).is_none() =>
@@ -128,10 +130,11 @@ enum Creation {
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
-    /// The zxid after which no ACL was replaced, which saves watches their checks.
+    /// The zxid after which no ACL was replaced. A watch need not check later changes against the
+    /// current ACLs.
     acls_replaced: &'a mut Zxid,
     actor: &'a Actor,
-    /// Whether counters are 32 bits wide, as for ZooKeeper clients.
+    /// Whether the transaction is from a ZooKeeper client, for which counters have 32 bits.
     zookeeper: bool,
     /// Whether each create first creates its missing parents, as containers. Recipes ask for that.
     creates_parents: bool,
@@ -142,7 +145,8 @@ struct Run<'a> {
     nodes_left: u64,
     /// Total length of the paths of the missing parents created so far.
     parent_path_bytes: usize,
-    /// Whether the transaction has several operations. A single list is bounded by its page.
+    /// Whether the transaction has several operations. A list that is alone is bounded by its page,
+    /// and is not charged for the znodes that it skips.
     is_one_of_many: bool,
     /// The charge for the znodes that this transaction's lists have skipped: each list is charged
     /// one znode for every `SKIPS_PER_NODE` that it skips.
@@ -204,7 +208,8 @@ impl<'a> Run<'a> {
     }
 
     /// Executes one operation. If it fails, it has changed nothing, unless it moves a znode or
-    /// creates containers as parents.
+    /// creates containers as parents. `step.given` returns the data, or `None` for ZooKeeper's null
+    /// data.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.expected_version(&step.op);
         let state = &mut *self.state;
@@ -370,7 +375,8 @@ impl<'a> Run<'a> {
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
         let ignores_quotas = is_reserved || matches!(creation, Creation::Move { .. });
-        // The containers of a ZooKeeper client always have the grace period.
+        // The containers of a ZooKeeper client are never transient: an empty one stays for a grace
+        // period.
         let is_transient = creation == Creation::ForRecipe
             && !self.zookeeper
             && lifetime == Lifetime::Container
@@ -515,8 +521,9 @@ impl<'a> Run<'a> {
 
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {
         let session = self.actor.session.ok_or(OpError::LeaseWithoutSession)?;
+        // These are the cluster's limits, with the TTL capped if automatic recovery is on.
         let parameters = self.state.lease_parameters();
-        // The TTL counts from this time, because the replicated clock may lag.
+        // The TTL counts from one tick ahead, because the replicated clock may lag by that much.
         let base_us = parameters.with_margin(self.at.clock_us);
         let at = (base_us, self.at.zxid);
         let (lease, ttl_us) =
@@ -566,8 +573,9 @@ impl<'a> Run<'a> {
             return Err(self.too_many_nodes());
         }
         let nodes = plan.paths.len() as u64;
-        // The ancestors that the plan has passed are charged only now, so that a deletion in steps
-        // removes at least one znode however deep the tree is.
+        // The plan has also visited the ancestors of its last znode, which remain. They are charged
+        // only now, so that a deletion in steps removes at least one znode however deep the tree
+        // is.
         self.nodes_left = self.nodes_left.saturating_sub(nodes + plan.ancestors);
         for path in plan.paths {
             let change = self.state.tree.remove_leaf(path, self.at);
@@ -651,7 +659,8 @@ fn stat_field(stat: &Stat, field: Field) -> u64 {
     }
 }
 
-/// Returns the maximum size of the results: half the reply window, to leave space for others.
+/// Returns the maximum size of the results: half of the session's *reply window*, its cache of
+/// unacknowledged replies, so that other replies still fit.
 fn results_bytes_max(parameters: &Parameters) -> u64 {
     parameters.window_bytes_max / 2
 }
@@ -660,8 +669,9 @@ fn results_bytes_max(parameters: &Parameters) -> u64 {
 fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpError> {
     let value = outcome_bytes(outcome);
     let max = results_bytes_max(parameters);
-    // A write has already taken effect, so its outcome must not fail it. Room for that outcome was
-    // reserved when the command was admitted.
+    // A write has already taken effect, so the size of its outcome must not fail it. Room for that
+    // outcome was reserved among the session's cached replies before the command ran. The outcomes
+    // of the writes that are not listed here have the size 0.
     let is_verbose = !matches!(
         outcome,
         Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted | Outcome::Closed

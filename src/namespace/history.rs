@@ -88,7 +88,8 @@ impl Change {
         })
     }
 
-    /// Returns whether this change adds a container or a TTL znode to the tree.
+    /// Returns whether this change adds a container or a TTL znode to the tree, which the cluster
+    /// may later delete, or *reap*, by itself.
     pub(crate) fn creates_reapable(&self) -> bool {
         let is_reapable = |value: &Value| value.lifetime() != Lifetime::Unlimited;
         self.after.as_ref().is_some_and(is_reapable)

@@ -60,7 +60,7 @@ impl Sessions {
                 return Err(OpError::Limit { limit, value, max });
             }
         }
-        // Exhausted ids have no error of their own.
+        // Exhausted ids have no error of their own, and are reported as the limit on leases.
         let lease = self.take_id().ok_or(OpError::Limit {
             limit: LimitName::Leases,
             value: self.leases.len() as u64 + 1,
@@ -108,7 +108,8 @@ impl Sessions {
         Some((lease.session, lease.ephemerals.clone()))
     }
 
-    /// Renews a lease if the keep-alive is the newest of the current attachment.
+    /// Renews a lease if the keep-alive is the newest of the current attachment, and returns
+    /// whether it was.
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId, item: &KeepAlive, base_us: u64) -> bool {
         let is_attached = self.get(item.session).is_some_and(|session| session.epoch == item.epoch);
         // A delayed or repeated keep-alive must not extend the lease again.
@@ -182,6 +183,7 @@ impl Sessions {
         id: LeaseId,
         change: impl FnOnce(&mut OrdSet<Arc<str>>, &mut u64),
     ) {
+        // An id that is not that of an additional lease is that of a session.
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
             if let Some(owner) = self.by_id.get_mut(&id.session()).map(triomphe::Arc::make_mut) {
                 change(&mut owner.ephemerals, &mut owner.owned);

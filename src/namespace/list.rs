@@ -260,7 +260,8 @@ impl<'a> Cursor<'a> {
         };
         let readable = (self.may_read)(&self.path, znode);
         let is_ephemeral = znode.owner.is_some();
-        // Being ephemeral is a part of the stat, which the filter must not reveal.
+        // Whether a znode is ephemeral is a part of its stat, so a filter must not reveal that of
+        // an unreadable one.
         let wanted = match list.only {
             Children::All => true,
             Children::Persistent => readable && !is_ephemeral,

@@ -200,6 +200,7 @@ impl Namespace {
     ) -> Applied {
         let applied = self.dispatch(command);
         if !self.changes.is_empty() {
+            // The containers that a recipe has created go at once with their last child.
             self.remove_unused_containers();
             notify(&self.changes, self);
             self.keep_changes();
@@ -210,8 +211,8 @@ impl Namespace {
     /// Runs the handler of `command`, which leaves its changes in `self.changes`.
     fn dispatch(&mut self, command: &Command) -> Applied {
         if matches!(command, Command::PlainTxn { .. } | Command::OpenSession { .. }) {
-            // A restored cluster waits for its voters before it serves clients. This command shows
-            // that it has served one, so the wait is over.
+            // A cluster that was restored from a backup waits for its voters before it serves
+            // clients. These commands come from a client, so the wait is over.
             self.state.ancestry.awaited_voters = None;
         }
         match *command {
@@ -367,9 +368,9 @@ impl Namespace {
         self.state.digest()
     }
 
-    /// Returns the *mark*: a digest that omits the parameters, and is cheap enough for every
-    /// transaction. After a divergence, members compare their marks to find the first bad
-    /// transaction.
+    /// Returns the *mark* (unrelated to that in an anchor): a digest that omits the parameters, and
+    /// is cheap enough for every transaction. After a divergence, members compare their marks to
+    /// find the first bad transaction.
     pub(crate) fn mark(&self) -> u64 {
         self.state.mark()
     }
@@ -382,7 +383,8 @@ impl Namespace {
     /// Returns `true` only if the znode at `path` exists and has had no event after `zxid`.
     pub(crate) fn is_unchanged_since(&self, path: &Path, zxid: Zxid) -> bool {
         let stat = self.state.tree.get(path.as_str()).map(|znode| znode.stat());
-        // A stat does not record when its ACL was changed.
+        // A stat does not record when the ACL was changed, so any such change (`aversion`) may be a
+        // later one.
         stat.is_some_and(|stat| stat.czxid.max(stat.mzxid) <= zxid && stat.aversion == 0)
     }
 
@@ -435,8 +437,9 @@ impl Namespace {
         self.state.parameters.renewal_us_for(self.state.sessions.shortest_ttl_us())
     }
 
-    /// Returns the time for which data may queue ahead of keep-alives and their acknowledgements.
-    /// The shortest TTL decides, because that session would be the first to expire.
+    /// Returns the longest delay that queued data may cause for keep-alives and their
+    /// acknowledgements. It is a fraction of the shortest TTL, because that session would be the
+    /// first to expire.
     pub(crate) fn queue_time(&self) -> QueueTime {
         let shortest_us = self.state.sessions.shortest_ttl_us().unwrap_or(u64::MAX);
         QueueTime::for_ttl(std::time::Duration::from_micros(shortest_us))
@@ -490,7 +493,8 @@ impl Namespace {
     /// earliest deadline first.
     ///
     /// The result only decides which commands the leader proposes, so members need not agree on it.
-    /// Unlike `reap_node`, it can therefore add the safety margin under the rules of every release.
+    /// Unlike `reap_node`, this can therefore add the safety margin of one tick under the rules of
+    /// every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
         let Frozen { tree, parameters, .. } = &self.state;
         let with_czxid = |(_, path): &(u64, Arc<str>)| {
@@ -541,12 +545,13 @@ impl Namespace {
         self.state.history.after(zxid)
     }
 
-    /// Sets new limits. Existing state that exceeds them is kept, except that the history is
-    /// trimmed.
+    /// Sets new limits, but keeps the cluster's intervals, and the cap on TTLs if it has an anchor.
+    /// Existing state that exceeds the limits is kept, except that the history is trimmed.
     fn set_limits(&mut self, limits: &Parameters) {
         self.state.parameters = limits.with_intervals_of(&self.state.parameters);
         self.limit_ttls();
         let state = &mut self.state;
+        // `widest` is the most permissive value that each limit has had, for checking snapshots.
         state.widest = state.widest.widest(&state.parameters);
         state.tree.set_limits(&state.parameters);
         // There are no new changes, but this also trims the history.
@@ -564,6 +569,7 @@ impl Namespace {
         txn: &Txn,
     ) -> Reply {
         let state = &mut self.state;
+        // The session's cache of replies must have room for the largest possible one.
         let room_bytes = session::room_bytes(txn, &state.parameters);
         let window = ReplyWindow { acked, room_bytes };
         match state.sessions.begin(id, epoch, seq, window, &state.parameters) {
@@ -572,7 +578,9 @@ impl Namespace {
             (Admission::Next, who) => {
                 let result = self.execute(txn, &Actor { session: Some(id), who });
                 let reply = self.reply(result);
-                // Members of earlier releases must reach the same snapshots and digests.
+                // A fingerprint is a hash that tells a retry from another transaction with the same
+                // number. Members before 0.8 keep none, and must reach the same snapshots and
+                // digests.
                 let keeps_fingerprints = self.state.release >= Release::V0_8;
                 let fingerprint = keeps_fingerprints.then(|| Fingerprint::of(txn));
                 self.state.sessions.record(id, reply.clone(), fingerprint);
@@ -629,7 +637,8 @@ impl Namespace {
     }
 
     /// Returns the time to which a TTL is added to get the deadline of a session or lease. It is
-    /// ahead of the replicated clock, which may lag behind the arrival of the request.
+    /// one tick ahead of the replicated clock, which may lag that far behind the arrival of the
+    /// request.
     fn deadline_base(&self) -> u64 {
         self.state.parameters.with_margin(self.state.clock_us)
     }

@@ -50,7 +50,7 @@ impl Tree {
     /// Returns the missing parents that a recipe's create makes as containers, topmost first
     /// (docs/design/tree.md, "The parents of a lock").
     ///
-    /// Returns none if they may not be created in one transaction. The create then fails with
+    /// Returns no parents if they may not be created in one transaction. The create then fails with
     /// `NoNode`, and the recipe creates them one by one.
     pub(super) fn plan_containers(&self, prefix: &PathPrefix, budget: ParentBudget) -> Vec<Path> {
         if self.get(prefix.parent_str()).is_some() {

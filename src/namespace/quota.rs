@@ -41,7 +41,8 @@ impl Tree {
         if quota.is_some() {
             self.existing(path)?;
         }
-        // Check the parent, so that a subtree's users cannot change their own quota.
+        // The permission is required on the parent, so that a subtree's users cannot change their
+        // own quota.
         let above = parent(path.as_str()).unwrap_or("/");
         if let Some(znode) = self.get(above) {
             znode.require(above, who, Rights::ADMIN)?;
@@ -72,7 +73,8 @@ impl Tree {
             metered: before.map(Box::new),
             hash: 0,
         };
-        // Neither the znode nor its data has changed, so their hashes are left out as 0.
+        // A change's part of the state digest covers the hashes of the znode and of the data that
+        // it has replaced. It has replaced neither, so both are 0.
         let hash = digest::of_path(path.as_str());
         Ok(Some(change.with_hash(hash, [0, 0])))
     }
@@ -125,6 +127,7 @@ impl Tree {
                 // nothing must still succeed there.
                 if let Some(max) = max.filter(|&max| more > 0 && value > max) {
                     let shown = self.get(top).and_then(|znode| znode.if_readable(value, who));
+                    // A caller that may not see the usage gets the least value above the quota.
                     let value = shown.unwrap_or(max.saturating_add(1));
                     let path = Path::from_shared_checked(Arc::from(top));
                     return Err(OpError::Quota { path, limit, value, max });

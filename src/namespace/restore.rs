@@ -23,8 +23,8 @@ use crate::{
 pub(crate) struct Ancestry {
     /// The lineages that this one continues, newest first.
     pub(crate) predecessors: Arc<[Lineage]>,
-    /// The number of voters that the cluster needs before it serves clients, or 0 if no leader has
-    /// set one. `None` once the cluster is in service.
+    /// The number of voters that the cluster needs before it serves clients, or 0 until a leader
+    /// has set that number. `None` once the cluster is in service.
     pub(crate) awaited_voters: Option<u32>,
     /// Whether the cluster was founded through an anchor. Needs the rules of 0.6.
     pub(crate) is_anchored: bool,
@@ -79,7 +79,8 @@ impl Namespace {
         while let Some((id, _)) = self.state.sessions.after(None) {
             self.end_session(id);
         }
-        // The new cluster has no anchor. After a rescue, `into_anchored` replaces these znodes.
+        // A restored backup has no anchor, so the znodes that describe the founding through one are
+        // deleted. After a rescue, `into_anchored` replaces them instead.
         if self.state.ancestry.is_anchored && kind == RestoreKind::Backup {
             self.forget_founding().map_err(|_| "`/quorate/founded` cannot be deleted")?;
         }
@@ -96,10 +97,12 @@ impl Namespace {
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
             ..Ancestry::default()
         };
-        // Earlier rules have no ancestry.
+        // `release` selects the behaviour of the state machine, whose state had no ancestry before
+        // 0.3.
         state.release = state.release.max(Release::V0_3);
         state.sessions = Sessions::starting_at(next_id);
         state.history = History::new(state.zxid);
+        // These are older changes that were kept for watches, beyond the history.
         self.overflow = Overflow::default();
         // The first entry of the new cluster begins its lineage.
         state.lineage = Lineage::NONE;

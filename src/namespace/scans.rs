@@ -89,7 +89,7 @@ impl Scans {
         }
         reader.snapshot = Some((lineage, zxid));
         // The snapshot is missing if the scan is new, has come from another member, or has paused
-        // for too long.
+        // for too long. It is then rebuilt from the history.
         let snapshot = self.snapshots.remove(&zxid).or_else(|| self.rewind(namespace, zxid));
         let mut snapshot = snapshot.ok_or(OpError::ScanExpired { zxid })?;
         let sees_writes = Mutant::ScanSeesWrites.active();
@@ -107,8 +107,8 @@ impl Scans {
         snapshot.update_readers(requested.is_some(), has_next);
         snapshot.is_continued |= !reader.is_first_page;
         snapshot.read_at = now;
-        // `readers` is only an estimate, so a snapshot stays even after the last page of a long
-        // scan. Most scans have one page, and leave nothing behind.
+        // `readers` is only an estimate, so the snapshot of a scan with several pages stays even
+        // after its last page. Most scans have one page, and leave nothing behind.
         if snapshot.readers > 0 || snapshot.is_continued {
             self.snapshots.insert(zxid, snapshot);
         } else {
@@ -289,6 +289,7 @@ impl Snapshot {
             self.readers += u64::from(has_next);
             return;
         }
+        // A scan can continue here without having been counted, as after a failover.
         self.has_uncounted |= self.readers == 0;
         // A scan that goes on is a reader, even if it was not counted at its start.
         self.readers = if has_next { self.readers.max(1) } else { self.readers.saturating_sub(1) };

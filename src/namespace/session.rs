@@ -51,7 +51,8 @@ pub(super) struct Session {
     pub(super) keep_alive: u64,
     /// The zxid of the transaction that opened the session.
     pub(super) opened: Zxid,
-    /// The origin of the open that created the current epoch. `None` after an attach.
+    /// The member and boot whose request to open the session has created the current epoch. `None`
+    /// after an attach.
     pub(super) opener: Option<Opener>,
     /// `None` for an anonymous client.
     who: Option<Arc<Who>>,
@@ -182,7 +183,8 @@ impl Session {
         self.replies.push(reply, fingerprint);
     }
 
-    /// Returns the cached reply to `seq`, and the fingerprint of its transaction.
+    /// Returns the cached reply to `seq`, and its *fingerprint*: a hash of the transaction, which
+    /// tells a retry from another transaction with the same number.
     pub(super) fn cached(&self, seq: u64) -> Option<(&Reply, Option<Fingerprint>)> {
         let index = seq.checked_sub(self.acked)?.checked_sub(1)?;
         self.replies.get(usize::try_from(index).ok()?)
@@ -290,7 +292,7 @@ pub(crate) struct SessionState {
 /// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
     // A reply has one path. An error may name a znode that is not in the request, but then never by
-    // a path that is longer than this constant.
+    // a path that is longer than the limit of the first release.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
     // The results of reads, or of several operations, may take up to half of the window.
     let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };

@@ -78,7 +78,7 @@ impl Sessions {
         if self.by_id.len() as u64 >= parameters.sessions_max {
             return Err(full);
         }
-        // Exhausted ids have no error of their own.
+        // Exhausted ids have no error of their own, and are reported as the limit on sessions.
         let id = self.take_id().ok_or(full)?.session();
         let ttl_us = ttl_us.min(parameters.ttl_us_max).max(parameters.ttl_us_min);
         let mut session = Session::new(secret, ttl_us, base_us.saturating_add(ttl_us), zxid);
@@ -115,8 +115,9 @@ impl Sessions {
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
         let epoch = session.epoch;
         let is_same_origin = session.opener == Some(opener);
-        // Only the first attachment can be replaced by an open. Otherwise a delayed copy of the
-        // first request could take the session back.
+        // An open from another origin can replace only the first attachment. Otherwise a delayed
+        // copy of the first request could take the session back. `opener` is `None` after an
+        // explicit attach.
         let has_moved = session.opener.is_none() || epoch != FIRST_EPOCH;
         if !is_same_origin && has_moved {
             return Err(OpError::Moved { session: id, epoch });
@@ -203,8 +204,8 @@ impl Sessions {
     /// Lowers the TTL of a session, for a fast takeover (docs/design/sessions.md, "Short
     /// sessions").
     ///
-    /// Such a session is opened with `ttl_us_min`, so one with a longer TTL is left alone. The
-    /// deadline does not change, because the client may already rely on it.
+    /// A session that wants this is opened with the cluster's minimum TTL, so one with a longer TTL
+    /// is left alone. The deadline does not change, because the client may already rely on it.
     fn shorten(&mut self, id: SessionId, ttl_us: u64, parameters: &Parameters) {
         let ttl_us = ttl_us.max(parameters.short_ttl_us_min());
         let Some(before_us) = self.get(id).map(|session| session.ttl_us) else { return };

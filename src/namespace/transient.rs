@@ -1,8 +1,9 @@
 //! The removal of transient containers (docs/design/tree.md, "The parents of a lock").
 //!
 //! A *transient* container is one that a recipe has created on the way to a lock, an election or a
-//! permit. It does not wait for the grace period: the command that deletes its last child deletes
-//! the container too, so the size of the tree does not depend on the locks that were released.
+//! permit. It does not wait for the *grace period* after which the cluster deletes other empty
+//! containers: the command that deletes its last child deletes the container too, so the size of
+//! the tree does not depend on the locks that were released.
 //!
 //! A transient container with data is the znode of a semaphore, and its children are the *parts* of
 //! that semaphore. A new contender needs all parts, so they are removed only together.
@@ -29,7 +30,7 @@ impl Namespace {
         // The command has already advanced the zxid.
         let at = Stamp { zxid: self.state.zxid, ..self.stamp() };
         // The end of a session can leave any number of deep paths unused. The containers beyond
-        // this bound are reaped after the grace period, like all others.
+        // this bound become ordinary ones, which are deleted after the grace period.
         let mut removals_left = self.state.parameters.subtree_nodes_max;
 
         // Each removal appends a change, so the loop also visits the parent of that container.
@@ -68,7 +69,7 @@ impl Tree {
         let mut unused = Unused::default();
         let Some(znode) = self.get(path) else { return unused };
         if is_semaphore(znode) {
-            // The part that has gone may have been the one that kept the other.
+            // A part has gone, and may have been all that kept the other part from being removed.
             return self.unused_parts(znode);
         }
         if znode.children() > 0 || !self.is_removable(znode) {
@@ -104,7 +105,7 @@ impl Tree {
 
     /// Returns whether `znode` is transient, and has nothing that a client has given it.
     fn is_removable(&self, znode: &Znode) -> bool {
-        // A release must not delete data, an ACL or a quota that was set after the creation.
+        // Releasing a lock must not delete data, an ACL or a quota that was set after the creation.
         znode.skips_grace()
             && znode.version == 0
             && znode.aversion() == 0

@@ -192,11 +192,13 @@ impl Tree {
             }
             parent.add_child(path.name());
             parent.children_changed(at);
+            // Starting a lifetime makes a transient parent an ordinary container (see `New`).
             if new.is_for_zookeeper && parent.skips_grace() {
                 parent.restart_lifetime(at.clock_us);
             }
         });
-        // There was no previous znode or data, so their hashes are left out as 0.
+        // A change's part of the digest covers the hashes of the znode and of the data that it has
+        // replaced. There were none, so both are 0.
         Ok((Outcome::Created { path, stat }, change.with_hash(hash, [0, 0])))
     }
 
@@ -467,7 +469,8 @@ impl Tree {
     fn restore_parent(&mut self, change: &Change) -> Option<&mut Znode> {
         let above = self.nodes.get_mut(change.path.parent_str()?)?;
         *above.listing_mut() = change.parent.listing;
-        // Setting it copies the whole value, so that is avoided if nothing changes.
+        // Setting the start of the lifetime copies the whole value, so that is avoided if nothing
+        // changes.
         if above.since_us() != change.parent.since_us {
             above.restart_lifetime(change.parent.since_us);
         }
@@ -540,7 +543,8 @@ impl Tree {
             let before = parent.as_parent();
             parent.remove_child(name(path));
             parent.children_changed(at);
-            // The grace period of a container starts when its last child is deleted.
+            // The grace period of a container starts when its last child is deleted. A transient
+            // container skips it, and is removed at the end of the same command.
             let has_grace = parent.lifetime() == Lifetime::Container && !parent.skips_grace();
             if has_grace && parent.children() == 0 {
                 parent.restart_lifetime(at.clock_us);
@@ -589,7 +593,7 @@ pub(super) struct New<'a> {
     pub(super) version: u64,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
-    /// Whether the znode is a container that is removed together with its last child.
+    /// Whether the znode is a *transient* container, which is removed together with its last child.
     pub(super) is_transient: bool,
     /// Whether a ZooKeeper client creates the znode. A transient parent then becomes an ordinary
     /// container, because such a client may use the parent again without checking that it exists.

@@ -147,6 +147,7 @@ impl View {
             let was_readable = |znode: &&Znode| znode.allows(&self.who, Rights::READ);
             let Some(znode) = self.tree.get(&path).filter(was_readable) else { return false };
             if !self.may_read(&path, znode) {
+                // A leaf has no descendants that could be missed.
                 return znode.children() > 0;
             }
         }
@@ -268,7 +269,8 @@ impl View {
     /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
     /// caller has neither [`Rights::READ`] nor [`Rights::ADMIN`].
     pub fn acl(&self, path: &Path) -> Result<(Acl, Stat), OpError> {
-        // `Tree::acl` knows neither the current ACL of a historical view, nor the placeholder.
+        // `Tree::acl` would neither apply the current ACL in a historical view, nor report that a
+        // remote client has no tree.
         if self.current_tree.is_some() || self.is_absent() {
             self.readable(path)?;
         }

@@ -83,8 +83,8 @@ pub(super) struct Special {
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
     /// The start of the lifetime on the replicated clock: for a container, the deletion of its last
-    /// child; otherwise the last change to the data. It is 0 for a transient container that has no
-    /// deadline.
+    /// child; otherwise the last change to the data. It is 0 for a transient container, unless that
+    /// has since become an ordinary one.
     pub(super) since_us: u64,
     /// Whether the znode is removed together with its last child. Invariant: only a container is.
     pub(super) is_transient: bool,
@@ -220,7 +220,8 @@ impl Znode {
             Lifetime::Unlimited => return None,
             // As in ZooKeeper, a container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
-            // `remove_unused_containers` removes it, or makes it an ordinary container.
+            // A transient container needs no deadline. The command that empties it also removes it,
+            // or makes it an ordinary container.
             Lifetime::Container if self.skips_grace() => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
@@ -402,8 +403,8 @@ impl Attributes {
         self.special.as_ref().is_some_and(|special| special.is_transient)
     }
 
-    /// Returns whether this is a transient container that has not become an ordinary one since (see
-    /// the module `transient`).
+    /// Returns whether this is a transient container that is still removed with its last child.
+    /// Setting `since_us` makes it an ordinary one, which has a grace period.
     pub(super) fn skips_grace(&self) -> bool {
         self.is_transient() && self.since_us() == 0
     }

@@ -55,8 +55,9 @@ pub(crate) struct Contender {
     /// Whether the session moved while the outcome of creating the znode was unknown. The contender
     /// must then search for that znode and delete it, or it would block the queue.
     may_have_orphan: bool,
-    /// Whether a container may have been created that has not had a child yet. The cluster would
-    /// never delete it, so the znode is created even if the contender has left meanwhile.
+    /// Whether a container may have been created that has not had a child yet. The cluster deletes
+    /// an empty container only after it has had a child, so the znode is created, and then deleted,
+    /// even if the contender has left meanwhile.
     owes_child: bool,
     /// Whether to delete the contender's znode without a guard on its czxid, which needs `READ`.
     /// The random id in its name also identifies it.
@@ -87,8 +88,8 @@ pub(crate) enum Phase {
     Idle,
     /// Creates the contender's znode.
     Creating,
-    /// Creates the ancestor this many levels above the lock's znode, if the cluster has not done
-    /// that. Starting from the bottom needs no permission on ancestors that exist.
+    /// Creates the ancestor this many levels above the lock's znode, after a create has failed for
+    /// a missing parent. Starting from the bottom needs no permission on ancestors that exist.
     Parents(usize),
     /// Searches for the znode after a create with an unknown outcome.
     Finding {
@@ -187,8 +188,8 @@ impl Contender {
             Input::Event(event) => self.handle_event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
-            // A holder's session cannot have been replaced, so an earlier guarantee still stands.
-            // In any other phase, this may be a new session with a shorter TTL.
+            // A holder still has the session in which it acquired the lock, so an earlier deadline
+            // still stands. In any other phase, this may be a new session with a shorter TTL.
             Input::Renewed(until) if self.phase == Phase::Held => {
                 self.lease_until = self.lease_until.max(until);
             }
@@ -447,6 +448,7 @@ impl Contender {
             }
             // The delete is guarded by the czxid, so it is safe to retry.
             (Phase::Deleting, Err(Failure::Unknown)) => {}
+            // The guard needs the read permission, so the delete is repeated without the guard.
             (Phase::Deleting, Err(Failure::Op(OpError::NoAuth { right: Rights::READ, .. })))
                 if !self.deletes_unguarded =>
             {
@@ -467,7 +469,7 @@ impl Contender {
             (_, Err(Failure::Op(error))) => self.fail(error),
             _ => {}
         }
-        // A create that had no effect, or has not been sent, needs no cleanup.
+        // If the contender has left while the write was in flight, it can act on that now.
         self.advance();
     }
 
@@ -482,7 +484,7 @@ impl Contender {
     ) -> Option<Result<Outcome, Failure>> {
         match (std::mem::take(&mut self.timed_out), result) {
             // The flag is whether this is the response to the transaction without effect. If that
-            // was not done, it shows nothing, and is submitted again.
+            // transaction was refused, it proves nothing, and is submitted again.
             (_, Err(Failure::TimedOut)) | (true, Err(Failure::NotDone)) => {
                 self.timed_out = true;
                 self.awaits_response = true;
@@ -582,6 +584,8 @@ impl Contender {
         let Phase::Listing(listing) = &mut self.phase else { return };
         let Some(own) = &self.own else { return };
         listing.add_page(own.path.name(), zxid, names);
+        // The listing goes on with the next page, or starts over if it may have missed a holder
+        // that changed from a writer to a reader between two pages.
         if (more && !names.is_empty()) || listing.restart_to_confirm(own.path.name()) {
             return;
         }
@@ -609,7 +613,9 @@ impl Contender {
         };
         match (&self.phase, result) {
             (Phase::Held, Err(Failure::Op(OpError::NoAuth { path, .. }))) => {
-                // The znode exists. Deleting it now would hand the lock over under a running job.
+                // The znode exists, but the holder may no longer read it. Failing would delete the
+                // znode and hand the lock over under a running job, so the holder only watches it
+                // again.
                 self.recheck_own = false;
                 self.watch(Filter::Node(path), zxid);
             }
@@ -620,6 +626,7 @@ impl Contender {
                 let path = path.clone();
                 self.take_znode(path, &stat);
             }
+            // The znode that the search found has been deleted since.
             (Phase::Adopting(..), Ok(None)) => self.start_search(zxid),
             (_, Ok(znode)) => self.resume_own_watch(zxid, znode.map(|(_, stat)| stat)),
         }

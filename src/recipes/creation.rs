@@ -24,8 +24,9 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Byte
     if layout.uses_containers() || queue.is_root() {
         return Some(Txn::new(create).with_parents(true));
     }
-    // The transaction below has the data twice, which must not halve its limit. After `NoNode`, the
-    // contender creates the parents one by one instead.
+    // The transaction below has the data in both branches, which would halve the largest possible
+    // data. Larger data gets a plain create. If that fails with `NoNode`, the contender creates the
+    // parents one by one.
     if data.len() > REPEATED_BYTES_MAX {
         return Some(Txn::new(create));
     }
@@ -38,7 +39,8 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Byte
 
 /// Returns the operation that creates the znode this many `levels` above `queue`.
 pub(super) fn parent(layout: Layout, queue: &Path, levels: usize) -> Option<Op> {
-    // A container above a persistent queue is never empty, and so stays too.
+    // In kazoo's layout only the queue itself must be persistent. The containers above it are never
+    // empty, and so stay too.
     let is_container = layout.uses_containers() || levels > 0;
     Some(Op::Create {
         path: Path::new(queue.upward().nth(levels)?).ok()?.into(),

@@ -24,7 +24,7 @@ pub(crate) struct QueueFollower {
     /// The zxid of the newest event, or `listed_at`.
     complete_to: Zxid,
     /// The number that the next child gets, once a creation has been seen. It has 128 bits, because
-    /// a name can have 20 digits or a negative number.
+    /// the number in a name can have 20 digits or be negative.
     next_number: Option<i128>,
 }
 
@@ -68,8 +68,8 @@ impl QueueFollower {
         self.listed_at.unwrap_or(Zxid::ZERO)
     }
 
-    /// Returns the zxid that the copy has reached. A child in the copy has all its live
-    /// predecessors in it too, if it was created at or before this.
+    /// Returns the zxid that the copy has reached. For each of its children that was created at or
+    /// before this zxid, the copy has all predecessors that still exist.
     pub(crate) fn complete_to(&self) -> Zxid {
         self.complete_to
     }
@@ -86,7 +86,8 @@ impl QueueFollower {
             self.listed_at = Some(zxid);
             self.complete_to = zxid;
         }
-        // A later page must not be older, or it could lack a child from before the first event.
+        // A later page must not be older than this one. It could otherwise lack a child that was
+        // created before the first page, and that no event will report.
         resume.map(|name| PageRequest { after: Some(name), at_least: zxid })
     }
 

@@ -19,7 +19,7 @@ pub(crate) struct Position {
     pub(crate) ahead: usize,
     /// The name of the contender to wait for, or `None` for the holder.
     pub(crate) predecessor: Option<String>,
-    /// The predecessor may have been deleted after this zxid.
+    /// The zxid after which the predecessor may have been deleted. The watch on it starts there.
     pub(crate) as_of: Zxid,
 }
 
@@ -36,7 +36,8 @@ pub(crate) struct Listing {
     as_of: Option<Zxid>,
     /// The number of pages so far.
     pages: usize,
-    /// Whether an earlier listing of several pages showed no contender ahead.
+    /// Whether this listing repeats one of several pages that showed no contender ahead (see
+    /// `restart_to_confirm`).
     is_confirming: bool,
     /// Whether a page has contained the contender's own znode.
     own_seen: bool,
@@ -107,8 +108,9 @@ impl Listing {
     /// it did.
     ///
     /// A Curator writer downgrades by creating a reader with its own number, and then deleting its
-    /// znode. Pages from before and after that may show neither, but a later listing has the
-    /// reader.
+    /// znode. Pages from before and after that may show neither znode, but a later listing has the
+    /// reader. This matters only to another writer that sees no contender ahead, and would wrongly
+    /// take the lock.
     pub(super) fn restart_to_confirm(&mut self, own: &str) -> bool {
         let is_unsure = self.pages > 1 && self.ahead == 0 && !self.is_confirming;
         let restarts = is_unsure && is_curator_writer(own);

@@ -35,9 +35,9 @@ pub struct Observer {
     watched: Option<Filter>,
     /// The changes of the watch, which are returned before the request of the current phase.
     actions: VecDeque<Action>,
-    /// Responses and events older than this zxid are ignored.
+    /// The zxid that the observer has reached. Older responses and events are ignored.
     seen: Zxid,
-    /// The last known leadership. It stays while the observer looks for a successor.
+    /// The last known leadership. It stays while the observer looks for the next leader.
     current: Option<Leadership>,
     /// The czxid and mzxid of the newest leadership reported.
     reported: (Zxid, Zxid),
@@ -243,7 +243,8 @@ impl Observer {
         };
         let path = path.clone();
         match result {
-            // The listing may have missed a candidate that was created just before this one.
+            // This candidate is newer than the first page, so the listing may have missed one that
+            // was created just before it.
             Ok(Some((_, stat))) if complete_as_of.is_some_and(|listed| stat.czxid > listed) => {
                 self.phase = NEW_LISTING;
             }

@@ -23,10 +23,13 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct Expiry {
+    /// The TTL at the creation. `until` subtracts it from the deadline to get the time of the last
+    /// renewal, from which pauses count.
     ttl: Duration,
     /// The deadline that the latest renewal has confirmed, in microseconds on the client's clock.
     until_us: AtomicU64,
-    /// The number of renewals that have arrived after the lease had run out.
+    /// The number of renewals that have arrived after the lease had run out. A service takes
+    /// several as a sign that its short TTL is too short.
     late_renewals: AtomicU64,
     /// Wakes the observers.
     changed: Notify,

@@ -42,8 +42,8 @@ struct Inbox {
     changes: BTreeMap<Path, Change>,
     /// The followers that the journal does not know yet, each as its id and its position.
     joined: Vec<(u64, u64)>,
-    /// An upper bound on the positions of all followers. None of them knows of a znode that was
-    /// created after it.
+    /// An upper bound on the positions of all followers. No follower knows of a znode that was
+    /// created at a later version.
     newest_position: u64,
     /// The followers that have seen the current version, and may be waiting for the next.
     waiting: BTreeMap<u64, Notify>,
@@ -67,8 +67,8 @@ struct Journal {
 struct Change {
     /// The new data, or `None` if the path no longer belongs in a follower's copy.
     data: Option<Bytes>,
-    /// Whether the znode was deleted. `data` is also `None` for one that is outside the follower's
-    /// scope.
+    /// Whether the znode was deleted. `data` is also `None` for a znode that exists but is not
+    /// followed, such as a persistent child where only ephemeral ones are.
     is_deletion: bool,
     /// The version of the feed that this change has produced.
     version: u64,
@@ -227,7 +227,8 @@ impl Journal {
     }
 
     /// Returns whether any follower has yet to read `change`. A follower that never had a znode
-    /// does not need its deletion, so one that is not read retains no short-lived znodes.
+    /// does not need its deletion, so a follower that the application does not read keeps no
+    /// short-lived znodes in memory.
     fn is_needed(&self, change: &Change) -> bool {
         let first_position = if change.is_deletion { change.created } else { 0 };
         // The zeros are the smallest id of a follower, so the range is one of positions only.

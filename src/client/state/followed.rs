@@ -1,8 +1,9 @@
 //! The state that the host shares with the handles of a followed path.
 //!
 //! The host records changes before it delivers any response that reflects them, so a reader sees
-//! every write that was acknowledged to this client. A cell has a snapshot of its own, and reads
-//! the later changes from a [`Feed`], which it may share with other cells.
+//! every write that was acknowledged to this client. A *followed path* is a local copy of znodes
+//! that a watch keeps current, and its *cell* is that shared state. A cell has a snapshot of its
+//! own, and reads the later changes from a [`Feed`], which it may share with other cells.
 //!
 //! The *version* of a cell counts its snapshots and transactions, and tells a handle whether it has
 //! seen the newest state. A cell moves to another feed when it is loaded again, or when the host
@@ -44,8 +45,9 @@ pub(crate) struct FollowedCell {
     pub(crate) path: Path,
     pub(crate) scope: Scope,
     pub(crate) freshness: Freshness,
-    /// Whether the host checks that the path is readable, and that no deletion was hidden. This is
-    /// set for the followers of the application. A recipe makes the checks that it needs.
+    /// Whether the host checks that the path is readable, and that no ACL has hidden the event of a
+    /// deletion. This is set for the followers of the application. A recipe makes the checks that
+    /// it needs.
     pub(crate) is_checked: bool,
     /// Notified when the version advances past the one that [`version`](Self::version) last
     /// returned.
@@ -170,7 +172,7 @@ impl FollowedCell {
             && self.is_checked == other.is_checked
     }
 
-    /// Returns whether this follows a value that is unreadable in `view`.
+    /// Returns whether this cell follows a single znode that an ACL makes unreadable in `view`.
     pub(crate) fn is_hidden_in(&self, view: &View) -> bool {
         self.scope == Scope::Value && matches!(view.stat(&self.path), Err(OpError::NoAuth { .. }))
     }
@@ -180,7 +182,8 @@ impl FollowedCell {
         let contents = Contents::new(view.clone(), &self.filter()).take(EAGER_ZNODES);
         let znodes: Vec<_> = contents.map(|(path, content)| ZnodeEntry { path, content }).collect();
         cost::count(Unit::Event, znodes.len());
-        // The copy may be incomplete, and finishing it would hold up the host's turn.
+        // The copy has hit its bound and may be incomplete. Finishing it would hold up the host's
+        // turn, so the reader gets the view instead.
         if znodes.len() == EAGER_ZNODES {
             return Snapshot::View(Box::new(view));
         }
@@ -191,7 +194,7 @@ impl FollowedCell {
     /// `snapshot` if there is one. The previous feed must record no more changes.
     pub(crate) fn join(&self, feed: &Arc<Feed>, snapshot: Option<Snapshot>) {
         let mut state = self.state.lock();
-        // The feed would keep its changes for a follower that never leaves.
+        // A dropped cell would never leave the feed, which would keep its changes for ever.
         if self.is_dropped() {
             return;
         }
@@ -239,8 +242,9 @@ impl FollowedCell {
         let changes = changes.events.into_iter().map(|Event { kind, path, after, .. }| {
             let data = after.filter(|after| self.includes(&path, after)).map(|after| after.data);
             // The feed drops a creation together with its deletion if no follower has read it. But
-            // a cell may still have the value of an earlier znode, whose deletion an ACL has
-            // hidden, and must then get this deletion.
+            // the cell of a single value may still hold an earlier znode, whose deletion an ACL has
+            // hidden, and then needs the later deletion. So its creations are recorded as changes
+            // of the data, which the feed does not drop.
             let may_replace = kind == EventKind::Created && self.scope == Scope::Value;
             let kind = if may_replace { EventKind::DataChanged } else { kind };
             (kind, (path, data))

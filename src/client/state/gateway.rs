@@ -85,9 +85,10 @@ pub enum GatewayAnswer {
     Renewed(Duration),
     /// The client's attachment has ended.
     Over(Detach),
-    /// Whether another cluster may [replace](crate::member::Builder::recover_after) this one once
-    /// the session can have expired. While that is so, send the client nothing that lets it trust
-    /// its session beyond the last [`Renewed`](Self::Renewed). This is `false` until it is sent.
+    /// Whether automatic recovery may [replace](crate::member::Builder::recover_after) this cluster
+    /// with another, as soon as the session may have expired. While this is `true`, send the client
+    /// nothing that lets it trust its session beyond the last [`Renewed`](Self::Renewed). Assume
+    /// `false` until this is first sent.
     Replaceable(bool),
 }
 

@@ -53,16 +53,17 @@ impl WriteLatency {
         Duration::from_micros(self.latest_us.load(Ordering::Relaxed)) * 2 * writes
     }
 
-    /// Like [`allowance`](Self::allowance), but only if consecutive writes have been that slow. Use
-    /// this for a wait that runs its full length even if the cluster is fast again.
+    /// Like [`allowance`](Self::allowance), but ignores a single slow write, by using the faster of
+    /// the two samples. Use this for a wait that runs its full length even if the cluster is fast
+    /// again.
     pub(crate) fn sustained_allowance(&self, writes: u32) -> Duration {
         let [newer, older] = self.samples_us.each_ref().map(|us| us.load(Ordering::Relaxed));
         (Duration::from_micros(newer.min(older)) * 2 * writes).min(self.allowance(writes))
     }
 }
 
-/// The longest write at the supported round trip and commit latency. A slower one has waited for an
-/// election or in a queue, which says nothing about the next.
+/// The longest that a write takes on the slowest supported network and disk. A slower one has
+/// waited for an election or in a queue, which says nothing about the next.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
 #[cfg(test)]

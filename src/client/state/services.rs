@@ -59,8 +59,9 @@ pub(crate) struct Services {
     pub(crate) schedules: Mutex<ScheduleCounts>,
 }
 
-/// The schedules of all services of a host. An instance that leads more than its share of them
-/// hands one over, and counts those with long runs separately, so that they are spread evenly too.
+/// Counts of the schedules (recipes that run a job at set times) of all services of a host. Each
+/// schedule is led by one instance. An instance that leads more than its share hands one over.
+/// Schedules with long runs are counted separately, so that they are spread evenly too.
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleCounts {
     /// The number of calls that are running a schedule.
@@ -71,9 +72,10 @@ pub(crate) struct ScheduleCounts {
     pub(crate) heavy_calls: usize,
     /// Those of the `leaders` whose schedules are heavy.
     pub(crate) heavy_leaders: usize,
-    /// The time since the Unix epoch at which the latest call to end stopped starting runs. That is
-    /// the start of the shutdown if one has ended the call. A member records it in its anchor, so
-    /// that the next cluster knows from when no run has taken place.
+    /// The time since the Unix epoch from which the most recently ended of the `calls` started no
+    /// more runs. If a shutdown ended that call, this is the start of the shutdown. A member
+    /// records this time in its anchor, so that the next cluster knows from when no run has taken
+    /// place.
     pub(crate) stopped_at: Option<Duration>,
 }
 
@@ -115,7 +117,8 @@ impl Services {
     }
 }
 
-/// The usual notice of a job, and the time that a closing service waits for its jobs at each stage.
+/// The default time from a job's notice to the end of its term. A closing service also waits this
+/// long in each stage of its shutdown, such as for jobs to return after their terms have ended.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
 /// The time that a stopping host waits for a commit, in addition to the measured latency of a
 /// write.

@@ -46,7 +46,7 @@ impl SessionKey {
 pub(crate) struct SessionCell {
     pub(crate) id: SessionId,
     pub(crate) secret: Secret,
-    /// The TTL in force, which falls if the session is shortened.
+    /// The TTL in force, which falls if the cluster grants the shorter one of `fast_takeover`.
     ttl_us: AtomicU64,
     /// The number of the current attachment. A remote client attaches again after each failover.
     pub(crate) epoch: AtomicU64,
@@ -59,8 +59,8 @@ pub(crate) struct SessionCell {
     pub(crate) expiry: Expiry,
     /// The reason why the session has ended, as [`end`](Self::end) encodes it, or 0 while it lives.
     over: AtomicU8,
-    /// Whether a handle has closed or left the session. That precedes `over`, which needs a
-    /// response.
+    /// Whether a handle has closed the session, or left it to be attached elsewhere. This is set at
+    /// the call, whereas `over` is set only when the host confirms the end.
     is_closing: AtomicBool,
 }
 

@@ -1,8 +1,9 @@
 //! The start of a member with an anchor, which can take longer than the request timeout
 //! (docs/design/anchor.md, "The start of a process").
 //!
-//! An application that fails on its first timeout would restart before every founding. The timeouts
-//! of early calls therefore count only from the end of the time that a start may take.
+//! An application that exits on its first timeout would be restarted before any founding could
+//! complete. The timeouts of early calls therefore count only from the end of the time that a start
+//! may take.
 //!
 //! A *founding* creates a new cluster, which a member may do only after it has waited for any
 //! previous one to end.
@@ -48,7 +49,7 @@ impl StartProgress {
     /// Returns the time before which a call must have arrived in order to have timed out by `now`.
     pub(crate) fn cutoff(&self, timeout: Duration, now: Duration) -> Duration {
         let cutoff = now.saturating_sub(timeout);
-        // Less than `timeout` has passed since the end of the start, so no call has timed out.
+        // The start has not ended, or ended less than `timeout` ago, so no call has timed out.
         if cutoff < self.0.lock().ends_at { Duration::ZERO } else { cutoff }
     }
 

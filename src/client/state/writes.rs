@@ -139,7 +139,8 @@ impl WriteQueues {
         }
         drop(state);
 
-        // The lock is released first, because callers take the queue's own lock before this one.
+        // The lock is released first, because the application's threads take a queue's own lock
+        // before this one, and the opposite order could deadlock.
         for queue in &queues {
             queue.accept();
         }

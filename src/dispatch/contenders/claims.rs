@@ -39,10 +39,12 @@ impl Runner {
         if !contention.contender.is_own(filter) {
             return None;
         }
+        // The znode was created at or before `from`, which tells it from a later one at its path.
         Some(Claim { session: contention.session.id(), path: filter.path().clone(), as_of: from })
     }
 
-    /// Asks the endpoint to track the claim. Returns the refusal if there is one.
+    /// Asks the endpoint to track the claim. Returns a refusal, except one by the rate limit, which
+    /// is retried at the next tick.
     pub(super) fn track_claim(
         &mut self,
         claim: Claim,

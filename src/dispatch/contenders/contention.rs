@@ -32,7 +32,8 @@ pub(super) struct Contention {
     /// The call that waits for the znode to be deleted. Until there is one, this is an empty
     /// promise, which ignores its result.
     pub(super) released: Promise<()>,
-    /// Whether the contender counts as a user of its path's shared queue.
+    /// Whether the contender counts as a user of its path's *shared queue*, the copy of the lock's
+    /// queue from which this host's contenders get their positions.
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue.
     pub(super) must_list_itself: bool,
@@ -58,10 +59,11 @@ impl Contention {
         match self.contender.phase() {
             Phase::Held if has_present_claim => self.grant(),
             // The grant waits until the endpoint has found the znode. The response that showed the
-            // znode may be older than the session's last renewal, and the znode may have been
-            // evicted in between.
+            // znode may be older than the session's last renewal, and another client may have
+            // deleted the znode in between.
             Phase::Held => RunnerStatus::Running,
-            // Another client has deleted the znode, so a pending release has nothing left to do.
+            // The znode is gone, with its session or by another client's delete, so a pending
+            // release has nothing left to do.
             Phase::Lost => self.fail(Error::PlaceLost, Ok(())),
             Phase::Failed(error) => {
                 let error = Error::from(RequestError::Op(error.clone()));
@@ -69,8 +71,8 @@ impl Contention {
                 if !self.contender.has_znode() {
                     return self.fail(error, Ok(()));
                 }
-                // The znode cannot be deleted, and blocks all later contenders. There may be no
-                // call left that would report the error, so log it too.
+                // An ACL denies the deletion of the znode, which blocks all later contenders. There
+                // may be no call left that would report the error, so log it too.
                 warn!(self.session.client().shared().logger(), "a claim cannot be released, and \
                     keeps others from running its job: grant the permission, or stop this \
                     instance"; "path" => %self.contender.path(), "why" => %error);
@@ -103,7 +105,8 @@ impl Contention {
     }
 
     /// Fails the call that waits for the lock with `error`, and completes a pending release with
-    /// `released`.
+    /// `released`. Returns `Orphaned` if the znode remains, so that its deletion is retried without
+    /// a caller.
     fn fail(&mut self, error: Error, released: Result<(), Error>) -> RunnerStatus {
         if let Some(grant) = self.grant.take() {
             grant.fill(Err(error));

@@ -31,8 +31,8 @@ pub(super) enum JoinStage {
     Waiting,
     /// The contender creates its znode, or finds out whether it has done so.
     Admitted,
-    /// The contender has its znode or has given up. Observers and shared queues, which need no
-    /// znode, start in this stage.
+    /// The contender has its znode or has given up. The dispatcher's other state machines, such as
+    /// observers, create no znode and start in this stage.
     Done,
 }
 

@@ -40,7 +40,8 @@ impl Machine {
             // event, it would read the rest of the history, and a burst of short claims would take
             // quadratic time.
             Self::Contender(_) | Self::Orphan(..) => {
-                // Progress notifications let a remote client resume its watch on another member.
+                // Progress notifications advance the position of an idle watch, so that a remote
+                // client can resume the watch on another member without needing old history.
                 let is_remote = match self {
                     Self::Contender(contention) => contention.session.client().is_remote(),
                     _ => false,
@@ -49,7 +50,8 @@ impl Machine {
                 Watch { kinds: vec![EventKind::Deleted], once: true, progress_ticks, ..watch }
             }
             Self::Observer(..) => watch,
-            // A copy that waited for credit would fall behind, and hold up all its contenders.
+            // A shared queue whose watch waited for credit would fall behind, and hold up all its
+            // contenders.
             Self::Queue(..) => Watch { credit: u32::MAX, ..watch },
         }
     }

@@ -110,7 +110,8 @@ struct Runner {
 struct ArmedWatch {
     id: WatchId,
     filter: Filter,
-    /// The zxid after which the watch has started. It starts there again after a late refusal.
+    /// The zxid after which the watch has started. If a remote member's rate limit refuses the
+    /// watch later, it is requested from there again.
     from: Zxid,
     /// Whether this tracks the contender's own znode, and the endpoint has found that znode.
     is_present_claim: bool,
@@ -212,14 +213,15 @@ impl Runners {
 
     /// Feeds a runner the response to its request.
     pub(super) fn answer(&mut self, id: u64, kind: RequestKind, output: Output) {
-        // The sweep has made this request, so the state machine does not expect a response.
+        // `Exists` is the sweep's check of a watched znode, so the state machine does not expect a
+        // response.
         if let RequestKind::Exists(watch) = kind {
             self.watched_znode_read(id, watch, &output);
             return;
         }
         self.in_flight.remove(&id);
-        // The member leaves most names out of a contender's listing, and counts those that are
-        // ahead (docs/design/service.md, "Long queues").
+        // The member leaves most names out of a contender's listing. `count` is the number of
+        // omitted contenders that are ahead (docs/design/service.md, "Long queues").
         if let Output::Read { result: Ok(ReadOutcome::Listed(page)), .. } = &output {
             if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
                 contention.contender.handle_omitted(page.count.unwrap_or(0));
@@ -230,7 +232,7 @@ impl Runners {
         }
     }
 
-    /// Handles a request that the endpoint has refused after accepting it.
+    /// Handles a request that a remote client's link has accepted, and its member has refused.
     pub(super) fn refused(&mut self, id: u64, kind: RequestKind, error: SubmitError) {
         if let Some(refusal) = Refusal::of_request(kind, error) {
             self.refusals.push((id, refusal));
@@ -256,7 +258,7 @@ impl Runners {
         }
     }
 
-    /// Handles a watch that the endpoint has refused after accepting it.
+    /// Handles a watch that a remote client's link has accepted, and its member has refused.
     pub(super) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
         let Some(runner) = self.running.get_mut(&id) else { return };
         let Some(ArmedWatch { filter, from, .. }) = runner.take_watch(watch) else { return };
@@ -297,6 +299,7 @@ impl Runners {
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.sweep(endpoint, routes);
         self.dirty.append(&mut self.due_at_tick);
+        // Contenders stop waiting for a shared queue that has not advanced since the last tick.
         self.bypass_stalled_queues();
         for (id, refusal) in mem::take(&mut self.refusals) {
             self.handle_refusal(id, refusal, endpoint, routes);
@@ -308,6 +311,7 @@ impl Runners {
         let mut requested_any = false;
         while let Some(id) = self.dirty.pop_first() {
             requested_any |= self.perform_actions(id, endpoint, routes);
+            // If this runner is a shared queue, it now gives waiting contenders their positions.
             self.answer_from_queue(id);
             self.retry_rate_limited_watches(id, endpoint, routes);
             self.settle(id, endpoint, routes);
@@ -326,6 +330,7 @@ impl Runners {
     ) -> bool {
         let mut requested_any = false;
         while let Some(action) = self.running.get_mut(&id).and_then(Runner::action) {
+            // A listing that the shared queue will answer is not sent.
             if self.query_shared_queue(id, &action) {
                 continue;
             }
@@ -371,9 +376,10 @@ impl Runners {
     /// Publishes the state of one runner to its handles, and removes the runner if it has ended.
     fn settle(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(runner) = self.running.get_mut(&id) else { return };
+        // Adds the runner to the periodic sweep or removes it, as its new state requires.
         self.sweep.update(id, &runner.machine);
         let status = runner.settle();
-        // The contender has got its znode or has given up, so another may create its contention.
+        // The contender has got its znode or has given up, so another may now create one.
         if runner.join != JoinStage::Done && runner.machine.joining_in().is_none() {
             self.finish_join(id);
         }
@@ -509,7 +515,7 @@ impl Runners {
         match &mut runner.machine {
             Machine::Contender(contention) => {
                 // After a watch has ended, the contender needs a recent zxid from which to watch
-                // again. That of the shared queue may be too old for the history.
+                // again. The shared queue's zxid may have left the history already.
                 contention.must_list_itself |= matches!(input, Input::WatchEnded(_));
                 contention.contender.handle(input);
             }
@@ -688,8 +694,8 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
             zxid,
             result: match result {
                 Ok(outcome) => Ok(outcome?),
-                // The contender finds out with a read whether the write was applied. That read is
-                // in the same session, so it waits for the write.
+                // `Failure::Unknown` makes the contender find out with a read whether the write was
+                // applied. That read is in the same session, so it waits for the write.
                 Err(error) if error.outcome_unknown() => Err(Failure::Unknown),
                 Err(error) => Err(error.into()),
             },
@@ -718,8 +724,8 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
     })
 }
 
-/// The most requests that contenders have in flight. A burst of them must leave room in a session's
-/// default limits for its writes and for closing it.
+/// The most requests that contenders have in flight. Under a session's default limits, a burst of
+/// contenders thus leaves room for the application's writes and for closing the session.
 const IN_FLIGHT_MAX: usize = 1024;
 /// The number of events that the watch of a contender or an observer may deliver before it needs
 /// more credit. The dispatcher returns the credit with each delivery, so a small number is enough.

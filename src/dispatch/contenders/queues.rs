@@ -102,8 +102,9 @@ impl Runners {
             return false;
         };
         let lists_itself = mem::take(&mut contention.must_list_itself) || !contention.shares_queue;
-        // The shared queue only tells the position of a known znode. A contender also lists the
-        // queue to find out whether its creation was applied.
+        // The shared queue only tells the position of a known znode, which `seeking` returns. It
+        // cannot answer the listing by which a contender finds out whether its creation was
+        // applied.
         let seeks_position = contention.contender.seeking().is_some();
         if lists_itself || !seeks_position {
             return false;
@@ -131,8 +132,8 @@ impl Runners {
     pub(super) fn answer_from_queue(&mut self, id: u64) {
         while let Some(queue) = self.running.get(&id).and_then(Runner::queue) {
             let Some(group) = self.queues.groups.get_mut(queue.path()) else { return };
-            // The next request starts a new shared queue. The pending ones are still resolved
-            // below.
+            // A failed queue is forgotten, so that the next request starts a new one. The pending
+            // requests are still resolved below.
             if queue.has_failed() {
                 group.queue = None;
             }
@@ -168,7 +169,7 @@ impl Runners {
     }
 
     /// Makes contenders list their queue themselves if the shared queue has not advanced for a
-    /// tick. An ACL may hide the events that it waits for.
+    /// tick. An ACL may hide the events that the shared queue needs in order to catch up.
     pub(super) fn bypass_stalled_queues(&mut self) {
         let mut stalled = Vec::new();
         self.queues.waiting.retain(|path, last_zxid| {

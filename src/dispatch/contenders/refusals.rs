@@ -80,8 +80,8 @@ impl Runners {
             return;
         }
         match &runner.machine {
-            // A holder keeps trying. Giving up would delete its znode, and so hand the lock over
-            // while its job runs.
+            // A holder keeps trying even after a fatal refusal. Giving up would delete its znode,
+            // and so hand the lock over while its job runs.
             Machine::Contender(contention) if contention.is_granted() => self.feed(id, retry),
             // The call fails. The contender may already have a znode, so it goes on without its
             // call, as an orphan, until it has deleted that znode.
@@ -99,7 +99,8 @@ impl Runners {
             // A shared copy of a queue fails on any refusal, and its contenders then list the queue
             // themselves.
             Machine::Queue(..) => self.feed(id, retry),
-            // The same request would be refused again at once, so wait for the next periodic sweep.
+            // The orphan's request would be refused again at once, so it waits for the periodic
+            // sweep, which comes every few seconds.
             Machine::Orphan(..) => runner.at_next_sweep.push(retry),
         }
     }

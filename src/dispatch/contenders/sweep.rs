@@ -109,7 +109,8 @@ impl Runners {
                 self.dirty.insert(id);
             }
             Machine::Contender(contention) if stat.is_none() => {
-                // The predecessor is gone. A machine lists its queue again when its watch ends.
+                // The predecessor is gone. Reporting the watch as ended makes the contender list
+                // its queue again.
                 let ended = Input::WatchEnded(armed.filter.clone());
                 // The copy of the queue that the contenders share has missed the deletion, too.
                 if let Some(queue) = self.queues.queue_of(contention.contender.path()) {

@@ -3,7 +3,8 @@
 //! methods.
 //!
 //! The owners of requests and watches are described in `routes`. A *gap* is a write of a session
-//! that the member has refused, together with the later writes that were taken back with it.
+//! that the member has refused, together with the later writes that the link has withdrawn so that
+//! they do not overtake it. A *runner* drives a contender or an observer.
 
 use crate::{
     client::{Error, completion::Failure, state::gate::UnreadRefusal},
@@ -35,7 +36,8 @@ impl Dispatcher {
         }
     }
 
-    /// Completes the call that waits for a watch to be armed.
+    /// Completes the call that waits for a watch to be *armed*, which means registered on the
+    /// member.
     pub(crate) fn armed(&mut self, watch: WatchId, zxid: Zxid, lineage: Lineage) {
         // Look before removing the entry, because a watch with any other owner must keep it.
         if let Some(WatchOwner::Arming(..)) = self.routes.watch_owner(watch) {
@@ -67,6 +69,7 @@ impl Dispatcher {
         }
         let unread = self.report_gap(&waiter, write);
         match waiter {
+            // `Barrier` and `Check` are reads on behalf of followers.
             Waiter::Barrier => {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }

@@ -148,14 +148,15 @@ impl Dispatcher {
         if queues.is_empty() {
             return 0;
         }
-        // Submit the deletes of earlier releases first, so that later writes do not overtake them.
+        // Submit the deletes of locks that were released earlier first, so that later writes do not
+        // overtake them.
         self.runners.pump(endpoint, &mut self.routes);
 
         let mut sent = 0;
         let mut submit = |session: &Arc<SessionCell>, txn, queued| {
             let (ticket, write) = self.routes.sessions.submit_for_handle(endpoint, session, txn)?;
-            // The queue has deadlines of its own, and must eventually learn the outcome of each
-            // write.
+            // The request timeout does not apply, because the service's queue has deadlines of its
+            // own, and must eventually learn the outcome of each write.
             endpoint.disable_timeout(session.id, ticket);
             self.routes.expect(ticket, Some(write), Waiter::Queued(queued));
             sent += 1;
@@ -188,8 +189,8 @@ impl Dispatcher {
                 self.report_detached(session, owner, cause, endpoint);
             }
             Output::Events { watch, zxid, events } => {
-                // An empty list stands for events that several watches share, which the endpoint
-                // hands over separately.
+                // An empty list stands for the events of a large transaction that several watches
+                // share, which the endpoint hands over separately.
                 let is_shared = events.is_empty();
                 let events = if is_shared { endpoint.take_shared_events() } else { events.into() };
                 // Tests drop events here, to imitate a watch that misses them.
@@ -215,7 +216,8 @@ impl Dispatcher {
                 // The holder has released the claim in the meantime.
                 _ => {}
             }
-            // Any other status is final, so the endpoint no longer tracks this claim.
+            // Every status other than `Present` is final, so the endpoint no longer tracks this
+            // claim.
             if status != ClaimStatus::Present {
                 self.routes.take_watch_owner(watch);
             }
@@ -267,7 +269,7 @@ impl Dispatcher {
     }
 
     /// Times out the requests that were made before `cutoff`. The endpoint has timeouts of its own,
-    /// but those pass only while its clock advances.
+    /// but those do not pass while the host is blocked and gives it no ticks.
     pub(crate) fn give_up(&mut self, cutoff: Duration) {
         self.routes.give_up(cutoff);
         self.runners.give_up(cutoff);
@@ -327,7 +329,8 @@ impl Dispatcher {
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
     ) {
-        // If the handle has lost its session, the submission below reports that instead.
+        // `withholds` tells whether there is such an unseen refusal. If the handle has lost its
+        // session, the submission below reports that loss instead.
         if session.withholds(seen) && self.routes.sessions.is_owned_by(session) {
             promise.fill(Err(Error::Withheld));
             return;
@@ -380,7 +383,8 @@ impl Dispatcher {
             return;
         };
         // A write that has succeeded measures the latency of writes. It also shows that the
-        // endpoint has applied everything that was committed before it.
+        // endpoint has applied everything that was committed before the write, so the followers may
+        // be loaded from its tree.
         if matches!(
             output,
             Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
@@ -389,17 +393,18 @@ impl Dispatcher {
             self.follows.set_caught_up(endpoint, &mut self.routes);
         }
 
+        // Below, `found`, `written` and `done` convert an output to the result of a read, of a
+        // write and of a request without an outcome.
         let wakers = &mut self.wakers;
         match waiter {
-            // `found`, `written` and `done` convert an output to the result of a read, of a write
-            // and of a request without an outcome.
+            // `Barrier` and `Check` are reads on behalf of followers.
             Waiter::Barrier => {
                 let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
             }
             Waiter::Check(group) => self.follows.check_done(group, Some(output), self.now),
             Waiter::Queued(write) => write.respond(written(Ok(output)), wakers),
-            // Its caller is woken with the rest of the batch.
+            // The caller is woken later, by `wake`, with the rest of the batch.
             Waiter::Reply(reply) => reply.fill_quietly(Ok(output), wakers),
             Waiter::Runner(id, kind) => self.runners.answer(id, kind, output),
             Waiter::Connection(client, number) => {

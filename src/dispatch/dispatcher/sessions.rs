@@ -65,9 +65,9 @@ impl Dispatcher {
             Waiter::Opened(promise, secret, identities)
         });
 
-        // The cluster recognizes a repeated request to open a session by its secret. The endpoint
-        // may retry with a new secret in place of a generated one, but not of one that the caller
-        // has chosen.
+        // The cluster recognizes a repeated request to open a session by its secret. If the secret
+        // was generated here, the endpoint may use a new one for a retry. It must keep a secret
+        // that the caller has chosen.
         if is_generated {
             if let Some(ticket) = ticket {
                 endpoint.allow_new_secret(ticket);
@@ -133,6 +133,7 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         if let Output::Session { result: Ok(attachment), .. } = &response {
+            // An epoch is returned if an earlier client may still use this attachment.
             if let Some(epoch) = endpoint.assign_opened(attachment, OpenerKind::Handle) {
                 let key = SessionKey::new(attachment.session, secret, epoch);
                 self.attach_session(key, identities, promise, endpoint);
@@ -189,6 +190,7 @@ impl Dispatcher {
     ) {
         match self.routes.sessions.owner(session, epoch) {
             Some(Owner::Handle(handle)) => {
+                // The renewal may also have granted the shorter TTL of `fast_takeover`.
                 handle.cell.expiry.renew(until, &self.shared.clock);
                 self.routes
                     .sessions
@@ -197,9 +199,10 @@ impl Dispatcher {
             Some(&Owner::Connection(client)) => {
                 // A session that has ended since is about to be detached.
                 let Some(ttl) = endpoint.session_ttl(session) else { return };
-                // `until` is the time of the keep-alive plus the part of the TTL that a holder may
-                // rely on. A remote client has another clock, so it needs to know which keep-alive
-                // that was.
+                // `until` is the time of the keep-alive plus `reliable_ttl`, the part of the TTL
+                // that a holder may rely on. A remote client has another clock and cannot use
+                // `until`. The server therefore gets `asked`, the time of the keep-alive, to tell
+                // the client which of its keep-alives is confirmed.
                 let reliable_ttl = endpoint.earliest_end(Duration::ZERO, ttl);
                 let asked = until.saturating_sub(reliable_ttl);
                 self.routes.route(client, Routed::Renewed { session, until, asked, ttl });
@@ -262,7 +265,8 @@ impl Dispatcher {
             let was_submitted = true;
             return Err(Error::unexpected_response(was_submitted));
         };
-        // The lease may have started at any time after the request, so count from then.
+        // The lease may have started at any time after the request, so its earliest expiry counts
+        // from the request.
         let until = endpoint.earliest_end(requested_at, ttl);
         let cell = LeaseCell::new(lease, ttl, session, until);
         Ok(self.start_keep_alives(cell, first_keep_alive(until, ttl)))

@@ -1,8 +1,9 @@
 //! Arms the watches of handles, and routes the events of all watches to their owners.
 //!
 //! A watch is *armed* once the member has registered it. It delivers events only while it has
-//! *credit*: each event uses one, and the owner returns it when it has room for another. `routes`
-//! describes the kinds of owner.
+//! *credit*: each event uses one, and the owner returns it when it has room for another. The owner
+//! is a handle, a *runner* (which drives a contender or an observer), a *group* of followers of one
+//! path, or a connection.
 
 use std::{cell::Cell, sync::Arc};
 
@@ -72,7 +73,8 @@ impl Dispatcher {
         changes: Delivery,
         endpoint: &mut dyn Endpoint,
     ) {
-        // The events of a connection do not count as load of this process.
+        // `local_load` is the statistic of this process's own handles. The server counts the events
+        // of each connection separately.
         if !matches!(self.routes.watch_owner(watch), None | Some(WatchOwner::Connection(..))) {
             self.routes.local_load.events += changes.events.len() as u64;
         }
@@ -95,9 +97,9 @@ impl Dispatcher {
                 endpoint.credit(watch, event_count);
                 self.runners.events(id, changes.events.into_vec());
             }
-            // Copying more events would make this turn too long, so the group is loaded again
-            // instead. That takes only a view of the tree, which each reader walks on its own
-            // thread.
+            // Copying more events would make this turn too long, so the group's watch is ended,
+            // which makes the group load a new snapshot. That takes only a view of the tree, which
+            // each reader walks on its own thread.
             WatchOwner::Follower(group)
                 if is_shared && self.copied_shared_events >= COPIED_SHARED_EVENTS_MAX =>
             {
@@ -152,6 +154,7 @@ impl Dispatcher {
 
     /// Passes on the credit that a handle has returned.
     pub(super) fn credit(&mut self, watch: WatchId, events: u32, endpoint: &mut dyn Endpoint) {
+        // `owed` is the credit that the handle has yet to return. Only this assertion needs it.
         if let Some(WatchOwner::Handle(_, owed)) = self.routes.watch_owner(watch) {
             debug_assert!(u64::from(events) <= owed.get(), "{watch:?} returns credit twice");
             owed.set(owed.get().saturating_sub(events.into()));

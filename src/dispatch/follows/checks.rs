@@ -114,7 +114,8 @@ impl Follows {
     ) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         if let Some(Output::Read { zxid, result, .. }) = output {
-            // An answer from before the latest events could undo what those have shown.
+            // The answer counts only if the group's copy is settled, and not newer than the answer.
+            // An older answer could contradict the events since.
             let is_current = group.is_in_sync && !group.is_reloading && zxid >= group.check.zxid;
             if is_current && group.record_check(result) {
                 self.reloads.insert(id, now);
@@ -139,6 +140,7 @@ impl Follows {
         // `set_in_sync` starts that check, and a second one would double the requests of a client
         // that starts many followers.
         let must_check_denial = group.check.may_be_denied && group.is_in_sync;
+        // A snapshot that was too large to count needs its first check at once, for the count.
         let is_urgent = must_check_denial || group.check.znode_count.is_none();
         let at = if is_urgent { now } else { now.saturating_add(INTERVAL) };
         self.set_due(id, at);
@@ -155,7 +157,7 @@ impl Follows {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let cell = group.any_cell();
         let path = cell.path.clone();
-        // Only checked cells ever have their denial cleared, so any other would keep it for ever.
+        // Only checked cells ever have their denial cleared, so an unchecked one must not get one.
         if cell.is_checked {
             group.set_denial(Some(error.clone()));
         }
@@ -218,7 +220,8 @@ impl GroupCheck {
         }
     }
 
-    /// Starts to count from a snapshot, or without one from the last value of an unreadable znode.
+    /// Starts to count from a snapshot. There is none if a single followed znode has become
+    /// unreadable: the copy then keeps its last value, which counts as 1.
     pub(super) fn load(&mut self, zxid: Zxid, snapshot: Option<&Snapshot>) {
         self.zxid = zxid;
         self.may_be_denied = false;

@@ -1,8 +1,8 @@
 //! Conversions between the state's types and snapshot records.
 //!
 //! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
-//! The fields and their numeric codes are described in proto/quorate.proto. No id or fingerprint is
-//! 0, so 0 stands for `None`.
+//! The fields and their numeric codes are described in proto/quorate.proto. No id is 0, and no
+//! *fingerprint* (the hash of a transaction that is kept with its reply), so 0 stands for `None`.
 
 mod page;
 mod reply;

@@ -102,7 +102,7 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
             }
             Some(Record::Txn(proto::TxnOutcome { held: *held, results: bytes.into() }))
         }
-        // The reply to closing a session is not cached.
+        // `Closed` always uses the short form, and never occurs within a transaction.
         Outcome::Closed => None,
     };
     proto::OutcomeRecord { kind }
@@ -213,7 +213,8 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::BadSecret { session } => plain(12, session.as_u64(), 0),
         OpError::Gap { expected, actual } => plain(13, *expected, *actual),
         OpError::AlreadyAcknowledged { seq } => plain(14, *seq, 0),
-        // The state machine never returns this error, so the decoder does not accept its code.
+        // Only the placeholder view in a remote client returns this error, so the decoder does not
+        // accept its code.
         OpError::NoView { path } => with_path(21, path, 0, 0),
         OpError::NoAuth { path, right } => with_path(15, path, right.bits().into(), 0),
         OpError::InvalidAcl { path } => with_path(16, path, 0, 0),

@@ -140,7 +140,8 @@ impl Assembler {
         assert!(state.zxid >= self.zxid, "the base must be newer than every znode");
         assert!(state.sessions.is_empty(), "the base must have no session");
         assert_eq!(state.history.len(), 0, "the base must have no change");
-        // The tree is not built, so its part of the digest and its count are replaced instead.
+        // The tree is not built. Only its part of the digest is replaced here, and its count of
+        // znodes in the end record below.
         state.tree.sum = self.sum;
         let (head, head_crc) = encode_head(&state, cluster, members, removed);
         self.chunks[0] = head.freeze();
@@ -192,7 +193,8 @@ impl Assembler {
             self.last_acl = (acl.clone(), StoredAcl::new(acl), encoded);
         }
         let (_, stored_acl, encoded_acl) = self.last_acl.clone();
-        // A persistent znode has no lifetime, whose start is therefore 0.
+        // `Special` has the attributes that few znodes use. The 0 is the start of a TTL or a grace
+        // period, which a persistent znode does not have.
         let special = Special::new(stored_acl, stat.aversion, stat.lifetime, 0).map(Arc::new);
         // The data is hashed separately, so this znode does without a copy of it.
         let value = value_of(&path, &stat, &[], special);

@@ -57,7 +57,7 @@ pub(super) struct Body {
     last_session_id: u64,
     /// The most recently read znode and its ancestors.
     open: Vec<Open>,
-    /// The tree with all changes read so far undone.
+    /// A copy of the tree in which the changes read so far, which come newest first, are undone.
     past: Option<Tree>,
     /// The member's current tree. Equal values are shared with it, so that installing a snapshot
     /// does not need the memory of two trees.
@@ -215,7 +215,8 @@ impl Body {
             .map(SecretHash)
             .map_err(|_| "the session's secret hash must be 32 bytes long")?;
         check(state.sessions.with_secret(secret).is_none(), "two sessions have the same secret")?;
-        // A session that was shortened keeps the deadline of its earlier TTL.
+        // If the cluster allows short sessions, a keep-alive may have lowered the TTL below the
+        // minimum. Such a session keeps the deadline of its earlier, longer TTL.
         let (ttl_us_min, longest_us) = if state.allows_short_sessions {
             (parameters.ttl_us_min.min(parameters.short_ttl_us_min()), parameters.ttl_us_max)
         } else {
@@ -364,6 +365,7 @@ impl Body {
             .ok_or("the znode's stat is not valid")?;
         let is_root = path.is_root();
         self.check_stat(&stat, &record, is_root)?;
+        // A znode enters the tree only after its descendants, and is in `open` until then.
         let placed = (self.state.tree.len() + self.open.len()) as u64;
         check(placed < self.state.widest.nodes_max, "there are more znodes than allowed")?;
         if is_root {
@@ -386,6 +388,7 @@ impl Body {
         let acl = stored_acl_from_bytes(&record.acl).ok_or("the znode's ACL is not valid")?;
         let canonical_acl = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
         let acl = acl.and_then(StoredAcl::new);
+        // `Special` has the attributes that few znodes use. Equal ones are shared with the parent.
         let special = Special::of_stat(acl, &stat, record.since_us);
         let parent = self.open.last().map(|open| &open.znode);
         let special = special.map(|special| match parent {
@@ -439,6 +442,8 @@ impl Body {
             "the znode's counters are not valid",
         )?;
         check(
+            // `since_us` is the start of a TTL, or of an empty container's grace period. Neither an
+            // ephemeral znode nor the root can have one.
             record.since_us <= state.clock_us
                 && (!stat.is_transient || state.release >= Release::V0_8)
                 && (record.since_us == 0 || stat.lifetime != Lifetime::Unlimited)

@@ -186,6 +186,7 @@ fn decode_replacement(
             let special = Special::of_stat(now.stored_acl().cloned(), &earlier, record.since_us);
             before.special = special.map(Arc::new);
         } else if before.since_us() != record.since_us {
+            // The write has moved `since_us`, the start of the znode's TTL or grace period.
             before.restart_lifetime(record.since_us);
         }
         let data = (!stat.null).then_some(&record.data[..]);
@@ -227,7 +228,8 @@ fn decode_parent(
     Ok(Parent { listing, since_us: record.parent_since_us })
 }
 
-/// Sets the hash of a change that has already been undone in `past`.
+/// Sets a change's part of the state digest, which covers the znode and the data that it has
+/// replaced. The change must already be undone in `past`, which then has both.
 fn with_undone_hash(change: Change, past: &Tree) -> Change {
     let hash = digest::of_path(change.path.as_str());
     let before = match past.get(change.path.as_str()) {

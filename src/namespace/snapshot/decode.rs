@@ -139,6 +139,7 @@ impl Decoder {
         // Without a bound, a damaged length would make the decoder buffer all further input.
         let max = match &self.body {
             None => HEAD_BYTES_MAX,
+            // `widest` has the most permissive value that each limit has had.
             Some(body) => record_bytes_max(&body.state.widest),
         };
         if bytes > max {
@@ -176,7 +177,8 @@ impl Decoder {
                 if !(1..=SNAPSHOT_VERSION).contains(&head.version) {
                     return Err(SnapshotError::Version { version: head.version });
                 }
-                // This is the release whose rules the state needs. 0 stands for release 0.1.
+                // This is the oldest release that can run this state, and `OWN` is that of this
+                // build. 0 stands for release 0.1.
                 let release = Release::from_field(head.release);
                 if release > Release::OWN {
                     return Err(SnapshotError::Release { release });

@@ -194,8 +194,9 @@ pub(super) fn encode_head(
             Lineage::NONE => Bytes::new(),
             lineage => Bytes::copy_from_slice(lineage.as_bytes()),
         },
-        // Release 0.1 does not know this field, so it is written as 0 and thus omitted.
+        // Release 0.1 does not know this field, so that release is written as 0 and thus omitted.
         release: state.release.to_field(),
+        // The most permissive value that each limit has had, unless those are the current ones.
         widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,

@@ -87,8 +87,8 @@ fn check(holds: bool, what: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(what) }
 }
 
-/// Returns the format version for a state under the rules of `release`. While the first release's
-/// rules are active, its members must be able to read the snapshot.
+/// Returns the format version for a state that needs at least `release`. As long as that is the
+/// first release, the snapshot must have the version that its members can read.
 fn version_under(release: Release) -> u32 {
     match release {
         Release::FIRST => 1,
