@@ -206,6 +206,7 @@ expect_no_path_after_release() {
     edit '/sim.read("\/control"), value("")/d' "$tests/writes.rs"
     edit 's/\(Linearizable).wait()\).unwrap().children.len()$/\1.map_or(0, |page| page.children.len())/' \
         "$tests/remote.rs"
+    edit '/"ls", "\/job\/leases"/d' cli/tests/commands/shared_locks.rs
     local if_missing='if page.as_ref().is_err_and(|error| error.op().is_some())'
     edit "s/^ *names = page.ok()/$if_missing { names = Some(Vec::new()); return true; } &/" \
         "$tests/shutdown.rs"

@@ -340,6 +340,8 @@ impl Connection {
             // removed with its last lock, the missing path therefore counts as empty.
             let is_missing = result == Err(ErrorCode::NoNode);
             if is_missing && asked.watch && self.seen_paths.was_transient(asked.path) {
+                // The failed read has already written a part of its response.
+                body.clear();
                 result = view::watch_no_children(&request, asked.path, &mut watch, &mut body);
             }
         }

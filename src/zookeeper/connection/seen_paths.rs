@@ -118,9 +118,9 @@ fn hash_of(path: &str) -> u64 {
 
 /// The most paths for one connection, which take 1.5 KiB. Most are needed for one round trip only.
 const ENTRIES_MAX: usize = 64;
-/// The longest time from a response to the client's next step, which is one round trip. A slower
-/// client is left to its own retries.
-const NEXT_STEP_MAX: Duration = Duration::from_millis(750);
+/// The longest time from a `NodeExists` to the create below that path. The client needs up to two
+/// round trips, because it may first check the child. A slower client is left to its own retries.
+const NEXT_STEP_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

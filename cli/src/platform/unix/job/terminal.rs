@@ -33,9 +33,9 @@ pub(super) struct Terminal {
 /// The state of a job that is stopped together with its holder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Suspended {
-    WithoutTerminal,
+    InBackground,
     /// It had the terminal, and gets it back when it continues.
-    WithTerminal,
+    InForeground,
     /// It has tried to use the terminal in the background.
     ForTerminal,
 }
@@ -67,7 +67,7 @@ impl Terminal {
             // SIGSTOP does not come from the terminal, so the job was stopped on purpose.
             (Signal::STOP, None) => false,
             // This is Ctrl-Z, which has reached only the job's group.
-            (Signal::STOP | Signal::TSTP, Some(_)) => self.suspend_holder(Suspended::WithTerminal),
+            (Signal::STOP | Signal::TSTP, Some(_)) => self.suspend_holder(Suspended::InForeground),
             // The job asks for the terminal, with SIGTTIN or SIGTTOU or, if it is a nested `quorate
             // lock`, with SIGTSTP. In the background, it must wait for the user's `fg`.
             _ => self.lend() || self.suspend_holder(Suspended::ForTerminal),
@@ -84,11 +84,8 @@ impl Terminal {
     /// Notes that the holder is about to stop, and returns the terminal so that the shell can take
     /// it.
     pub(super) fn holder_suspends(&mut self) {
-        let state = if self.lent_at.is_some() {
-            Suspended::WithTerminal
-        } else {
-            Suspended::WithoutTerminal
-        };
+        let state =
+            if self.lent_at.is_some() { Suspended::InForeground } else { Suspended::InBackground };
         self.suspension.get_or_insert(state);
         self.take_back();
     }
@@ -96,7 +93,7 @@ impl Terminal {
     /// Returns `false` if the job needs the terminal, and no shell will ever provide it.
     pub(super) fn holder_resumes(&mut self, has_stopped: bool) -> bool {
         match self.suspension.take() {
-            Some(Suspended::WithTerminal | Suspended::ForTerminal) if self.lend() => true,
+            Some(Suspended::InForeground | Suspended::ForTerminal) if self.lend() => true,
             // The holder is still in the background. If it has not really stopped, it has no shell.
             Some(Suspended::ForTerminal) => has_stopped,
             _ => true,
