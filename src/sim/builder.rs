@@ -18,15 +18,18 @@ use crate::{
 /// A builder for a [`Cluster`].
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
+    /// The seed, and the subset of its faults to inject.
     pub(super) plan: Plan,
     pub(super) nodes: u64,
     pub(super) faults: Faults,
+    /// The initial period without faults, or `None` for the default of `grace_period`.
     pub(super) grace: Option<Duration>,
     pub(super) disk_thread: bool,
     pub(super) kind: MachineKind,
     pub(super) clients: ClientKind,
     /// Whether the work of a turn takes virtual time, according to the counts of `cost`.
     pub(super) has_costs: bool,
+    /// The round trips and the bandwidth of the network.
     pub(super) links: Links,
     pub(super) commit_latency: Duration,
     /// The wall-clock time at the start, in milliseconds since the Unix epoch.
@@ -322,7 +325,8 @@ impl fmt::Debug for Builder {
 
 /// Returns the id of the machine at `position`.
 pub(super) fn member_id(seed: u64, position: u64, is_hashed: bool) -> NodeId {
-    // An id has 62 bits. Setting the lowest one rules out 0, and the even ids of workers.
+    // An id has 62 bits. Setting the lowest one rules out 0, and the even numbers by which the
+    // simulated transport addresses workers.
     let hash = Rng::stream(seed, IDS + position).next() >> 2 | 1;
     NodeId::new(if is_hashed { hash } else { position + 1 }).expect("it has 62 bits and is not 0")
 }

@@ -1,5 +1,9 @@
 //! A simulated operator who changes the membership: adds a machine, promotes it, and removes
 //! another member.
+//!
+//! A *job* is here one such sequence of changes. *Temporary* learners are those that the simulator
+//! adds and removes by itself, and the operator leaves them alone. A `draw` is the random number of
+//! the fault that starts a job.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -133,8 +137,8 @@ impl Cluster {
                 if let Step::Remove(id) = step {
                     self.operator.removed.insert(*id);
                 }
-                // `Step::ask` then requests a transfer of the leadership, which explains an
-                // election.
+                // For a step against the leader, `Step::ask` requests a transfer of the leadership.
+                // Its time tells the swarm's checks that an election is expected.
                 if [Step::Remove(status.id), Step::Demote(status.id)].contains(step) {
                     self.operator.transferred_at = Some(now);
                 }

@@ -39,6 +39,7 @@ fn node() -> NodeId {
 }
 
 fn requests() -> Vec<Request> {
+    // Large epochs, here and below, check that the encoding keeps all 64 bits.
     let seq = Seq { session: session(), epoch: 5 << 32 | 1, seq: 8, acked: 6 };
     let acl = Some(Acl::creator());
     let create = |mode| Op::Create { path: path("/a").into(), data: "x".into(), mode, acl: None };
@@ -87,6 +88,7 @@ fn reads() -> Vec<Read> {
         ReadOp::Descendants { path: path("/a"), max: 9 },
         ReadOp::Barrier,
     ];
+    // Each operation is sampled once with each consistency, by the caller at the same index.
     let all = [Consistency::Local, Consistency::AtLeast(Zxid::new(7)), Consistency::Linearizable];
     let callers = [Caller::world(), Caller::Session(session()), Caller::world()];
     let read = |op: &ReadOp| {
@@ -306,6 +308,7 @@ fn every_message_round_trips() {
 fn truncated_messages_are_refused() {
     for what in asks() {
         let mut frame = BytesMut::new();
+        // The number is arbitrary. Every proper prefix of the frame must be refused.
         ClientMessage { number: 300, what }.put(&mut frame);
         let frame = frame.freeze();
         for length in 1..frame.len() {

@@ -3,6 +3,9 @@
 //! The *rules* of a cluster are no newer than the oldest release among its members, and decide
 //! which operations it accepts. `Op::Put` needs the rules of 0.3. A member does not know the rules
 //! before its first leader, so it must hold such a call until then.
+//!
+//! A `RemoteClient` has the members in `testbed` and a remote `client`. `testbed.client(1)` is a
+//! handle of member 1 itself. Virtual time passes only in `run` and `wait`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,8 +23,8 @@ use crate::{
     task::Clock,
 };
 
-/// Returns a sole founder of `release`, which listens for other members first, and accepts clients
-/// meanwhile.
+/// Returns a sole founder of `release`, with a remote client. The founder listens for an existing
+/// cluster for some seconds before it elects itself, and accepts clients meanwhile.
 fn founder(release: Release) -> RemoteClient {
     let mut testbed =
         Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
@@ -34,6 +37,7 @@ fn founder(release: Release) -> RemoteClient {
         draws.to_le_bytes()
     };
     let host = host.simulated(Clock::new(move || *now.lock().unwrap()), entropy);
+    // The remote client looks at the slots of three members.
     testbed.hosts = vec![Some(host), None, None];
     RemoteClient::of(testbed)
 }

@@ -1,6 +1,9 @@
 //! A service closes its session when it is unused, and only then.
 //!
 //! It checks for use every 15 s (docs/design/service.md, "Unused sessions").
+//!
+//! A `Testbed` has the members 1, 2 and 3, in virtual time. `service(&testbed, n)` creates a
+//! service on member `n`, whose session has a TTL of 3 s.
 
 use super::*;
 use crate::op::{Acl, Grant, Principal, Rights};
@@ -22,7 +25,8 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
     testbed.wait(writer.put("/value", "1")).unwrap();
     drop(testbed.wait(writer.register("/workers", "")).unwrap());
     let followed = testbed.wait(ready.follow("/value")).unwrap();
-    // The job lasts long enough for the session to get a record.
+    // The job lasts long enough for the service to publish it in the session's record, an ephemeral
+    // znode for operators. That znode must not keep the session open.
     let mut job = Box::pin(leader.lead("/leader", |_| std::future::pending::<()>()));
     for _ in 0..15 {
         assert!(poll(&mut job.as_mut()).is_none());

@@ -3,6 +3,9 @@
 //! Each call is repeated for several rounds. In a round, it is cancelled after 0, 1, 2 and more
 //! steps of 10 ms, and then runs to its end. The `Counts` must be the same after the last round as
 //! after the first.
+//!
+//! The `world` has three members, in `testbed`, and a remote `client`. Virtual time passes only in
+//! its calls.
 
 use std::{
     future::{Future, pending},
@@ -62,14 +65,16 @@ impl Harness {
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
-        // The first job adds the session's record, a znode that stays until the session ends.
+        // The first job adds the session's *record*, an ephemeral znode that describes its jobs to
+        // operators. It stays until the session ends, so it must exist before the first count.
         let mut job = Box::pin(service.lead("/leader", |_| pending::<()>()));
         for _ in 0..30 {
             assert!(super::poll(&mut job.as_mut()).is_none());
             world.run(Duration::from_millis(100));
         }
         drop(job);
-        // Otherwise the counts would fall during a long series of reads.
+        // A service closes a session that it does not use, as during a long series of reads. The
+        // counts would then fall.
         service.inner.session.keep_open();
         Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: round_count() }
     }
@@ -92,10 +97,11 @@ impl Harness {
         }
     }
 
-    /// Checks that only the timer that all observers of the session share was added since `start`.
+    /// Checks that the counts are those of `start` again, except for two timers that may stay.
     fn check_back_at(&mut self, start: Counts) {
         let end = self.counts();
-        // The second timer is the one that checks whether the session is used.
+        // One timer is shared by all observers of the session, and the other checks whether the
+        // session is used.
         assert!(end.timers <= 2, "{end:?}");
         assert_eq!(Counts { timers: start.timers, ..end }, start);
     }
@@ -160,6 +166,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         service.living("/workers").await.unwrap().changed().await.unwrap();
     });
     let followed = harness.world.wait(harness.service.follow("/values/quiet")).unwrap();
+    // This reads the initial value, so that `changed` has to wait.
     followed.get();
     harness.check("a changed that times out", async |service| {
         followed.changed().until(service.client().sleep(SHORT)).await.unwrap_err();
@@ -237,8 +244,8 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         let job = |_| service.follow_leader("/leader");
         service.lead_with("/leader", "me", job).await.unwrap().unwrap();
     });
-    // The monitor of a finished job stays, with the followers of its drain markers, until the
-    // session's record shows that end. It would otherwise leave during the next check.
+    // The task that watches a job for an operator's drain outlives the job, with its watches, until
+    // the session's record shows that end. It would otherwise leave during the next check.
     harness.world.run(Duration::from_secs(6));
     let at_rest = harness.counts();
     assert_eq!((at_rest.tasks, at_rest.watches), (start.tasks, start.watches));
@@ -248,6 +255,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         service.read_lock("/locks/rw").run(job).await.unwrap().unwrap_err();
     });
     harness.check("permits, and a waiter that gives up", async |service| {
+        // The job below takes both of the two permits, so this waiter times out.
         let waiter = service.semaphore("/limits/a", 2).timeout(3 * SHORT);
         let job = |_| waiter.run(async |_| ());
         service.permits("/limits/a", 2, 2).run(job).await.unwrap().unwrap_err();
@@ -267,6 +275,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
     harness.check("partitions", async |service| {
         let _routes = service.follow_partitions("/kept/partitions").await.unwrap();
         let job = async |partition, term: Term| {
+            // The job of partition 0 returns at once, which ends the call and stops the other two.
             if partition > 0 {
                 term.stopping().await;
             }
@@ -304,6 +313,7 @@ fn calls_on_a_remote_client_leave_nothing_behind() {
     check_all_calls(|world| world.client.clone());
 }
 
+/// Returns the number of rounds, which is higher if the tests run at full length.
 fn round_count() -> usize {
     length::pick(2, 40)
 }

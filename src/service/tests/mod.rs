@@ -7,6 +7,10 @@
 //!
 //! A *term* is the period in which a job may work, and its *notice* is the warning that the term
 //! will end. Tests that need the simulator's faults are in `sim::tests::jobs`.
+//!
+//! `testbed.client(n)` is a handle of member `n`, and `testbed.session(n)` opens a session there.
+//! `until` steps until its closure returns a value, and its text names the expectation. The wall
+//! clock (`wall_ms`) of a turn that a test takes by hand is arbitrary.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod early;
@@ -127,6 +131,7 @@ struct Trace {
 struct Job(Trace);
 
 impl Trace {
+    /// Records the start of a job in `term`, and returns the job.
     fn begin(&self, term: Term) -> Job {
         assert!(!self.lives.swap(true, Ordering::SeqCst), "one at a time");
         self.terms.lock().expect("nobody panics").push(term);
@@ -141,6 +146,7 @@ impl Trace {
         self.lives.load(Ordering::SeqCst)
     }
 
+    /// Returns the term of the job that has started as number `at`, counted from 0.
     fn term(&self, at: usize) -> Term {
         self.terms.lock().expect("nobody panics")[at].clone()
     }
@@ -183,6 +189,8 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     let mut leads = Box::new(second.lead("/app/leader", |term| two.begin(term)));
     let mut second = Pin::new(&mut *leads);
     testbed.until("the first leads", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
+    // The job is polled once in each step, so this gives the second call a second to join the
+    // queue.
     testbed.until("the other one waits", |_| {
         assert!(poll(&mut second).is_none());
         (poll(&mut first).is_none() && one.polls() > 100).then_some(())
@@ -392,6 +400,7 @@ fn a_term_puts_a_value_only_while_it_leads() {
 fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
     let mut testbed = Testbed::new();
     let service = service(&testbed, 1);
+    // Each layout has its own infix in the names of the contenders' znodes.
     for (layout, mark) in [(Layout::Curator, "-latch-"), (Layout::Kazoo, "__lock__")] {
         let (trace, service) = (Trace::default(), service.with_layout(layout));
         let mut leads = pin!(service.lead("/leader", |term| trace.begin(term)));
@@ -489,6 +498,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
     let (path, client) = (Path::new("/value").expect("valid"), testbed.client(1));
     let followed = testbed.wait(service.follow(&path)).expect("armed");
     let tree = testbed.wait(service.follow_tree("/")).expect("armed");
+    // The tree has only its root.
     assert_eq!((followed.get(), tree.get().len()), (None, 1));
     testbed.wait(service.put("/once", "")).expect("made");
     let mut made = client.create(&path, "0", CreateMode::Persistent);
@@ -512,7 +522,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
         answered.expect("there").expect("a leader is there");
         let last = (n - 1).to_string();
         assert_eq!(followed.get().as_deref(), Some(last.as_bytes()));
-        // A follower that is rarely read starts over instead of accumulating changes.
+        // The tree is read only rarely, and must be current after many unread changes too.
         if n % 1_500 == 0 {
             assert!(tree.get().contains_key("/once"), "it was made before that");
             assert_eq!(tree.get().get("/value").map(|it| &it[..]), Some(last.as_bytes()));
@@ -521,7 +531,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
     }
 }
 
-/// A reader that has started over is ahead of the events that are still in flight.
+/// A follower that has been loaded from a snapshot is ahead of the events that are still in flight.
 #[test]
 fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     let mut testbed = Testbed::new();
@@ -530,6 +540,8 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     // The test takes the part of the host. It loads the follower after both writes, and only then
     // records their events.
     let who = client.identities().clone();
+    // A cell is the state of one follower, here with the arbitrary id 1. A feed has the changes
+    // after a snapshot.
     let cell = FollowedCell::new(1, path.clone(), Scope::Value, Freshness::Local, who);
     let mut watcher = testbed.wait(client.watch_with(cell.watch())).expect("armed");
     testbed.wait(client.set(&path, "older", None)).expect("set");
@@ -621,6 +633,7 @@ fn one_session_has_all_and_closing_it_hands_all_over() {
         let view = testbed.hosts[0].as_ref().expect("it runs").node().view();
         view.leases(None).expect("it sees all").len()
     };
+    // The job, the registration and the write share one session, which the view lists as a lease.
     assert_eq!(sessions(&testbed), 1);
     let mut next = pin!(two.lead("/leader", |term| second.begin(term)));
     testbed.until("it waits", |testbed| {

@@ -4,6 +4,10 @@
 //! `send` returns the numbers of the writes that the queue submits, and `succeed` and `fail` give
 //! one of them its result. The *window* is the number of writes that may be in flight. After a
 //! refusal it starts again at one (docs/design/service.md, "Writes").
+//!
+//! A refused write is retried after `RETRY_DELAY`, 100 ms, unless the refusal names a delay. `TTL`,
+//! 3 s, is that of the service's session. A write of the lock's *term* is fenced, and fails if the
+//! lock is lost.
 
 use super::*;
 use crate::{
@@ -39,7 +43,7 @@ impl Queue {
         self.service.put("/value", "")
     }
 
-    /// Advances the queue, and returns the writes that it sends.
+    /// Advances the queue, and returns the numbers of the writes that it sends.
     fn send(&self) -> Vec<u64> {
         let mut sent = Vec::new();
         let mut submit = |_: &Arc<SessionCell>, _: Txn, write: QueuedWrite| {
@@ -50,7 +54,8 @@ impl Queue {
         sent
     }
 
-    /// Takes in the new calls, and offers the queue `outlet` for its writes.
+    /// Takes in the new calls, and offers the queue `outlet` for its writes. That is either a
+    /// function that submits them, or the reason why the host is blocked.
     fn advance(&self, outlet: Outlet<'_>) {
         self.service.inner.accept();
         Arc::clone(&self.service.inner).advance(outlet);
@@ -70,6 +75,7 @@ impl Queue {
         *self.testbed.now.lock().unwrap() += time;
     }
 
+    /// Advances the clock until all calls so far have timed out.
     fn pass_timeout(&self) {
         self.pass(self.service.client().call_timeout());
     }
@@ -78,6 +84,8 @@ impl Queue {
 const OVERLOADED: SubmitError = SubmitError::Overloaded { what: "requests", max: 1 };
 const NOTHING: [u64; 0] = [];
 
+/// Returns the cluster's rejection of a write whose session had ended, so that it was not applied.
+/// In contrast, `Error::session_ended` is for a write whose outcome is unknown.
 fn session_ended() -> Error {
     RequestError::Op(OpError::SessionEnded { session: SessionId::new(1).unwrap() }).into()
 }
@@ -187,7 +195,8 @@ fn a_full_queue_refuses_further_writes() {
     let queue = Queue::new();
     let _accepted = queue.put();
     queue.service.inner.accept();
-    // Callbacks take the same room as writes, and are cheaper to create.
+    // Callbacks take the same room as writes, and are cheaper to create. With the first write, they
+    // leave room for one more.
     for _ in 2..max {
         queue.service.inner.after_writes(|| ());
     }
@@ -284,6 +293,7 @@ fn the_write_of_a_term_fails_when_its_lease_runs_out() {
 #[test]
 fn after_a_shutdown_has_ended_all_terms_only_a_job_that_still_runs_may_write() {
     let Queue { mut testbed, service, lock } = Queue::new();
+    // A shutdown sets this once the jobs have used up their notice.
     service.inner.terms_ended.set(Error::ServiceClosed);
     assert_eq!(testbed.wait(service.put("/value", "")), Err(Error::ServiceClosed));
     assert_eq!(testbed.wait(lock.term().put("/progress", "")), Ok(()));
@@ -299,6 +309,7 @@ fn a_write_reports_why_the_cluster_refuses_it_a_session() {
     let Queue { mut testbed, service, lock: _lock } = Queue::new();
     let client = service.client();
     let mut limits = testbed.wait(client.status()).unwrap().limits;
+    // The fixture's service has the only session.
     limits.sessions_max = 1;
     testbed.wait(client.set_limits(limits)).unwrap();
     let refusal = testbed.wait(client.open_session(TTL)).unwrap_err();

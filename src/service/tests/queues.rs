@@ -3,6 +3,10 @@
 //! A *contender* is one position in the queue of a lock. The contenders of one host share a copy of
 //! that queue, which a watch keeps current, so that they need not list it again and again
 //! (docs/design/service.md, "Long queues").
+//!
+//! The `world` has three members and a remote `client`, in virtual time. `world.session(60)` opens
+//! a session of that client with a TTL of 60 s, and `world.lock` acquires `/lock`. `told` has the
+//! messages that the remote client has received.
 
 use std::{
     collections::VecDeque,
@@ -22,6 +26,7 @@ use crate::{
     service::Service,
 };
 
+/// Opens a session through a member's own client.
 fn open_session(world: &mut RemoteClient, member: u64) -> Session {
     let opened = world.testbed.client(member).open_session(Duration::from_secs(60));
     world.wait(opened).unwrap()
@@ -171,6 +176,7 @@ fn a_cancelled_waiter_is_deleted_once_that_is_permitted_again() {
     let holder = world.lock(&session);
     let cancelled = enqueue(&mut world, &session);
     let mut next = enqueue(&mut world, &session);
+    // Without the right to delete, the cancelled waiter cannot remove its znode.
     let rights = Rights::READ | Rights::ADMIN;
     let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
     world.wait(session.set_acl(&path("/lock"), acl, None)).unwrap();

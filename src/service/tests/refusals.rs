@@ -3,6 +3,9 @@
 //! A *refusal* is a `SubmitError`. The tests force all members to return one for a while, and
 //! compare what then happens to each call with the table in `expected`
 //! (docs/design/service.md, "Refusals"). An *observer* follows the leader of an election.
+//!
+//! The `world` has three members, in `testbed`, and a remote `client`. Each of its steps takes 10
+//! ms of virtual time. `testbed.client(n)` and `testbed.session(n)` use member `n`.
 
 use std::{collections::HashSet, future::ready, mem::discriminant, pin::pin, time::Duration};
 
@@ -37,6 +40,7 @@ const FAIL: Fates = [Fate::Fails; 3];
 fn refusals() -> Vec<SubmitError> {
     let session = SessionId::new(1).unwrap();
     let second = Duration::from_secs(1);
+    // A configuration without founders is invalid, which gives a sample of `SubmitError::Limits`.
     let invalid = Config::founding(ClusterId::named("testbed"), id(1), []).build().unwrap_err();
     vec![
         SubmitError::NotAttached { session, epoch: 1 },
@@ -112,6 +116,7 @@ fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
 /// Starts a write, a lock and an observer while all members refuse everything for a while. Returns
 /// the error of each, or `None` if it has succeeded.
 fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 3] {
+    // The service must have an open session before the refusals begin.
     world.wait(service.put("/value", "")).unwrap();
     refuse(world, Some(refusal));
     let mut write = service.put("/value", "");
@@ -135,7 +140,8 @@ fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [
     results.map(|result| result.unwrap().err())
 }
 
-/// Checks the table for `client`. `is_exact` is set if each refusal reaches it unchanged.
+/// Checks the table for `client`. `is_exact` is set for a member's own client, which gets each
+/// refusal unchanged, and not for a remote one, which gets it through the protocol.
 fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
     // The observer completes only if the election has a leader to report.
     let leader = world.testbed.client(2).open_session(Duration::from_secs(60));
@@ -144,7 +150,8 @@ fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
     let _guard = world.until("a leader", |_| campaign.try_take()).unwrap();
     let service = Service::with_ttl(client, Duration::from_secs(60));
     for refusal in refusals() {
-        // No node returns this. A remote client gets it in place of those that have no code.
+        // No node returns this refusal. A remote client gets it in place of those for which the
+        // protocol has no code.
         if !is_exact && matches!(refusal, SubmitError::Refused { .. }) {
             continue;
         }
@@ -191,6 +198,7 @@ fn a_scan_that_reaches_a_member_of_an_earlier_release_expires() {
         let put = crate::op::Op::Put { path: path(at), data: "".into() };
         world.wait(client.txn(put.into())).unwrap();
     }
+    // With one child in each page, the second page is requested after the refusals have begun.
     let scan = client.scan(List::of(path("/kv")).limit(1), Consistency::Linearizable);
     let mut scan = world.wait(scan).unwrap();
     let refusal = SubmitError::NeedsRelease { needed: Release::V0_4, held_back_by: [].into() };
@@ -202,6 +210,7 @@ fn a_scan_that_reaches_a_member_of_an_earlier_release_expires() {
 #[test]
 fn an_observer_that_a_remote_client_cannot_serve_ends() {
     let mut world = RemoteClient::new();
+    // A remote client has the identities of its connection, and cannot act as any other.
     let client = world.client.with_identities(Identities::superuser());
     let mut observation = client.observe(&path("/election"));
     let ended = world.until("the observer ends", |_| observation.next_timeout(Duration::ZERO));
@@ -216,7 +225,7 @@ fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() 
     let guard = world.lock(&session);
     let other = world.testbed.session(2);
     let mut waiter = other.lock(&path("/lock"));
-    // Its znode is on the way, and the listing that follows is refused.
+    // One turn of member 2 submits the waiter's znode. The listing that follows is refused.
     world.testbed.hosts[1]
         .as_mut()
         .unwrap()
@@ -242,6 +251,7 @@ fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() 
 #[test]
 fn a_bare_recipe_fails_on_a_reserved_path() {
     let mut lock = Lock::new(Layout::Curator, path("/quorate/stopping"));
+    // The arguments are random bytes for the name of the contender's znode, and its data.
     lock.acquire([7; 16], "".into());
     assert!(matches!(lock.action(), Some(Action::Submit(_))));
     let failure = Failure::from(SubmitError::Reserved { path: "/quorate/stopping/".into() });
@@ -250,5 +260,6 @@ fn a_bare_recipe_fails_on_a_reserved_path() {
     assert_eq!(lock.state(Duration::ZERO), State::Failed(denied));
 }
 
-/// The duration of the refusals. It covers the tick of a remote client's recipes, and their retry.
+/// The duration of the refusals, in steps. It covers the tick of a remote client's recipes, and
+/// their retry.
 const REFUSED_STEPS: u32 = 40;

@@ -3,6 +3,9 @@
 //! `session_rate(100, 20)` limits each session to 100 operations per second, in bursts of at most
 //! 20 operations. A *backlog* is the writes that a remote client has queued while it had no member,
 //! and must then send within that limit. `world.session(30)` opens a session with a TTL of 30 s.
+//!
+//! The `world` has three members and a remote `client`, in virtual time. That client reaches no
+//! member between `go_offline` and `go_online`.
 
 use std::time::Duration;
 
@@ -61,6 +64,7 @@ fn a_burst_of_contenders_leaves_room_to_close_the_session() {
     let session = world.session(30);
     // This is more than the 8,192 requests that a link can have pending.
     let _waiters: Vec<_> = (0..9_000).map(|_| session.lock(&path("/"))).collect();
+    // The client's loop takes in all calls, while nothing is sent or answered.
     while world.host.turn(world.client.now()).more {}
     world.wait(session.close()).unwrap();
 }
@@ -109,6 +113,7 @@ fn a_remote_session_above_its_rate_limit_releases_its_lock() {
     for _ in 0..1_000 {
         let _load: Vec<_> = (0..15).map(|_| session.set(&path("/"), "", None)).collect();
         world.run(Duration::from_millis(50));
+        // The guard is dropped at once, which requests the release.
         has_held |= !has_held && lock.try_take().is_some_and(|guard| guard.is_ok());
     }
     assert!(has_held);
@@ -182,6 +187,8 @@ fn a_remote_scan_fails_at_once_after_its_session_has_ended() {
 fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
     let (mut world, session, _writes) = with_backlog(30, 100);
     let write = || session.set(&path("/"), "", None);
+    // The *pace* is the rate at which the link sends a backlog. These groups follow the backlog,
+    // and keep meeting the limit. Their refusals must not lower the pace.
     for _ in 0..150 {
         let few: Vec<_> = (0..8).map(|_| write()).collect();
         for write in few {

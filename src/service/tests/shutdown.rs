@@ -2,6 +2,10 @@
 //!
 //! In a shutdown, the jobs first get notice, and then their locks get time. Then all terms end, and
 //! the session is closed once no job is left. `JOB_GRACE`, 5 s, bounds each of these three waits.
+//!
+//! `sole_member` is a cluster of member 1 in virtual time, which dropping `hosts[0]` stops. A
+//! `Holder` is a service on it that holds a lock, and its `pass` advances the clock without a turn.
+//! A *run* is one execution of a scheduled job. Its notice is *long* if it exceeds `JOB_GRACE`.
 
 use std::sync::OnceLock;
 
@@ -46,6 +50,8 @@ fn a_service_without_jobs_refuses_all_calls_as_soon_as_it_is_closed() {
 fn a_job_that_outlasts_its_term_can_save_its_progress_and_is_awaited_until_it_ends() {
     let Holder { mut testbed, service, lock } = Holder::new();
     let shut_down = || Arc::clone(&service.inner).shut_down(Error::ServiceClosed);
+    // `jobs` completes once the jobs have ended, which takes at most `jobs_timeout`, and `session`
+    // once the session is closed.
     let closing = shut_down();
     assert_eq!(closing.jobs_timeout, 3 * JOB_GRACE);
     testbed.until("the end of the term", |_| (!lock.term().is_held()).then_some(()));
@@ -84,6 +90,7 @@ fn a_retry_ends_when_the_host_has_stopped() {
     let mut testbed = sole_member();
     let service = service(&testbed, 1);
     testbed.hosts[0] = None;
+    // `back_off` waits before the retry of a transient error, such as this one.
     let result = poll(&mut pin!(service.inner.back_off(Error::PlaceLost)));
     assert!(matches!(result, Some(Err(Error::Closed { .. }))), "{result:?}");
 }

@@ -2,12 +2,16 @@
 //!
 //! A `Supervisor` applies the failure policy of a call. A `Streak` counts the failures in a row,
 //! from which the delay before the next start follows.
+//!
+//! `sole_member` is a cluster of member 1 in virtual time, and `service(&testbed, 1)` a service on
+//! it. The *subject* of a failure is the kind of job: a leader, or one run of a schedule.
 
 use std::time::SystemTime;
 
 use super::{terms::SECOND, *};
 use crate::service::failure::{self, Streak, Subject};
 
+/// Returns the supervisor of a job at the path `at`. "election" is only the label of its metrics.
 fn supervisor(service: &Service, at: &str) -> Supervisor {
     Supervisor::new(FailurePolicy::restart(|_| {}), service, "election", &path(at))
 }
@@ -24,6 +28,7 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
             supervisor.restart(Subject::Leader, FailureCause::Returned, &mut streak, ran_for);
         assert_eq!(delay, Duration::from_millis(millis), "after {ran_for:?}");
     }
+    // The delay after one failure is the shortest, and that after 100 the longest.
     assert_eq!([1, 100].map(failure::default_delay), [SECOND / 10, 30 * SECOND]);
 }
 
@@ -37,6 +42,7 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
     for (at, subject) in
         [("/supervised/job", Subject::Leader), ("/run/job", Subject::Run(SystemTime::UNIX_EPOCH))]
     {
+        // This is the first failure in a row, and the job restarts after a second.
         supervisor(&service, at).report(subject, FailureCause::Returned, 1, SECOND);
     }
     let mut call = pin!(service.lead("/unsupervised/job", async |term: Term| term.fail("broken")));

@@ -6,6 +6,9 @@
 //! job takes has a term of its own within the job's, and gets `JOB_GRACE`, 5 s, to finish
 //! (docs/design/service.md, "Locks within jobs"). A job is *interrupted* once it has learned that
 //! it should stop, so that its output may be incomplete.
+//!
+//! A lock's job is *entered* into the job around it. `shutdown.is_empty()` says that no job delays
+//! a shutdown. The *reporter* is the task that publishes the state of the jobs for operators.
 
 use super::*;
 use crate::{
@@ -89,6 +92,7 @@ fn a_lock_at_any_depth_has_5_s_from_its_start_and_then_all_terms_end() {
     let (middle, _middle_entry) = holder.enter(&outer);
     holder.pass(2 * SECOND);
     let (innermost, _innermost_entry) = holder.enter(&middle);
+    // A lock that begins during a notice has that notice too.
     assert!(innermost.is_stopping());
 
     // At 5 s the outer notice is over. The innermost lock began at 4 s, and has until 9 s.
@@ -98,6 +102,8 @@ fn a_lock_at_any_depth_has_5_s_from_its_start_and_then_all_terms_end() {
         assert_eq!(poll(&mut pin!(job.locks_refused())), Some(()));
         assert!(InnerLock::enter(job, &holder.term()).is_none());
     }
+    // A refused lock reports its error only once the term has ended. An earlier error could make
+    // the job drop its other locks.
     let mut refusal = pin!(outer.lock_error_after_end());
     for _ in 0..4 {
         assert_eq!(poll(&mut notice), None);
@@ -106,6 +112,7 @@ fn a_lock_at_any_depth_has_5_s_from_its_start_and_then_all_terms_end() {
     }
     assert_eq!(poll(&mut notice), Some(()));
     assert!(!outer.is_held() && !middle.is_held() && !innermost.is_held());
+    // The refusal may yield once before it completes.
     assert_eq!(poll(&mut refusal).or_else(|| poll(&mut refusal)), Some(Error::LockLost));
 }
 
@@ -176,6 +183,8 @@ fn only_the_refusal_of_a_shutdown_waits_and_not_for_the_locks_around_the_job() {
     let (job, _entry) = holder.enter(&outer);
     let (sibling, _sibling_entry) = holder.enter(&outer);
     holder.begin_shutdown();
+    // `delay_refusal` holds back the error of a lock that a shutdown has refused to a job, until
+    // the other locks have ended. Any other error is reported at once.
     assert_eq!(poll(&mut pin!(job.delay_refusal(&Error::PlaceLost))), Some(()));
 
     let closed = Error::ServiceClosed;
@@ -280,6 +289,7 @@ fn the_reporter_sees_each_poll_of_a_job_while_it_lasts() {
     let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
     let [first, second] =
         [(); 2].map(|()| term.catch_poll(cx, |_| term.poll_in_progress()).unwrap());
+    // Each poll has its own number. The reporter's waker fires only once.
     assert!(first.is_some() && second.is_some() && first != second);
     assert_eq!((term.poll_in_progress(), wakes.count()), (None, 1));
 }

@@ -2,6 +2,9 @@
 //!
 //! The queue must enforce its own timeouts in all those states, because no node does that for it
 //! (docs/design/service.md, "Writes").
+//!
+//! A `Testbed` has three members in `hosts`, in virtual time with steps of 10 ms. Dropping a host
+//! stops its member. The wall clock (`wall_ms`) of a turn that a test takes by hand is arbitrary.
 
 use super::*;
 use crate::{
@@ -91,6 +94,8 @@ fn a_write_times_out_while_the_member_has_no_node() {
     let time = Arc::clone(&now);
     let context = HostContext::simulated(Inbox::new(), Clock::new(move || *time.lock().unwrap()));
     let config = Config::joining(ClusterId::named("absent"), id(1)).build().unwrap();
+    // A placeholder serves the handles of a member that has no node yet. Each of its turns returns
+    // the time of the next. The loop gives up after 20 s.
     let placeholder = PlaceholderEndpoint::new(config, Arc::default()).unwrap();
     let mut put = Service::new(context.client()).put("/value", "");
     let mut mono = Duration::ZERO;

@@ -1,5 +1,8 @@
 //! The application on each pod, which takes a lock, writes and draws ids, and the checks of what
 //! all of them observe.
+//!
+//! A *pod* is one simulated instance, and an *environment* is the pods that share an anchor. A
+//! *scenario* is the test that starts, stops and cuts off the pods, in steps of virtual time.
 
 use std::{
     cell::RefCell,
@@ -69,13 +72,14 @@ pub(super) struct Application {
     /// Whether it keeps the lock for as long as its lease lasts.
     pub(super) keeps_lock: bool,
     pub(super) term: Option<Term>,
-    /// The term of a second lock, which its side work may keep.
+    /// The term of a second lock, which `side_work` may take and keep.
     pub(super) own_term: Rc<RefCell<Option<Term>>>,
-    /// Whether it has yet to ask for the lock.
+    /// While this is set, the application does not begin to ask for the lock.
     pub(super) is_idle: bool,
     /// Further work, which runs beside the lock.
     pub(super) side_work: Option<SideWork>,
-    /// Set if it runs schedules, which go on during its shutdown.
+    /// Set if the application runs schedules, which go on during its shutdown. The ledger checks
+    /// their outcomes.
     pub(super) ledger: Option<Rc<RefCell<Ledger>>>,
     /// Whether it has been told to stop.
     pub(super) is_stopping: bool,
@@ -151,6 +155,7 @@ async fn work_under_lock(
             observed.failure = Some(why);
         }
     }
+    // The ids are reserved in blocks of 3.
     let id = service.ids("/ids", 3).next().await?;
     if !observed.borrow_mut().ids.insert(id) {
         observed.borrow_mut().failure = Some(format!("the id {id} was issued twice"));
@@ -173,6 +178,8 @@ pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>
     let founded = Path::new(reserved::FOUNDED).expect("a valid path");
     let scratch = Path::new("/scratch").expect("a valid path");
     loop {
+        // These are read before the requests are sent, because an answer may be older than a
+        // replacement that happens while it is on its way.
         let newest = observed.borrow().newest_founding;
         let replaceable_since = observed.borrow().replaceable_since;
         let mut read = client.get(&founded, Consistency::Linearizable);
@@ -185,6 +192,7 @@ pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>
         // The record allowed a recovery when the requests were sent, and still does.
         let is_unrenewed =
             replaceable_since.is_some() && observed.replaceable_since == replaceable_since;
+        // A zxid below the newest founding comes from a cluster that had been replaced.
         for (kind, zxid) in [("read", founding), ("write", written)] {
             if zxid.is_some() && (zxid < newest || is_unrenewed) {
                 observed.failure = Some(format!("a cluster answers a {kind} after its wait"));

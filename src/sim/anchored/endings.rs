@@ -3,6 +3,12 @@
 //! Each case starts one to three instances, brings one into a `Phase`, ends it, and starts a
 //! replacement. The lock must then be granted again, unless the manual says that the case needs a
 //! rescue. In that case, the cluster must stay down and ask for one.
+//!
+//! A *pod* is one simulated instance with a new, empty disk, and is given by its position, from 0.
+//! Its application keeps taking a lock. `stop` begins an orderly shutdown, `status` is `None` while
+//! the pod has no node, and `waiting` is the reason why it is not ready. The last instance that
+//! stops *closes* the anchor's record. Before that it is *idle*: it waits for a successor, and
+//! serves nothing.
 
 use std::time::Duration;
 
@@ -34,6 +40,8 @@ enum Phase {
 /// Returns whether the manual says that a cluster without `recover_after` needs a rescue in this
 /// case. The quotes are its words.
 fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
+    // A member that is dropped continues a shutdown that has begun. Otherwise it ends as if it were
+    // killed.
     let has_begun_shutdown = matches!(phase, Phase::Leaving | Phase::Closing);
     let is_killed = ending == Ending::Kill || (ending == Ending::Drop && !has_begun_shutdown);
     let lacks_anchor = ending == Ending::RuntimeEndsFirst;
@@ -86,6 +94,7 @@ fn the_last_instance_closes_its_cluster_on_a_full_disk() {
 
 /// Plays one case. `recovers` is whether the pods have `recover_after`.
 fn run(ending: Ending, phase: Phase, instances: usize, recovers: bool) -> Result<(), String> {
+    // The second argument is the seed, which differs for each phase and ending.
     let mut world = Deployment::ideal(recovers, 10 * phase as u64 + ending as u64);
     world.end_in_phase(ending, phase, instances).map_err(|why| {
         format!(
@@ -111,6 +120,7 @@ impl Deployment {
         let is_idle = self.anchor().idle_lineage().is_some();
         let replacement = self.start(PRODUCTION);
 
+        // Whether the manual lists this case as one that needs a rescue.
         let is_listed = needs_rescue(ending, phase, instances) && !is_idle;
         let recovers = self.recover_after.is_some();
         // Without the option, a lock can have a TTL of 30 s.
@@ -126,6 +136,7 @@ impl Deployment {
         self.wait_until("all pods are ready", |world| {
             world.pods.keys().all(|at| world.is_ready(*at))
         })?;
+        // If other instances of a running cluster remain, they must carry it on.
         let has_cluster = !matches!(phase, Phase::Waiting | Phase::Founding | Phase::Closing);
         if has_cluster && instances > 1 && !is_listed {
             ensure(self.lineage() == lineage, "the cluster was replaced")?;

@@ -1,5 +1,14 @@
 //! The events in the life of a deployment. Each begins with a healthy cluster of any size, and
 //! keeps the assumptions of the protocol. The caller checks that the cluster is then healthy again.
+//!
+//! A *pod* is one simulated instance with a new address and an empty disk, and is given by its
+//! position. `stop` shuts it down in order, `kill` deletes it with its disk, and `crash` restarts
+//! its process after the given time. `PRODUCTION` and `STAGING` are two *environments*, each with
+//! its own anchor. `settle` waits for a healthy cluster, and checks that it has every acknowledged
+//! write since the last `forget_writes`. `waiting` is the reason why a pod is not ready.
+//!
+//! Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each call to the
+//! anchor. `VOTERS` is 3.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -26,7 +35,8 @@ impl Deployment {
 
     /// A rolling update that stops each old pod before its replacement starts.
     pub(super) fn update_without_surge(&mut self) -> Result<(), String> {
-        // The successor of the only pod has a limited time.
+        // The only pod waits for its successor only for a limited time, which faults of the anchor
+        // could use up.
         if self.pods_of(PRODUCTION).len() == 1 {
             self.anchor().fault_ppm = 0;
         }
@@ -73,7 +83,7 @@ impl Deployment {
         self.scale_to_at_least(VOTERS)?;
         let mut voters = self.voters(PRODUCTION);
         voters.swap_remove(self.rng.below(VOTERS as u64) as usize);
-        // Only the latest writes may be lost.
+        // The survivor has 5 s to catch up, so only the writes from here on may be lost.
         let old = self.environments[PRODUCTION].observed.borrow().acknowledged.len();
         self.run_for(Duration::from_secs(5))?;
         for voter in voters {
@@ -100,6 +110,7 @@ impl Deployment {
         self.forget_writes(PRODUCTION);
         self.run_for(Duration::from_secs(25))?;
         let at = self.any_of(&self.pods_of(PRODUCTION));
+        // `false` forbids an empty tree.
         let outcome = self.rescue(at, false)?;
         let is_refused =
             matches!(outcome, Err(RescueError::NoSurvivor | RescueError::Unfinished { .. }));
@@ -139,7 +150,8 @@ impl Deployment {
 
     /// The record is deleted just as a pod starts.
     pub(super) fn delete_the_record(&mut self) -> Result<(), String> {
-        // The cluster must be able to reach the anchor.
+        // The protocol assumes that an instance with data reaches the anchor within 15 s of a
+        // deletion.
         self.anchor().fault_ppm = 0;
         self.delete_the_record_now();
         self.start(PRODUCTION);
@@ -220,6 +232,7 @@ impl Deployment {
             2 | 3 => self.stop(at),
             4 => self.kill(at),
             5 => self.crash(at, time),
+            // A loss of power, which keeps a random part of the data that was not synced.
             6 => self.cluster.stop(id, Some(Keep::Random { seed: self.rng.next() }), time),
             7 => self.cluster.suspend(id, time),
             8 => self.isolate(at),
@@ -291,6 +304,7 @@ impl Deployment {
             let at = self.any_of(&self.pods_of(PRODUCTION));
             match self.rescue(at, allows_empty)? {
                 Ok(()) => return Ok(()),
+                // In these two cases, the cluster works again or will be founded without a rescue.
                 Err(_) if self.leader(PRODUCTION).is_some() => return Ok(()),
                 Err(RescueError::NoCluster) => return Ok(()),
                 Err(_) if self.anchor().fault_ppm > 0 => {

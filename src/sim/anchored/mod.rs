@@ -14,6 +14,10 @@
 //! - A *trap* is a script that breaks a guarantee if one rule of the protocol is missing. A *storm*
 //!   is a random mix of faults.
 //!
+//! The record's *wait* is the time without a renewal after which an instance may replace the
+//! cluster. A cluster is *idle* while its last voter waits for a successor, and serves nothing.
+//! Probabilities are in parts per million.
+//!
 //! Many scripts assert nothing themselves, because these checks run after every step: one pod at a
 //! time holds the lock, no lease outlasts the record's wait, the environments share no cluster, and
 //! an idle cluster applies no write.
@@ -66,6 +70,7 @@ use crate::{
 /// their simulated machines, which later pods reuse.
 struct Deployment {
     cluster: Cluster,
+    /// The network and the disks of this run.
     conditions: Conditions,
     rng: Rng,
     pods: BTreeMap<usize, Pod>,
@@ -78,11 +83,11 @@ struct Deployment {
     recover_after: Option<RecoveryWait>,
     /// Their option `outlast_anchor_outage`.
     anchor_outage: Option<Duration>,
-    /// Whether the last of them waits for a successor before it stops.
+    /// Whether the last of those pods waits for a successor before it stops.
     waits_for_successor: bool,
     /// The time that their disks take for each byte.
     time_per_byte: Duration,
-    /// Set if their applications run schedules.
+    /// Set if their applications run schedules, whose outcomes the ledger checks.
     ledger: Option<Rc<RefCell<Ledger>>>,
     /// The zxid of the cluster when its record became idle, while it is.
     idle_zxid: Option<Zxid>,
@@ -116,6 +121,7 @@ impl Deployment {
         let applications: Rc<RefCell<BTreeMap<_, Rc<RefCell<Application>>>>> = Rc::default();
         let shared = Rc::clone(&applications);
         let mut conditions = conditions;
+        // The simulator must add no learners and no load of its own.
         conditions.learner_interval = None;
         conditions.load = 0;
         let builder = conditions
@@ -126,14 +132,17 @@ impl Deployment {
             .faults(faults)
             .application(move |machine| {
                 let application = Rc::clone(&shared.borrow()[&machine]);
+                // A new process does not hold the lock of the previous one.
                 application.borrow_mut().term = None;
                 Program::new(|client| application::run(client, application))
             });
         let mut cluster = builder.build().expect("the defaults are valid");
         // A cluster has at least one machine. This one stays off until the first pod takes it.
         cluster.machines[0].state = State::Dead(NO_POD.to_owned());
+        // Each founding starts another lineage, whose log is checked separately.
         cluster.histories.may_be_several = true;
         cluster.poll_interval = 5 * STEP;
+        // The second argument only selects a random stream.
         let mut rng = Rng::stream(seed, 0x5a << 32);
         let environments = [(); 2].map(|()| Environment {
             anchor: Register::new(Rng::new(rng.next())),
@@ -176,6 +185,7 @@ impl Deployment {
         let reused = if self.rng.chance(500_000) { self.free_ips.pop() } else { None };
         let ip = reused.unwrap_or_else(|| self.cluster.names.unused_ip());
         let machine = &mut self.cluster.machines[at];
+        // This schedules the start of the pod's process, within a second.
         machine.kill(self.cluster.now + self.rng.between(STEP, Duration::from_secs(1)));
         machine.empty_disk();
         machine.disk.limit_throughput(self.time_per_byte);
@@ -186,6 +196,7 @@ impl Deployment {
         settings.recover_after = self.recover_after;
         settings.anchor_outage = self.anchor_outage;
         settings.waits_for_successor = self.waits_for_successor;
+        // This gives the instance an anchor, and places it on one of the physical machines.
         settings.anchored_on = Some(self.rng.below(self.machines));
         let application = Rc::new(RefCell::new(Application {
             pod: at,
@@ -292,6 +303,7 @@ impl Deployment {
         let now = self.cluster.now;
         for (&at, pod) in &self.pods {
             let machine = &mut self.cluster.machines[at];
+            // `lives` counts the starts of the process, so that no reply reaches a later one.
             let caller = (at, machine.lives);
             let Some(instance) = machine.instance_mut() else { continue };
             for call in instance.anchor_calls.drain(..) {
@@ -321,6 +333,7 @@ impl Deployment {
                 continue;
             }
             let machine = &self.cluster.machines[at];
+            // A pod whose process is down has nothing left to stop.
             let Some(controller) = machine.controller() else {
                 ended.push(at);
                 continue;
@@ -344,6 +357,7 @@ impl Deployment {
 
     /// Checks that each environment has at most one lock holder, and that they share no cluster.
     fn check(&self) -> Result<(), String> {
+        // The environment in which each lineage has been seen.
         let mut owners = BTreeMap::new();
         for (number, environment) in self.environments.iter().enumerate() {
             if let Some(failure) = environment.observed.borrow_mut().failure.take() {

@@ -3,6 +3,10 @@
 //! The anchor holds one text, the *record*, which instances read and replace by compare-and-set.
 //! The simulated one also works out from when the record allows a recovery, so that the checks can
 //! require every lease to have ended by then.
+//!
+//! A *pod* is one simulated instance. The record's *wait* is the time without a renewal after which
+//! an instance may replace the cluster. A cluster is *idle* while its last voter waits for a
+//! successor, and the record then has a separate wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,9 +31,9 @@ pub(super) struct Register {
     /// The calls on their way to the anchor, with their times of arrival, and the part of their
     /// `latency` that follows.
     requests: Vec<(Duration, Caller, Call, Duration)>,
-    /// The replies on their way back, with the numbers of their calls.
+    /// The replies on their way back, with their times of arrival and the numbers of their calls.
     replies: Vec<(Duration, Caller, u64, Reply)>,
-    /// The probability of each fault of a single call.
+    /// The probability of each fault of a single call, in parts per million.
     pub(super) fault_ppm: u32,
     /// Whether no call takes effect. Half of them fail, and the others get no reply.
     pub(super) is_down: bool,
@@ -144,8 +148,8 @@ impl Register {
             Some(Record { state: State::Running, idle: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + Duration::from_secs(1));
             }
-            // A mark shortens the wait. The instance that wrote it may have a fast clock, which the
-            // founder's spare second makes up for.
+            // A mark shortens the wait. The instance that wrote it may have a fast clock. A founder
+            // waits for one second more than the record says, which makes up for that.
             Some(Record { state: State::Rescuing { .. }, wait: Some(wait), .. }) => {
                 let end = now + wait + Duration::from_secs(1);
                 self.replaceable_at = self.replaceable_at.map(|at| at.min(end));
@@ -154,6 +158,7 @@ impl Register {
             Some(Record { state: State::Founding | State::Running, wait: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + wait / 50);
             }
+            // The record is missing, blank or closed, or allows no automatic recovery.
             _ => self.replaceable_at = None,
         }
     }
@@ -199,6 +204,7 @@ impl Register {
             }
             Request::Replace { .. } => Reply::Replaced(false),
         };
+        // The call has taken effect, but its reply may be lost or turn into an error.
         if self.rng.chance(self.fault_ppm / 2) {
             return None;
         }

@@ -2,6 +2,14 @@
 //!
 //! `EVENTS` (in `events.rs`) can follow each other in any order. Each of `DIRECTED` begins with the
 //! pods 0, 1 and 2, which all vote. The macro `scripts!` lists both, and makes a test of each.
+//!
+//! A *pod* is one simulated instance, whose application keeps taking a lock. `stop` shuts it down
+//! in order, `kill` deletes it with its disk, `crash` restarts its process after the given time,
+//! and `isolate` cuts it off from the other pods. `status` is `None` while it has no node. The
+//! boolean of a rescue says whether it allows an empty tree, and `check_origin` checks whether the
+//! new cluster has a survivor's tree or an empty one. `settle` waits for a healthy cluster, and
+//! checks that it has every acknowledged write since the last `forget_writes`. Probabilities are in
+//! parts per million.
 
 use std::{path::Path as FilePath, time::Duration};
 
@@ -28,6 +36,7 @@ macro_rules! scripts {
         mod tests {
             #[test]
             fn a_rescue_keeps_the_tree_and_the_order_of_tokens() {
+                // The last argument is the seed.
                 super::run_alone(("kill", super::Deployment::kill_a_majority), 4).unwrap();
             }
 
@@ -143,6 +152,8 @@ impl Deployment {
         self.wait_until("the votes have settled", |world| world.is_healthy(PRODUCTION))?;
         self.isolate(holder);
         self.anchor().unreachable_from.insert(holder);
+        // The others get only 16 s for their stop, so they close the record while the holder's
+        // lease still lasts.
         for at in others {
             self.pods.get_mut(&at).expect("it runs").patience =
                 super::Patience::exactly(Duration::from_secs(16));
@@ -222,7 +233,8 @@ impl Deployment {
         self.isolate(new);
         self.request_rescue(new, true)?;
         self.wait_for_state(State::Founding)?;
-        // This breaks an assumption, so the founder is kept from serving beside the old cluster.
+        // The protocol assumes that only a dead cluster is rescued. The crash therefore has to keep
+        // the founder from serving beside the old cluster.
         self.crash(new, Duration::from_secs(20));
         self.anchor().unreachable_from.clear();
         self.run_for(Duration::from_secs(15))?;
@@ -347,9 +359,12 @@ impl Deployment {
     fn damage_a_store(&mut self) -> Result<(), String> {
         self.crash(0, Duration::from_secs(1));
         let machine = &mut self.cluster.machines[0];
+        // Each round flips one bit in a file of the store.
         for _ in 0..10 {
             machine.disk.rot(FilePath::new(DIR), &mut self.rng);
         }
+        // This tells the simulator's checks that the member may have forgotten its term and its
+        // vote.
         machine.has_lost_data = true;
         Ok(())
     }

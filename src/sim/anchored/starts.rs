@@ -3,6 +3,12 @@
 //!
 //! The first argument of `Deployment::ideal` is whether the pods have a `recover_after` of 20 s,
 //! and the second is the seed. `replace` kills a pod and starts another at the same position.
+//!
+//! A *pod* is one simulated instance, and is given by its position, from 0. `kill` deletes it with
+//! its disk, and `crash` restarts its process after the given time. `status` is `None` while it has
+//! no node. The record's *wait* is the time for which a new pod must leave the record alone before
+//! it founds a cluster. The last instance that stops *closes* the record, with the TTL of any open
+//! session as its wait. "The connection was reset" is the error of the simulated anchor.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -132,6 +138,7 @@ fn a_job_that_waits_for_the_start_warns_with_the_error_of_the_anchor() {
         client.shared().set_logger(logger.clone());
         Box::pin(Service::new(client.clone()).lead("/side", |_| async {}).map(drop))
     }));
+    // The job's first request times out after 50 s.
     world.run_for(seconds(55)).unwrap();
     let warnings = log.take_warnings();
     let own = warnings.iter().find(|line| line.contains("path=/side"));
@@ -201,6 +208,7 @@ fn short_lived_pods_share_the_wait_of_a_closed_record_and_do_not_shorten_it() {
             world.replace(&[pod]);
         }
         let waited = world.cluster.now - closed_at;
+        // A founder waits for one second more than the record says.
         assert!(waited > seconds(31) && (life < 60 || waited < seconds(35)), "{waited:?}");
     }
 }
@@ -224,6 +232,7 @@ fn without_the_anchor_a_second_instance_is_ready_at_once_and_votes_after_a_minut
 
 #[test]
 fn the_second_and_the_third_instance_are_ready_only_with_a_vote() {
+    // `old` is the number of earlier pods, and so the position of the new one.
     for (old, is_leaving) in [(1, false), (1, true), (2, false)] {
         let mut world = Deployment::ideal(false, 0);
         world.start_until_ready(old).unwrap();
@@ -255,6 +264,7 @@ fn a_newcomer_joins_although_each_call_to_the_anchor_takes_three_seconds() {
         world.start_until_ready(3).unwrap();
         let lineage = world.lineage();
         world.anchor().slowness.extend((0..4).map(|at| (at, seconds(3))));
+        // The seeds vary the moment of the start between the slow calls.
         world.run_for(seconds(8 + seed / 2)).unwrap();
         let pod = world.start(PRODUCTION);
         let joined = world.run_until(seconds(40), |world| world.is_ready(pod).then_some(()));

@@ -18,8 +18,8 @@ pub(super) struct Committed {
 }
 
 impl Committed {
-    /// Checks the entries that member `id` has committed since its last check. `life` is its start
-    /// count, and after a restart its entries are checked again.
+    /// Checks the entries that member `id` has committed since its last check. `seen` is its status
+    /// after a turn. `life` is its start count, and after a restart its entries are checked again.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -70,6 +70,7 @@ mod tests {
     #[test]
     fn an_entry_that_is_committed_twice_is_detected() {
         let mut committed = Committed::default();
+        // `commit` takes the member, the index and the term.
         for (by, index) in [(1, 1), (2, 1), (1, 2)] {
             assert!(committed.commit(id(by), index, 2).is_ok());
         }

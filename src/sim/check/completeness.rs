@@ -22,6 +22,7 @@ impl Completeness {
         committed: &Committed,
         term_at: impl Fn(u64) -> Option<u64>,
     ) -> Result<(), String> {
+        // `seen` is the member's status after a turn. A leader is checked only once in each term.
         if !seen.leads || self.led.insert(id, seen.term) == Some(seen.term) {
             return Ok(());
         }
@@ -51,6 +52,7 @@ mod tests {
     #[test]
     fn an_incomplete_leader_is_detected() {
         let mut committed = Committed::default();
+        // Member 1 has committed the entries 1 and 2 in term 2.
         for index in 1..=2 {
             committed.commit(id(1), index, 2).expect("the first time");
         }

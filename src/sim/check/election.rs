@@ -31,6 +31,7 @@ mod tests {
     #[test]
     fn two_leaders_of_a_term_are_detected() {
         let mut election = Election::default();
+        // `basic_status` is that of a follower, with this term, commit index and applied index.
         let leads = |term| BasicStatus { leads: true, ..basic_status(term, 0, 0) };
         assert!(election.observe(id(1), &leads(2)).is_ok());
         assert!(election.observe(id(2), &basic_status(2, 0, 0)).is_ok());

@@ -2,7 +2,7 @@
 //!
 //! A *history* is a sequence of committed entries, and its `Lineage` identifies it. Members of
 //! different histories may have different entries at the same index, so each history has its own
-//! `Agreement`.
+//! `Agreement`, which holds the checkers that compare its members.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,9 @@ impl Histories {
         self.agreements.entry(history).or_default()
     }
 
-    /// Checks a member after a turn. `life` identifies its host. An error has the name of the
-    /// failed check and the reason.
+    /// Checks a member after a turn, which has left it with the status `seen`. `life` identifies
+    /// its host, and so changes with a restart. An error has the name of the failed check and the
+    /// reason.
     pub(in crate::sim) fn observe(
         &mut self,
         life: u64,
@@ -49,12 +50,13 @@ impl Histories {
         self.agreement(history).observe(node.id(), life, seen, node)
     }
 
-    /// See [`Agreement::spreads`].
+    /// Records a frame from member `id` to member `to`, which may carry a corrupt state.
     pub(in crate::sim) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         self.agreements.values_mut().for_each(|agreement| agreement.spreads(id, to, frame));
     }
 
-    /// See [`Agreement::may_be_corrupt`].
+    /// Returns whether an injected corruption of memory may have affected the member, in any
+    /// history.
     pub(in crate::sim) fn may_be_corrupt(&self, id: NodeId) -> bool {
         self.agreements.values().any(|agreement| agreement.may_be_corrupt(id))
     }

@@ -1,6 +1,7 @@
 //! The holders of a lock, an election or a semaphore fit its capacity, and their tokens increase.
 //!
-//! Each workload knows which of its jobs may still work, and passes those as the rivals of a claim.
+//! Each workload (a simulated application) knows which of its jobs may still work, and passes their
+//! claims as the *rivals* of a claim.
 //!
 //! A claim takes a *weight* out of the resource's capacity, such as a number of permits. One that
 //! takes the whole capacity is *exclusive*. Its *token* is the fencing token of the grant.

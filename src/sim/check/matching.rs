@@ -14,6 +14,7 @@ use crate::{
 pub(super) struct Matching {
     /// By the index and the term of the entry.
     entries: BTreeMap<(u64, u64), Content>,
+    /// The progress of the check on each member.
     looked: BTreeMap<NodeId, LastChecked>,
 }
 
@@ -27,15 +28,18 @@ struct Content {
 /// The state of a member's log when it was last checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastChecked {
+    /// The member's start count.
     life: u64,
     term: u64,
     commit: u64,
+    /// The index of its last entry.
     last: u64,
 }
 
 impl Matching {
-    /// Checks the entries added since the last call. Each is checked once per member, unless a new
-    /// term may have replaced it.
+    /// Checks the entries that member `id` has added since the last call. `seen` is its status
+    /// after a turn. Each entry is checked once per member, unless a restart or a new term may have
+    /// replaced it.
     pub(super) fn observe(
         &mut self,
         id: NodeId,

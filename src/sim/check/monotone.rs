@@ -20,8 +20,9 @@ pub(super) struct Monotone {
 }
 
 impl Monotone {
-    /// Checks a member's status. A restarted member keeps its term and vote, but forgets its commit
-    /// index until its log or a leader restores it.
+    /// Checks the status that a member has after a turn. `life` is its start count. A restarted
+    /// member keeps its term and vote, but forgets its commit index until its log or a leader
+    /// restores it.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -61,7 +62,8 @@ impl Monotone {
         Ok(())
     }
 
-    /// Returns the status without a term that is newer than the last one recorded.
+    /// Returns `seen` with the last recorded term and vote, if its own term is newer. That is for a
+    /// member whose new term is neither durable nor sent, and so does not bind it.
     pub(super) fn at_last_term(&self, id: NodeId, seen: &BasicStatus) -> BasicStatus {
         match self.last.get(&id) {
             Some((_, last)) if last.term < seen.term => {

@@ -68,6 +68,7 @@ struct Event {
 
 impl<'a> Search<'a> {
     fn new(spans: &'a [Span]) -> Self {
+        // Each element has a time, an operation, and whether it is the request.
         let mut moments = Vec::new();
         for (at, span) in spans.iter().enumerate() {
             moments.push((span.began, at, true));
@@ -76,6 +77,7 @@ impl<'a> Search<'a> {
         moments.sort_unstable();
         let mark = Event { operation: usize::MAX, begins: false, end: None, next: 1, before: 0 };
         let mut places = vec![mark];
+        // The position of each operation's request in `places`.
         let mut began = vec![0; spans.len()];
         for (_, operation, begins) in moments {
             let at = places.len();
@@ -104,7 +106,8 @@ impl<'a> Search<'a> {
         // The place of each linearized request, with the state before it.
         let mut order: Vec<(usize, S)> = Vec::new();
         let mut at = self.places[0].next;
-        // Whether this pass over the list tries the operations with unknown outcomes.
+        // Each choice takes up to two passes over the list. The first tries only the operations
+        // with a response, and the second, in which this is set, only those with unknown outcomes.
         let mut lost = false;
         while self.ends > 0 {
             if known.len() > KNOWN_MAX {

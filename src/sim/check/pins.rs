@@ -24,6 +24,7 @@ impl Pins {
     ) -> Result<(), String> {
         for (of, now) in pins {
             let before = self.known.insert((id, of), now);
+            // Only a changed pin of the same store needs a check. Its counter must have grown.
             let Some(before) = before.filter(|before| before.store == now.store && *before != now)
             else {
                 continue;

@@ -12,6 +12,7 @@ use crate::id::NodeId;
 /// The digest after each entry, and the member that reported it first.
 #[derive(Debug, Default)]
 pub(super) struct States {
+    /// By the index of the entry. Members that may be corrupt add none.
     digests: BTreeMap<u64, (u64, NodeId)>,
     /// The members whose state may be corrupt, with their last applied index and digest.
     rotten: BTreeMap<NodeId, Option<(u64, u64)>>,

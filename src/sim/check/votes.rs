@@ -15,6 +15,7 @@ pub(in crate::sim) fn check_votes(
     for node in cluster.machines.iter().filter_map(|machine| machine.node()) {
         let mut votes = BTreeMap::new();
         for voter in node.voters() {
+            // A voter's *home* is the machine on which it has run. `votes` has one voter for each.
             let Some(&home) = cluster.homes.get(&voter) else { continue };
             if !is_checked(voter) {
                 continue;

@@ -61,6 +61,7 @@ impl Watches {
         };
         let zxid = changes.zxid;
         let last = stream.last;
+        // A progress notification may repeat the last zxid. One that goes back fails below.
         if changes.events.is_empty() && zxid >= last {
             // `check` finds omissions up to this point, and `told` finds late deliveries.
             stream.last = zxid;

@@ -105,6 +105,8 @@ impl Cluster {
     /// Returns the client for the process that is starting on machine `at`, unless it is local.
     pub(super) fn open_client(&self, at: usize, rng: &mut Rng) -> Option<Outside> {
         let machine = &self.machines[at];
+        // A machine without a member cannot have a local client, and uses the kind in
+        // `client_machines` instead.
         let has_no_member = self.clients == ClientKind::Local && !machine.runs_member();
         match if has_no_member { self.client_machines } else { self.clients } {
             ClientKind::Local => None,
@@ -127,6 +129,7 @@ impl Cluster {
         let machine = &mut self.machines[at];
         let is_paused = machine.paused_until > now;
         let process = machine.process_mut().filter(|_| !is_paused);
+        // The client is taken out of its process, because it needs the whole cluster to run.
         let Some(mut outside) = process.and_then(|process| process.outside.take()) else {
             return Ok(());
         };

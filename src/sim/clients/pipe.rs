@@ -62,6 +62,8 @@ impl Pipe {
     pub(super) fn write(&mut self, now: Duration, frame: Bytes, delay: Duration) {
         let mut left = frame.len();
         self.bytes += left;
+        // Without a limit on the bandwidth, all parts would arrive at once, so one segment is
+        // enough.
         while left > SEGMENT_BYTES && self.bandwidth.is_some() {
             left -= SEGMENT_BYTES;
             self.push(now, SEGMENT_BYTES, None, delay);
@@ -76,11 +78,14 @@ impl Pipe {
 
     /// Returns whether all that was written has arrived by `now`.
     pub(super) fn has_arrived(&self, now: Duration) -> bool {
+        // Segments arrive in order, so the last is the latest, unless a stall has postponed the
+        // first.
         let ends = self.segments.front().into_iter().chain(self.segments.back());
         ends.map(|segment| segment.at).all(|at| at <= now)
     }
 
-    /// Reads the next segment that has arrived. Unless the link `passes`, the pipe stalls.
+    /// Reads the next segment that has arrived. `passes` returns whether the link is up. If it is
+    /// cut, the segment is postponed, and holds up all behind it.
     pub(super) fn read(&mut self, now: Duration, passes: impl FnOnce() -> bool) -> Option<Read> {
         let segment = self.segments.front_mut().filter(|segment| segment.at <= now)?;
         if !passes() {

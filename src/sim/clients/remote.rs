@@ -6,6 +6,10 @@
 //!
 //! The *link* is the production `Link`, the client's side of the protocol. A `life` is the start
 //! count of a process, and `shown` is the time on the client's own clock.
+//!
+//! The *dialer* decides which addresses to try. In a *dial*, the client opens a socket and sends
+//! its *hello*, which the member answers with a *welcome*. The *backlog* has the responses that a
+//! member has yet to send. Probabilities are in parts per million.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -120,7 +124,8 @@ impl RemoteClient {
         let given = if is_balanced {
             vec![BALANCER.to_owned()]
         } else {
-            // The first machines may all have been replaced.
+            // The first machines may all have been replaced, so the client also gets the address of
+            // its own.
             (0..GIVEN_MACHINES).map(address).chain([OWN_MACHINE.to_owned()]).collect()
         };
         // The dialer needs random shares between 0 and 1. 1,048,576 is 2^20.
@@ -135,7 +140,8 @@ impl RemoteClient {
             dials: BTreeMap::new(),
             connections: BTreeMap::new(),
             current: None,
-            // Members may still know the connection numbers from before a restart.
+            // Members may still know the connection numbers from before a restart, so each start
+            // has its own range.
             last_number: life << 20,
             dials_at: now,
             turns_at: now,
@@ -170,6 +176,7 @@ impl RemoteClient {
         let mut has_news = self.deliver(world);
         has_news |= self.follow_dialer(world);
         if has_news || self.turns_at <= now || self.client.signal().has_work(false) {
+            // This clears the handles' request for a turn.
             self.client.signal().poll_stopped();
             let turn = self.host.turn(shown);
             self.send(world);

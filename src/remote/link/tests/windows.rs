@@ -1,5 +1,5 @@
-//! The windows of a connection, and the patience of a link whose member is busy
-//! (docs/design/flow-control.md, "Windows").
+//! The windows of a connection, and the *patience* of a link: the time for which it waits for a
+//! busy member before it moves to another (docs/design/flow-control.md, "Windows").
 //!
 //! A *window* limits the bytes in flight in one direction. It starts at 128 KiB, so one write of
 //! 200,000 bytes fills it, and grows with the measured throughput. A member stops reading at 1,024
@@ -8,6 +8,20 @@
 //! A *flow* is one session, or all requests without one. A *light* flow has fewer than four small
 //! requests in flight, and may pass a full window. A chunk for an unknown number, such as 9 or 99,
 //! only serves to use up the window from the member.
+//!
+//! The tests play the member. Requests are identified by their numbers, and 0 stands for no
+//! request. The shared fixtures are these:
+//!
+//! - `write(link, bytes)` submits a write without a session, and returns its number.
+//! - `numbers` and `all_sent` take the messages that the link is ready to send.
+//! - `tell(link, number, payload)` delivers a message from the member.
+//! - `fail_over` connects to the next member, and returns the messages that the link sends it.
+//! - `member(name, lineage, predecessors)` is the state that a serving member announces.
+//! - `open_session(link, ttl, delay)` connects, and opens a session whose response takes `delay`.
+//! - `open(link, id, ttl)` opens a session on the connected member.
+//!
+//! `TTL` is 6 s. The numbers in `keep_alive(session, 1, 0)` are the epoch and the last acknowledged
+//! sequence number, and the number in `Watch::of` and `node_watch` is the credit.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +52,7 @@ fn a_write_that_times_out_in_the_link_is_never_sent() {
     fail_over(&mut link);
     let (first, second) = (write(&mut link, 200_000), write(&mut link, 200_000));
     assert_eq!(numbers(&mut link), [first]);
+    // The request timeout is 10 s.
     link.begin_turn(Duration::from_secs(10));
     link.time_out_requests();
     let last = std::iter::from_fn(|| link.next_event()).last();
@@ -58,6 +73,8 @@ fn fewer_requests_are_in_flight_than_stop_a_member_from_reading() {
 
 #[test]
 fn only_a_member_that_knows_windows_is_sent_their_ends() {
+    // Version 4 of the protocol has introduced windows. The link sends one end when it connects,
+    // and another after the chunk.
     for (version, count) in [(3, 0), (4, 2)] {
         let mut link = link();
         link.connected();
@@ -108,9 +125,11 @@ fn watches_and_admin_requests_count_against_the_window() {
     for request in requests {
         let mut link = link();
         fail_over(&mut link);
+        // These are more requests than a member leaves unanswered.
         for _ in 0..1_100 {
             request(&mut link);
         }
+        // A `Backlog` is the member's side of the connection. It refuses one request in each round.
         let mut member = Backlog::default();
         let mut unanswered = BTreeSet::new();
         for _ in 0..1_100 {
@@ -156,6 +175,7 @@ fn no_message_about_a_watch_overtakes_its_request() {
     let mut link = link();
     fail_over(&mut link);
     let writes = [write(&mut link, 200_000), write(&mut link, 200_000)];
+    // A watch with a starting zxid waits for room like any other request.
     let watch = Watch { from: Some(Zxid::ZERO), ..Watch::of(Filter::Node(path("/a")), 2) };
     let [kept, cancelled] = [(); 2].map(|()| link.watch(watch.clone()));
     let kept = kept.unwrap();
@@ -181,6 +201,8 @@ fn no_message_about_a_watch_overtakes_its_request() {
 
 #[test]
 fn no_write_overtakes_a_watch_that_starts_when_it_arrives() {
+    // A watch without a starting zxid would miss the changes of a write that overtook it. The
+    // second case has more watches than may be in flight, so they need several rounds.
     for count in [1, 2_000] {
         let mut link = link();
         let session = open_session(&mut link, TTL, Duration::ZERO);
@@ -277,6 +299,7 @@ fn a_member_that_cannot_check_a_claim_is_left_without_a_renewal() {
 
 #[test]
 fn an_older_member_extends_a_claim_only_after_its_watch_has_caught_up() {
+    // A member of version 4 cannot check a claim, so the link watches the claim's znode instead.
     let (mut link, claim) = claim_after_a_failover(4);
     assert!(matches!(all_sent(&mut link)[0].what, ClientPayload::Watch { is_claim: true, .. }));
     assert!(!is_renewed(&mut link));
@@ -293,6 +316,8 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
     link.begin_turn(sent_at + 2_000 * MS);
     tell(&mut link, keep_alive, ServerPayload::Renewed);
     link.keep_alive(session, 1, 0).unwrap();
+    // The first confirmation has taken 2 s, and the second never comes. Other data keeps arriving.
+    // The result is in tenths of a second since the first keep-alive.
     let left_at = (21..200).find(|tenths| {
         link.begin_turn(sent_at + 100 * tenths * MS);
         link.note_data_received();
@@ -321,6 +346,8 @@ fn a_member_that_has_confirmed_every_keep_alive_is_not_left_for_a_late_one() {
 
 #[test]
 fn a_short_session_leaves_a_silent_member_early_and_a_busy_one_at_the_end_of_its_lease() {
+    // With a TTL of 600 ms, a confirmation may take five twelfths of the TTL. Halfway through that
+    // time the link sends one ping, whose response extends the limit to two thirds of the TTL.
     for (answers_pings, expected_ms) in [(false, 250), (true, 400)] {
         let mut link = link();
         let session = open_session(&mut link, 600 * MS, Duration::ZERO);
@@ -352,6 +379,8 @@ fn a_short_session_leaves_a_silent_member_early_and_a_busy_one_at_the_end_of_its
 fn a_short_lease_does_not_make_a_client_leave_a_distant_member_that_is_healthy() {
     let mut link = link();
     let session = open_session(&mut link, 3_000 * MS, 450 * MS);
+    // The keep-alive waits for longer than its usual timeout of 800 ms, and the lease is running
+    // out. But a member at this distance needs that time even if it is healthy.
     link.begin_turn(link.now + 600 * MS);
     link.keep_alive(session, 1, 0).unwrap();
     link.begin_turn(link.now + 1_050 * MS);
@@ -367,6 +396,9 @@ fn a_replay_that_keeps_failing_gets_less_credit() {
     let WatchId(number) = link.watch(Watch::of(Filter::Node(path("/a")), 5_000)).unwrap();
     let (zxid, lineage) = (Zxid::ZERO, Lineage::from_bytes([1; 16]));
     tell(&mut link, number, ServerPayload::Armed { zxid, lineage });
+    // After a failover, the new member *replays* the events that the watch has missed, with a
+    // credit of at most 1,024. Each connection that ends during a replay divides that credit by 8,
+    // down to 16.
     let credit = |_| {
         fail_over(&mut link).into_iter().find_map(|message| match message.what {
             ClientPayload::Watch { watch, .. } => Some(watch.credit),
@@ -418,6 +450,7 @@ fn refuse_all(link: &mut Link, mut in_flight: Vec<u64>) {
 #[test]
 fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered() {
     for is_follower in [false, true] {
+        // The initial content of a follower counts as a list too.
         let request = |link: &mut Link| {
             if is_follower {
                 follow(link, Filter::Children(path("/a")));
@@ -452,6 +485,7 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
             let result = Ok(Some(Outcome::Listed(page)));
             tell(&mut link, first[0], ServerPayload::Reply { zxid: Zxid::ZERO, result });
         }
+        // The response has raised the expected size of a list to about 200,000 bytes.
         let second = submit(&mut link, 10);
         assert_eq!(second.len(), 1);
 
@@ -463,6 +497,7 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
         let third = submit(&mut link, 0);
         assert_eq!(third.len(), 1);
 
+        // With no list left, the expected size is 8 KiB again, of which the window holds 16.
         refuse_all(&mut link, third);
         link.begin_turn(link.now + SECOND);
         assert_eq!(submit(&mut link, 100).len(), 16);
@@ -476,6 +511,7 @@ fn only_a_few_small_requests_of_each_flow_pass_a_full_window() {
     write(&mut link, 200_000);
     all_sent(&mut link);
     let seq = Seq { session: heavy, epoch: 1, seq: 1, acked: 0 };
+    // A request of over 1 KiB is not small, so this one waits.
     link.submit(Request::SessionTxn { seq, txn: put(2_000) }).unwrap();
     let small = Vec::from_iter((1..=10).map(|seq| session_write(&mut link, light, seq)));
     assert_eq!(numbers(&mut link), small[..4]);
@@ -487,6 +523,8 @@ fn only_a_few_small_requests_of_each_flow_pass_a_full_window() {
 fn many_light_flows_do_not_stop_a_member_from_reading_or_pass_a_new_watch() {
     let mut link = connected_link();
     let sessions = Vec::from_iter((1..=40).map(|id| open(&mut link, id, TTL)));
+    // One flow fills the room that all flows share, which is 896 requests. The 160 reads of the
+    // light flows then exceed the 96 that are reserved for them.
     for _ in 0..900 {
         write(&mut link, 1);
     }
@@ -515,6 +553,7 @@ fn the_next_room_goes_to_the_first_waiting_watch_that_is_not_cancelled() {
         link.watch(node_watch(1)).unwrap();
     }
     let in_flight = numbers(&mut link);
+    // Numbers are consecutive, so this is the first watch that has found no room.
     let waiting = in_flight.last().unwrap() + 1;
     link.unwatch(WatchId(waiting));
     all_sent(&mut link);
@@ -549,6 +588,7 @@ fn the_window_from_the_member_begins_anew_on_each_connection() {
     let mut link = link();
     let first = fail_over(&mut link);
     tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
+    // The first messages include the end of the window, which must not count the earlier chunk.
     assert_eq!(fail_over(&mut link), first);
 }
 
@@ -571,14 +611,17 @@ fn both_windows_cover_the_round_trip_to_a_distant_member() {
     tell(&mut link, 99, chunk);
     let sent = payloads(&mut link);
     let writes = sent.iter().filter(|what| matches!(what, ClientPayload::Request(_)));
+    // The answered write still counts a round trip later, and has widened the window for two.
     assert_eq!(writes.count(), 2);
-    // The window has the bytes of both chunks, and begins behind them.
+    // The end counts all bytes of the connection. It is the 400,000 bytes that have arrived, plus a
+    // window that both chunks have widened by as much.
     let is_wide = |what| matches!(what, ClientPayload::WindowEnd(end) if end > 800_000);
     assert!(sent.into_iter().any(is_wide));
 }
 
 #[test]
 fn a_page_that_has_timed_out_keeps_a_place_only_if_it_was_sent() {
+    // The pages of scans have a window of their own, with a *place* for each of four full pages.
     let scan = |link: &mut Link| {
         let op = ReadOp::Scan { list: Box::new(List::of(path("/a"))), snapshot: None };
         link.read(Read { caller: Caller::world(), op, consistency: Consistency::Local }).unwrap().0

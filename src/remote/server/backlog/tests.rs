@@ -2,12 +2,18 @@
 //! "From a member to a client").
 //!
 //! The tests pass requests to `receive` and responses to `push`, and check the numbers of the
-//! messages that are sent. 1 is the watch of the fixture, and 9 usually a keep-alive.
+//! messages that are sent. 1 is the watch of the fixture, 9 is usually a keep-alive, and 0 stands
+//! for no request. The response to a keep-alive is its *confirmation*, or *renewal*.
 //!
 //! The client's *window* is the total of bytes that it allows the member to send. Queued events are
 //! limited to 32 MiB, from which the largest transaction is *exempt*. The member stops reading at
 //! 1,024 unanswered requests. A *claim* is the znode by which a session holds a lock, and a *check*
 //! is the request to track one.
+//!
+//! A *value* is the data in the response to a read. Large values wait in a queue of their own, so
+//! that events and the responses of other *flows* (sessions) can pass them. A client may take the
+//! events of one transaction in *parts* of about `PART_BYTES`, and may ask for *edits*, which are
+//! only the changed lines of a value.
 
 use std::sync::Arc;
 
@@ -89,6 +95,7 @@ fn deletion(zxid: u64, count: usize, bytes: usize) -> ServerMessage {
 
 #[test]
 fn the_largest_transaction_is_exempt_from_the_limit_wherever_it_stands() {
+    // These are the sizes of three transactions, in MiB.
     for sizes in [[2, 45, 2], [45, 2, 2], [2, 2, 45]] {
         let mut backlog = backlog();
         for (zxid, count) in (1..).zip(sizes) {
@@ -107,6 +114,7 @@ fn the_largest_transaction_is_exempt_from_the_limit_wherever_it_stands() {
 #[test]
 fn one_transaction_passes_many_watches() {
     let mut backlog = backlog();
+    // Each message stands for another watch. Together they have 50 MiB, but only one zxid.
     for _ in 0..100 {
         backlog.push(deletion(1, 1, MIB / 2));
     }
@@ -133,6 +141,7 @@ fn data_waits_for_the_window_and_confirmations_do_not() {
     for zxid in 1..=3 {
         backlog.push(deletion(zxid, 1, 1_000));
     }
+    // A message may be sent as long as it begins within the window.
     assert_eq!(sent(&mut backlog), [1, 1]);
     assert!(!backlog.has_sendable());
     backlog.push(renewal(9));
@@ -157,6 +166,8 @@ fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
     for number in 2..2_000 {
         answer(&mut backlog, number, 0, 1);
     }
+    // The member has stopped reading, so it could not learn that the window has moved. It must send
+    // the responses all the same.
     assert!(!backlog.takes_more());
     sent(&mut backlog);
     assert!(backlog.takes_more());
@@ -165,6 +176,7 @@ fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
 #[test]
 fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
     let mut backlog = backlog();
+    // A client of release 0.5 tracks its claim with a watch, here number 2.
     let watch = Watch::of(Filter::Node(Path::root()), 1);
     receive(
         &mut backlog,
@@ -213,6 +225,7 @@ fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
 
 #[test]
 fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
+    // An old client does not say which watches stand for claims, so no event may be overtaken.
     let mut backlog = Backlog::default();
     answer(&mut backlog, 2, 0, MIB);
     answer(&mut backlog, 3, 0, MIB);
@@ -231,6 +244,8 @@ fn other_flows_pass_large_values_but_no_value_passes_an_event() {
     answer(&mut backlog, 3, 7, MIB);
     answer(&mut backlog, 4, 7, 1);
     answer(&mut backlog, 5, 8, 1);
+    // The two events go first. The small response 5 of session 8 passes the second large value of
+    // session 7, whose own small response 4 keeps its place.
     assert_eq!(sent(&mut backlog), [1, 1, 2, 5, 3, 4]);
 }
 
@@ -255,6 +270,7 @@ fn events_without_data_count_against_the_limit() {
         backlog.push(deletion(*zxid, 1_000, 0));
         backlog.has_too_many_events()
     });
+    // The memory of the events alone reaches the limit, but not before 100,000 of them.
     assert!(queued.is_some_and(|transactions| transactions > 100), "{queued:?}");
 }
 
@@ -380,7 +396,8 @@ fn only_a_follower_that_asks_for_edits_gets_them_and_only_of_a_long_value_with_l
 fn edits_go_on_while_the_client_moves_its_window_and_cancels_its_old_followers() {
     let mut backlog = backlog();
     let data = Bytes::from("\n".to_owned() + &"x".repeat(MIB));
-    // Together, these values exceed the limits of both the bases and the restored data.
+    // Together, these values exceed both limits of a connection: 4 MiB for the earlier values that
+    // edits refer to, and 16 MiB for the data that edits stand for until the window moves.
     for number in 2..22 {
         follow(&mut backlog, number, true, &data);
         assert!(is_edited(&mut backlog, number, &data), "follower {number}");
@@ -482,6 +499,7 @@ fn a_client_that_does_not_read_its_responses_or_confirmations_pauses_the_reading
 #[test]
 fn the_parts_of_a_transaction_have_each_event_once() {
     let mut backlog = backlog();
+    // Two of these five events fill a part.
     backlog.push(deletion(1, 5, PART_BYTES / 2));
     let sizes = all_messages(&mut backlog).into_iter().map(|what| match what {
         ServerPayload::FirstEvents { events, .. } | ServerPayload::Events { events, .. } => {
@@ -495,7 +513,8 @@ fn the_parts_of_a_transaction_have_each_event_once() {
 #[test]
 fn a_message_at_the_threshold_of_the_exemption_leaves_nothing_behind() {
     let mut backlog = backlog();
-    // An event is larger than its data, so some size in this range meets the threshold exactly.
+    // Only a message above `LARGE_BYTES` can be exempt. An event is larger than its data, so some
+    // size in this range meets that threshold exactly.
     for bytes in LARGE_BYTES - 512..=LARGE_BYTES {
         backlog.push(deletion(1, 1, bytes));
         all_messages(&mut backlog);

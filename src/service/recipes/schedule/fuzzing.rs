@@ -5,6 +5,11 @@
 //! `last` is the time up to which nothing remains to be run, and the *notes* list the next due
 //! times. Together with the outcomes they are the *record*. The target takes the steps of a new
 //! leader, without its requests to the cluster.
+//!
+//! The *outcomes* say what became of each past due time. The *attempts* count the starts of the
+//! next one, and the *runs* list the latest runs. The *request* and the *pauses* are an operator's
+//! commands. The *leader* is the instance that runs the schedule, and a *seed* is a valid input
+//! from which the fuzzer starts. Times are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -50,7 +55,8 @@ pub(crate) fn run(input: &[u8]) {
     let stat = Stat { version: u64::from(!has(NEW)), ctime_ms: NOW - 100_000, ..Stat::default() };
     let mut record =
         Record::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
-    // Give the times up to `last` their outcomes, and take over the count of attempts.
+    // Give the times up to `last` their outcomes, and take over the count of attempts. The latest
+    // attempt is stored as a child znode, which is assumed to exist.
     record.reconcile(&schedule, &runs);
     let has_latest_attempt = true;
     record.inherit_attempts(AttemptCount::parse(attempts, has_latest_attempt));
@@ -61,7 +67,7 @@ pub(crate) fn run(input: &[u8]) {
     let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
     record.correct(&schedule, NOW, step, has(CONFIRMED));
     if record.too_far_ahead_by(NOW).is_some() {
-        // The call ends with an error.
+        // The real schedule ends with an error here, so it does not stop in silence.
         return;
     }
     // Replace the listed times with those of `schedule`, if they differ.
@@ -76,6 +82,7 @@ pub(crate) fn run(input: &[u8]) {
         let running_at = 0;
         pauses.convert(skew, running_at, NOW);
         pauses.remove_passed(record.last());
+        // The 0 means that no due time is too late to run.
         record.skip_pauses(&schedule, &pauses.ended(), 0, NOW).expect("the interval is valid");
         assert_eq!(Pauses::parse(&pauses.encode()), Some(pauses));
     }
@@ -87,6 +94,8 @@ pub(crate) fn run(input: &[u8]) {
 /// Returns inputs with the znodes that leaders write. Each has a schedule that began 90 s ago, gave
 /// up its first time, and has started its second.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    // Each line has the due time, the start, the duration, the outcome, the cause of the run, the
+    // instance and the message.
     let runs = format!(
         "quorate:runs\n{0}\t{0}\t5\tfailed\tdue\tweb\tno disk\n{1}\t{1}\t5\tok\tdue\tweb\t\n",
         NOW - 89_000,
@@ -116,6 +125,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         input.put_u64(record.last());
         let attempts = AttemptCount { due: NOW - 87_000, started: 2 }.encode();
         let request = encode_request(NOW - 89_000);
+        // The numbers are the czxid and the mzxid of the latest command, the count of times that
+        // are converted to the schedule's clock, and the start and the end of one pause.
         let pauses = format!("quorate:pauses 0 5 1 {} {}", NOW - 95_000, NOW - 80_000).into();
         for data in [
             record.notes(),
@@ -133,7 +144,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Runs the first of the overdue times after `oldest`, and checks the record after each.
+/// Runs up to `RUNS_MAX` of the overdue times after `oldest`, and checks the record after each.
 fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
     for _ in 0..RUNS_MAX {
         let next = record.next_due(schedule, oldest, NOW).expect("the interval is valid");
@@ -144,6 +155,7 @@ fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
             return;
         };
         if schedule.is_at_most_once {
+            // An at-most-once run is recorded as started first, and gets its outcome afterwards.
             record.open(schedule, due, NOW);
             record.outcomes.close(ScheduleOutcome::Done);
         } else {

@@ -3,6 +3,11 @@
 //! A session has one *attachment* at a time, whose *epoch* grows with each new one. A second call,
 //! with the session's key or with the secret that opened it, must replace the first handle, which
 //! then ends with `Detach::Moved`. That must also hold if responses are lost.
+//!
+//! `out` has three members, in `testbed`, and a remote `client`, in steps of 10 ms. `loses` selects
+//! the messages from the member that are dropped. After `disconnect`, the client connects to the
+//! next member. `testbed.leader()` waits for the first election, and `over` returns the reason why
+//! a session's handle has ended.
 
 use super::*;
 use crate::{client::Completion, id::Secret};
@@ -13,6 +18,7 @@ const TTL: Duration = Duration::from_secs(30);
 /// A call that asks for a second handle to a session.
 type Repeat = fn(&Client, &Session) -> Completion<Session>;
 
+/// Attaches the session with the epoch after that of `held`.
 fn attach(client: &Client, held: &Session) -> Completion<Session> {
     let key = held.key();
     client.attach(SessionKey::new(key.session, key.secret, key.epoch + 1))
@@ -53,6 +59,7 @@ fn assert_replaced(out: &mut RemoteClient, old: Session, new: &Session) {
 #[test]
 #[ignore = "slow"]
 fn a_second_handle_is_returned_although_the_response_to_its_attach_is_lost() {
+    // The link repeats an attach on the next connection, but reports a lost open to the caller.
     for (repeat, is_retried_by_link) in [(attach as Repeat, true), (open_again, false)] {
         let (mut out, old) = holding_client();
         out.loses = |message| match &message.what {

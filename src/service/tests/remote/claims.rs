@@ -3,6 +3,11 @@
 //! A *claim* is the ephemeral znode by which a session holds a lock. A holder may act until the
 //! deadline that it was last *promised*. It must therefore learn of the removal of its claim before
 //! any renewal of the session moves that deadline, whichever messages are lost or late.
+//!
+//! `out` has the members 1 to 3, in `testbed`, and a remote `client`. `loses` selects the messages
+//! from the member that are dropped, and `told` has those that have arrived. `members` lists the
+//! members that the client may connect to. `out.session(12)` opens a session with a TTL of 12 s. A
+//! guard's `State::Held` has the promised deadline, so each renewal changes that state.
 
 use std::{convert::identity, time::Duration};
 
@@ -90,11 +95,13 @@ fn a_confirmation_does_not_extend_a_removed_claim_although_no_message_of_a_watch
 fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_first() {
     let Holder { mut out, session, removed, kept } = Holder::new(PROTOCOL_VERSION);
     let leader = out.testbed.leader();
+    // The client moves to a follower, which can be paused while the others go on.
     let member = leader % 3 + 1;
     out.members = vec![member];
     out.disconnect();
     out.run(SECOND);
-    // After a renewal, the leader holds the next keep-alive for most of an interval.
+    // The leader commits keep-alives in periodic batches. Just after one batch, the next keep-alive
+    // therefore waits for most of an interval, which leaves time for the removal.
     let before = kept.state();
     out.until("a renewal", |_| (kept.state() != before).then_some(()));
     let keep_alive = Request::KeepAlive { session: session.id(), epoch: 0, acked: 0 };
@@ -170,6 +177,7 @@ fn a_claim_that_was_removed_or_replaced_before_its_holder_heard_of_it_is_never_g
 fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_gone() {
     for version in [WATCHING_VERSION, PROTOCOL_VERSION] {
         let Holder { mut out, session, removed, kept } = Holder::new(version);
+        // The status counts each tracked claim as a watch.
         let tracked = |out: &mut RemoteClient| -> usize {
             out.run(SECOND);
             out.testbed.hosts.iter().flatten().map(|host| host.node().status().watches).sum()
@@ -203,6 +211,7 @@ fn a_member_tracks_only_the_znodes_of_the_session_and_each_of_them_once() {
     };
     assert_eq!(status_for(&other), ServerPayload::ClaimChecked(ClaimStatus::Removed));
     assert!(held(kept.state()));
+    // A second request for the same znode replaces the guard's own.
     assert_eq!(status_for(&session), ServerPayload::ClaimChecked(ClaimStatus::Present));
     out.run(SECOND);
     assert_eq!(kept.state(), State::Lost, "its holder would not hear of a removal");

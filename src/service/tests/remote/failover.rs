@@ -3,6 +3,11 @@
 //! The client then resumes on another member. After a *rollback*, that member has an older state
 //! than the client has seen, as after a restore from a backup. The second argument of `Watch::of`
 //! is the number of events that the watch may deliver before its reader takes any.
+//!
+//! `out` has the members 1 to 3, in `testbed`, and a remote `client`, in virtual time. `line` is
+//! the client's connection, `lines` counts its connections so far, and `told` has the messages that
+//! it has received. A *black hole* silently drops everything. `out.session(60)` opens a session
+//! with a TTL of 60 s.
 
 use std::time::Duration;
 
@@ -75,6 +80,8 @@ fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
 #[test]
 #[ignore = "slow"]
 fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_order() {
+    // The first cluster allows a session 200 operations per second, in bursts of 10. The second has
+    // the default limits, and gets more calls.
     let rate_limited = Testbed::configured(|config| config.session_rate(200, 10));
     for (testbed, per_second) in [(rate_limited, 20), (Testbed::new(), 250)] {
         let mut out = RemoteClient::of(testbed);
@@ -113,6 +120,8 @@ fn a_watch_goes_on_after_any_number_of_progress_notifications() {
     let from = out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
     let watch = Watch { from: Some(from.zxid), ..Watch::of(Filter::Node(path("/a")), 10_000) };
     let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
+    // Each notification costs one credit. These are more than the 1,024 that a member gets at first
+    // for a watch that starts in the past.
     for _ in 0..1_100 {
         watcher.ask_progress();
         out.until("progress", |_| watcher.next_timeout(Duration::ZERO)).expect("it goes on");
@@ -129,6 +138,7 @@ fn no_response_overtakes_a_watch_that_has_room_in_its_buffer() {
     out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
     let watch = Watch::of(Filter::Node(path("/a")), 10_000);
     let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
+    // The second round runs on the next member, after the watch has resumed there.
     for _ in 0..2 {
         let mut writes: Vec<_> = (0..3_000).map(|_| client.set(&path("/a"), "", None)).collect();
         out.wait(writes.pop().expect("there are some")).expect("a leader");
@@ -213,6 +223,7 @@ fn a_registration_returns_after_a_rollback_that_gives_its_session_the_same_id() 
     let workers = || client.list(List::of(path("/workers")), Consistency::Linearizable);
     let before = out.wait(workers()).expect("it is registered").children;
     out.disconnect();
+    // A new testbed is a copy from before the registration, and issues the same ids again.
     let copy = Testbed::new();
     out.testbed.hosts = copy.hosts;
     out.testbed.board = copy.board;
@@ -271,7 +282,8 @@ fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
         });
         states.collect::<Vec<_>>()
     };
-    // Member 1 has no known address, and 4 is not in the cluster yet.
+    // Member 1 has no known address, and 4 is not in the cluster yet. Each announcement has the
+    // addresses, and the number of those that belong to voters.
     *queue.addresses.lock() = [2, 3, 4].map(|n| (super::id(n), format!("host-{n}"))).into();
     assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
     assert_eq!(announced(&mut out), []);
@@ -299,6 +311,7 @@ fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() 
         out.wait(writer.put("/elsewhere", "")).unwrap();
     }
     let host = member as usize - 1;
+    // `prepare_to_stop` returns `true` until the member has sent its clients away.
     out.until("it may stop", |out| {
         (!out.testbed.hosts[host].as_mut()?.prepare_to_stop()).then_some(())
     });

@@ -5,6 +5,10 @@
 //! chosen messages, or break the connection, after which the client connects to the next member. A
 //! step takes 10 ms. A session is *attached* to one member at a time, and each new attachment has a
 //! higher *epoch*.
+//!
+//! The members 1 to 3 are `testbed.hosts[0]` to `hosts[2]`, and `None` there stops a member.
+//! `testbed.client(n)` and `testbed.session(n)` use member `n` directly, and `board` is the
+//! members' network. An *ask* is a message from the client, and a *tell* one from the member.
 
 mod attachments;
 mod claims;
@@ -141,12 +145,14 @@ impl RemoteClient {
         }
     }
 
+    /// Connects to the first of `members` that runs, if there is one.
     fn connect(&mut self) {
         let runs = |it: &u64| self.testbed.hosts[*it as usize - 1].is_some();
         let Some(at) = self.members.iter().position(runs) else { return };
         let member = self.members.remove(at);
         self.members.push(member);
         self.lines += 1;
+        // The queue has the member's responses. `step` polls it, so it needs no callback.
         let remote_queue = Arc::new(RemoteQueue::new(self.lines, || {}));
         let line = Connection { member, number: self.lines, remote_queue };
         self.connection_events(&line, vec![ConnectionEvent::Connected(self.who.clone())]);
@@ -277,6 +283,7 @@ fn an_election_with_more_than_a_page_of_candidates_is_observed_during_constant_w
     out.wait(member.create(&path("/election"), "", CreateMode::Persistent)).unwrap();
     let campaigns: Vec<_> = (0..=List::LIMIT_MAX)
         .map(|number| {
+            // Such a name makes a znode a candidate, whose data is its proposal.
             let candidate = path(&format!("/election/c-latch-{number:010}"));
             member.create(&candidate, number.to_string(), CreateMode::Persistent)
         })
@@ -401,7 +408,8 @@ fn watches_and_followers_resume_on_the_next_member() {
     }
 }
 
-/// This holds for any value that fits into a transaction, even if the znode must be created.
+/// A `put` must carry its value only once, even if it has to create the znode. Two copies of this
+/// value would exceed the limit of a transaction.
 #[test]
 fn a_value_is_sent_once() {
     let mut out = RemoteClient::new();
@@ -491,7 +499,7 @@ fn a_quiet_watch_outlives_its_member_and_the_history() {
     let mut watcher =
         out.wait(client.watch(Filter::Node(path("/quiet")), None)).expect("it stands");
     for round in 1..=2 {
-        // More than the history keeps.
+        // These 20 MB are more than the 16 MiB that the history keeps.
         for _ in 0..100 {
             let busy = out.testbed.client(1);
             let set = busy.set(&path("/busy"), vec![round; 200_000], None);
@@ -622,11 +630,13 @@ fn a_member_survives_any_input_from_a_client() {
         remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})),
     };
     out.connection_events(&line, vec![ConnectionEvent::Connected(Identities::none())]);
+    // The seed is arbitrary, and so is the id of the queue above, which no other connection has.
     let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
     let mut below = |n: usize| draw.index(n);
     let (asks, mut told, mut taken) = (crate::remote::protocol::tests::asks(), Vec::new(), 0);
     for _ in 0..20_000 {
         let mut frame = BytesMut::new();
+        // With so few numbers, later messages often refer to earlier requests and watches.
         let number = below(40) as u64;
         ClientMessage { number, what: asks[below(asks.len())].clone() }.put(&mut frame);
         for _ in 0..below(4) {

@@ -2,6 +2,10 @@
 //!
 //! No event reports a change of an unreadable znode. The host therefore checks its observers every
 //! 5 s (docs/design/service.md, "Permissions and locks").
+//!
+//! `out` has three members, in `testbed`, and a remote `client`, in virtual time. The tests write
+//! an election's znodes by hand: each `c-latch-N` is a candidate, the lowest `N` leads, and its
+//! data is its *proposal*. With only the right `ADMIN`, a znode is unreadable.
 
 use super::*;
 use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};
@@ -28,7 +32,9 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
     let grant =
         |path: &Path, rights| Op::SetAcl { path: path.clone(), acl: acl(rights), version: None };
 
-    // All cases run side by side, so that they wait for the same check.
+    // The hidden changes are the arrival of a first leader, a new proposal, the succession of the
+    // second candidate, and the same in an election that stays unreadable. All cases run side by
+    // side, so that they wait for the same check.
     let mut observations = Vec::new();
     for change in ["first-leader", "proposal", "successor", "successor-unreadable"] {
         let election = path(&format!("/{change}"));
@@ -85,5 +91,6 @@ fn an_observer_of_a_quiet_election_makes_one_read_in_each_check() {
         |out: &RemoteClient| out.testbed.hosts[1].as_ref().unwrap().node().local_load().reads;
     let before = reads(&out);
     out.run(CHECK);
+    // There are three observers, all on member 2.
     assert_eq!(reads(&out) - before, 3);
 }

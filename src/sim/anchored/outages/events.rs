@@ -1,5 +1,15 @@
-//! The ordinary events. Each begins with a healthy cluster of two or more pods, which outlast an
-//! outage of their anchor for `OUTAGE`. `BOUND` is the time in which a recovery completes.
+//! The ordinary events. Each begins with a healthy cluster of two or more pods (simulated
+//! instances), which outlast an outage of their anchor for `OUTAGE`, 60 s. That is their *option*
+//! `outlast_anchor_outage`. `BOUND`, 30 s, is the time in which a recovery completes.
+//!
+//! The voters that the record *lists* may begin a recovery after `recover_after`, 20 s. All other
+//! pods must wait for the *longer wait* of 90 s.
+//!
+//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
+//! goes on. `with_lock_kept` returns whether one pod has held the application's lock throughout.
+//! `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the latter
+//! by a new cluster. `heal` ends all faults, and `forget_writes` permits the loss of the writes so
+//! far.
 
 use std::time::Duration;
 
@@ -87,10 +97,12 @@ impl Deployment {
     /// An operator need not wait for a longer wait of over an hour.
     pub(super) fn kill_all_voters_and_rescue(&mut self) -> Result<(), String> {
         self.anchor_outage = Some(seconds(3_600));
+        // The update brings pods with the new option, and the record then gets their wait.
         self.without_recovery(Self::update_with_surge)?;
         self.run_for(seconds(3))?;
         let new = self.replace_voters();
         self.run_for(2 * BOUND)?;
+        // This permits the rescue, whose `true` allows an empty tree.
         self.is_unattended = false;
         self.rescue(new, true)?.map_err(|error| error.to_string())
     }

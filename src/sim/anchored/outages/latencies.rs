@@ -1,4 +1,9 @@
 //! Deployments whose anchor takes up to 3 s for each call, through a join, an update and a loss.
+//!
+//! A *pod* is one simulated instance, whose application keeps writing and taking a lock.
+//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
+//! goes on. `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the
+//! latter by a new cluster. `BOUND`, 30 s, is the time of a recovery with a fast anchor.
 
 use std::time::Duration;
 
@@ -29,7 +34,8 @@ pub(super) fn cases() -> Vec<Case> {
             for read in times {
                 for write in times {
                     for has_jitter in [false, true] {
-                        // A slow webhook delays the effect of a call, and a proxy only its reply.
+                        // This is the share of the latency that passes before a call takes effect.
+                        // A slow webhook delays that effect, and a proxy only the reply.
                         let percent_before = [0, 50, 100][cases.len() % 3];
                         let latency = Latency { read, write, has_jitter, percent_before };
                         cases.push(Case { latency, instances, recovers });
@@ -43,7 +49,8 @@ pub(super) fn cases() -> Vec<Case> {
 
 pub(super) fn run(case: Case, seed: u64) -> Result<(), String> {
     let mut world = Deployment::outlasting(Conditions::IDEAL, Faults::none(), seed);
-    // The option for outages would hide a permit that is too short.
+    // `outlast_anchor_outage` extends the leader's permit to serve, and would hide one that is too
+    // short.
     world.anchor_outage = None;
     if !case.recovers {
         world.recover_after = None;
@@ -68,6 +75,8 @@ impl Deployment {
         self.without_recovery(|world| {
             world.without_pause(|world| {
                 world.anchor().latency = case.latency;
+                // The cluster meets the slow anchor, and the joins begin at a random point after
+                // that.
                 world.run_for(seconds(10))?;
                 world.run_for_up_to(seconds(6))?;
                 world.join_in_time(case.instances - 1)?;

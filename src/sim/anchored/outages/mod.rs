@@ -8,6 +8,11 @@
 //! longer. While the anchor is away, the *promises* of all listed voters not to mark it extend the
 //! leader's *permit* to serve. Here `recover_after` is 20 s and the option 60 s, which makes the
 //! longer wait 90 s.
+//!
+//! A *pod* is one simulated instance. A *script* is a named sequence of steps, after which `play`
+//! ends all faults and checks that the cluster is healthy. A *trap* is a script that breaks a
+//! guarantee if one rule is missing, and a *storm* is a random mix of faults. Probabilities are in
+//! parts per million, such as `fault_ppm`, that of a fault in each call to the anchor.
 
 mod events;
 mod latencies;
@@ -53,8 +58,10 @@ pub fn run_outages(seed: u64) -> Result<(), String> {
         return latencies::run(*case, seed);
     }
 
+    // A fifth of the storms have the longest supported round trips and commits.
     let conditions = if seed % 5 == 0 { Conditions::FARTHEST } else { Conditions::draw(seed) };
     let mut world = Deployment::outlasting(conditions, background_faults(), seed);
+    // The steady writes only serve to measure pauses, which a storm does not check.
     world.keeps_writing = false;
     world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
     let replicas = [2, 2, 3, 3, 4][world.rng.below(5) as usize];
@@ -112,7 +119,8 @@ impl Deployment {
         }
     }
 
-    /// Scales to `replicas`, and waits until the leader's permit rests on the present voters.
+    /// Scales to `replicas`, and waits for the next renewal, from which the record lists the
+    /// present voters.
     fn scale_to_listed(&mut self, replicas: usize) -> Result<(), String> {
         self.scale_to(replicas)?;
         self.run_for(seconds(3))
@@ -172,6 +180,7 @@ impl Deployment {
                 |at: &usize| world.cluster.machines[*at].paused_until > world.cluster.now;
             !world.pods.keys().any(is_paused) && world.is_healthy(PRODUCTION)
         })?;
+        // A recovery may lose acknowledged writes.
         if self.lineage() != lineage {
             self.forget_writes(PRODUCTION);
         }

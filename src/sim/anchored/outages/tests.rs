@@ -1,5 +1,10 @@
 //! The scripts of this directory as tests: a few short cases, and all traps and events in the slow
 //! test.
+//!
+//! `run_event` takes a script with a name for its failures, the number of pods (simulated
+//! instances) and the seed. The pods outlast an outage of their anchor for `OUTAGE`, 60 s.
+//! `outlast` checks that neither the leader nor the application's lock moves meanwhile. A *trap* is
+//! a script that breaks a guarantee if one rule is missing.
 
 use super::*;
 
@@ -10,9 +15,11 @@ fn two_voters_outlast_an_anchor_that_hangs() {
 
 #[test]
 fn distant_voters_with_slow_disks_join_at_a_slow_anchor_and_outlast_its_outage() {
+    // `FARTHEST` has the longest supported round trips and commits. The seed is 0.
     let mut world = Deployment::outlasting(Conditions::FARTHEST, Faults::none(), 0);
     let time = seconds(3);
     world.scale_to(1).unwrap();
+    // The result is whether one pod has held the lock throughout. Two more pods join meanwhile.
     let outcome = world.with_lock_kept(|world| {
         world.anchor().latency = Latency { read: time, write: time, ..Latency::default() };
         world.run_for(seconds(10))?;
@@ -42,6 +49,7 @@ fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
 #[test]
 #[ignore = "slow"]
 fn no_trap_or_event_breaks_a_guarantee() {
+    // The first seeds play the scripts. The documentation of `run_outages` names these ranges.
     let scripted = TRAPS.len() + EVENTS.len() * REPLICAS.len();
     assert_eq!([scripted, latencies::cases().len()], [43, 400], "see `run_outages`");
     let mut failures = Vec::new();

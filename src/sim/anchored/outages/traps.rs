@@ -1,9 +1,18 @@
 //! One sequence for each rule, which breaks a guarantee if the rule is missing. Each begins without
 //! pods, and most only have to pass the checks that run after every step.
 //!
-//! To *leave the anchor to* a pod is to cut it off from the other pods, and those from the anchor.
-//! That pod then sees an unrenewed record, and recovers once its wait is over. The parent module
-//! defines *listed*, *mark*, *promise* and *permit*.
+//! A *pod* is one simulated instance, and is given by its position, from 0. To *leave the anchor
+//! to* a pod is to cut it off from the other pods, and those from the anchor. That pod then sees an
+//! unrenewed record, and recovers once its wait is over.
+//!
+//! The voters that the record *lists* may *mark* it, and so begin a recovery, after 20 s. Other
+//! pods have the *longer wait* of 90 s. While the anchor is away, the *promises* of all listed
+//! voters not to mark it extend the leader's *permit* to serve, for up to `OUTAGE`, 60 s. That is
+//! the *option* `anchor_outage`. `BOUND`, 30 s, is the time in which a recovery completes.
+//!
+//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
+//! goes on. `expect_recovery` checks that a new cluster grants the application's lock within a
+//! bound, and `forget_writes` permits the loss of the writes so far.
 
 use super::{OUTAGE, Outage};
 use crate::{
@@ -71,6 +80,7 @@ impl Deployment {
         self.scale_to_listed(2)?;
         let new = self.start(PRODUCTION);
         self.leave_the_anchor_to(new);
+        // The bound is the longer wait, and 15 s for the founding.
         self.with_lock_kept(|world| world.expect_recovery(OUTAGE + seconds(45)))?;
         self.forget_writes(PRODUCTION);
         Ok(())
@@ -104,7 +114,8 @@ impl Deployment {
         })?;
         self.heal();
         self.leave_the_anchor_to(third);
-        // Its count begins anew after the write whose reply it has not got.
+        // The pod's count of the time without a renewal begins anew after the write whose reply it
+        // has not got, so the recovery takes longer.
         self.expect_recovery(2 * BOUND)?;
         self.forget_writes(PRODUCTION);
         Ok(())
@@ -128,6 +139,7 @@ impl Deployment {
 
     /// An operator takes the cluster for dead, and only the followers can object.
     pub(super) fn rescue_beside_a_leader_without_the_anchor(&mut self) -> Result<(), String> {
+        // This permits the rescue below, whose `true` allows an empty tree.
         self.is_unattended = false;
         self.anchor_outage = Some(3 * OUTAGE);
         self.scale_to_listed(3)?;
@@ -178,6 +190,7 @@ impl Deployment {
         self.anchor_outage = None;
         self.start_with_long_ttl();
         self.scale_to(2)?;
+        // The record's wait grows with the latency of the anchor, from the usual 20 s.
         let wait = |world: &mut Self| world.anchor().record().and_then(|record| record.wait);
         self.anchor().latency =
             Latency { read: seconds(3), write: seconds(3), ..Latency::default() };

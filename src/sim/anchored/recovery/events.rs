@@ -1,5 +1,16 @@
 //! The ordinary events. Each begins with a healthy cluster of any size, and checks the time in
 //! which work resumes. The caller checks that no write is lost, unless the event allows that.
+//!
+//! A *pod* is one simulated instance, whose application keeps taking a lock. `replace` kills pods
+//! with their disks and starts as many, and `crash` restarts a process after the given time. The
+//! *option* is `recover_after`: 20 s (`short_wait`) unless an event sets 70 s (`long_wait`).
+//! `BOUND`, 30 s, is the time in which a recovery completes. `VOTERS` is 3.
+//!
+//! `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the latter
+//! by a new cluster. `without_recovery` checks that the same cluster goes on, and `with_lock_kept`
+//! returns whether one pod has held the lock throughout. `check_origin` checks whether the new
+//! cluster has a survivor's tree or an empty one. `forget_writes` permits the loss of the writes so
+//! far, and `heal` ends all faults.
 
 use super::{BOUND, long_wait, seconds, short_wait};
 use crate::{
@@ -62,12 +73,14 @@ impl Deployment {
         self.anchor().unreachable_from.extend(lost);
         self.expect_recovery(BOUND)?;
         self.forget_writes(PRODUCTION);
+        // The old quorum runs on beside its successor, and must not serve.
         self.run_for(seconds(10))
     }
 
     /// A quorum wakes up after it was replaced, and cannot learn that from the anchor.
     pub(super) fn pause_most_voters(&mut self) -> Result<(), String> {
         for at in self.majority() {
+            // The pause outlasts the recovery.
             self.pause(at, seconds(35));
             self.anchor().unreachable_from.insert(at);
         }
@@ -128,7 +141,8 @@ impl Deployment {
         self.without_recovery(Self::pause_and_resume)
     }
 
-    /// The record that is written again gets its finite wait back.
+    /// A member writes the deleted record again. That record must allow a recovery, as the old one
+    /// did.
     pub(super) fn delete_the_record_and_then_kill(&mut self) -> Result<(), String> {
         self.without_recovery(|world| {
             world.delete_the_record()?;
@@ -143,6 +157,7 @@ impl Deployment {
             self.recover_after = option;
             self.without_recovery(Self::update_with_surge)?;
             let wait = option.and_then(RecoveryWait::finite);
+            // The *setting* is the value that the cluster has replicated.
             self.wait_until("the setting and the record follow the option", |world| {
                 let status = world.leader(PRODUCTION).and_then(|leader| world.status(leader));
                 let recorded = world.anchor().record().and_then(|record| record.wait);
@@ -205,6 +220,7 @@ impl Deployment {
             world.wait_until("staging has founded", |world| world.status(pod).is_some())?;
             world.heal();
             world.settle(STAGING)?;
+            // One generation means that the cluster continues no predecessor's data.
             let record = world.environments[STAGING].anchor.record();
             ensure(record.is_some_and(|record| record.generations == 1), "staging has the data")
         })?;

@@ -8,6 +8,11 @@
 //! the best data founds the next cluster. The *option* is an instance's own `recover_after`, and
 //! the *setting* is the replicated one that its cluster obeys. Unless a script changes it, the
 //! option is 20 s, which limits TTLs to 10 s.
+//!
+//! A *pod* is one simulated instance, whose application keeps taking a lock. A *script* is a named
+//! sequence of steps, after which `play` ends all faults and checks that the cluster is healthy. A
+//! *trap* is a script from `traps.rs`, and a *storm* is a random mix of faults. Probabilities are
+//! in parts per million, such as `fault_ppm`, that of a fault in each call to the anchor.
 
 mod events;
 #[cfg(test)]
@@ -44,6 +49,8 @@ pub fn run_recovery(seed: u64) -> Result<(), String> {
         return Deployment::unattended(Conditions::IDEAL, Faults::none(), seed).play(*trap);
     }
     if seed % 2 == 1 {
+        // Successive odd seeds go through all events, and then through them again with the next
+        // size.
         let round = position / 2 / EVENTS.len();
         return run_event(
             EVENTS[position / 2 % EVENTS.len()],
@@ -102,6 +109,7 @@ impl Deployment {
                 |at: &usize| world.cluster.machines[*at].paused_until > world.cluster.now;
             !world.pods.keys().any(is_paused) && world.is_healthy(PRODUCTION)
         })?;
+        // A recovery may lose acknowledged writes.
         if self.lineage() != lineage {
             self.forget_writes(PRODUCTION);
         }
@@ -155,7 +163,7 @@ impl Deployment {
 
     /// Checks that the lock is granted again within `bound`.
     pub(super) fn expect_grant(&mut self, bound: Duration) -> Result<(), String> {
-        // A grant may be on its way.
+        // A grant from before the fault may still be on its way, and must not count.
         self.run_for(seconds(1))?;
         self.expect_token_above(self.newest_token(), bound - seconds(1))
     }

@@ -1,6 +1,13 @@
 //! The scripts as tests, and the guarantees for each kind of client and of call.
 //!
 //! `run_event` takes a script with a name for its failures, the number of pods, and the seed.
+//!
+//! A *pod* is one simulated instance, and is given by its position, from 0. Its application keeps
+//! taking a lock, and may have further `side_work`. The pods have a `recover_after` of 20 s, which
+//! is the record's *wait* and limits TTLs to 10 s. `BOUND`, 30 s, is the time in which a recovery
+//! completes. The last argument of `unattended` and `ideal` is the seed, and the `true` of `ideal`
+//! turns `recover_after` on. `check_origin` checks whether the new cluster has a survivor's tree or
+//! an empty one, and `forget_writes` permits the loss of the writes so far.
 
 use std::{cell::RefCell, collections::BTreeMap, net::Ipv4Addr, rc::Rc, sync::Arc};
 
@@ -81,7 +88,8 @@ fn a_leader_whose_anchor_is_too_slow_hands_over_even_to_a_new_learner() {
     fn script(world: &mut Deployment) -> Result<(), String> {
         let new = world.start(PRODUCTION);
         world.wait_until("it is ready", |world| world.is_ready(new))?;
-        // The first slow call is a read, so the permit was granted without a reserve for it.
+        // The anchor becomes slow just after a renewal. The first slow call is then a read, and the
+        // permit in force has no extra time for it.
         let before = world.anchor().text();
         world.wait_until("the record is renewed", |world| world.anchor().text() != before)?;
         world.run_for(seconds(1))?;
@@ -103,6 +111,7 @@ fn data_that_returns_counts_until_an_empty_tree_may_have_served() {
     for (state, origin) in [(Founding, "survivor"), (Running, "empty")] {
         let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 0);
         world.scale_to(1).unwrap();
+        // The only pod with data is away for long enough that an empty one wins the founding.
         world.pause(0, BOUND);
         let founder = world.start(PRODUCTION);
         world.wait_for_state(Founding).unwrap();
@@ -129,6 +138,7 @@ fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
     let client = world.cluster.client(world.cluster.machines[0].id).unwrap();
     let mut asked = client.on_node(|node| node.request_permit(PermitNeeds::default()));
     let own = world.wait("the node answers", |_| asked.try_take()).unwrap().unwrap().unwrap();
+    // Only the node's own request ends its wait for the anchor.
     let commit = Commit { term: own.term() - 1, ..own.commit };
     for (request, waiting) in [
         (PermitRequest { commit, ..own.clone() }, Some(Waiting::Anchor)),
@@ -270,6 +280,8 @@ async fn ping_zookeeper(client: Client, trust: Trust) {
     Service::new(client.clone()).ready().await.unwrap();
     let gateway = client.gateway(|| {});
     let options = Arc::new(ConnectionOptions::default());
+    // The connection has the arbitrary id 1, here and in the gateway, which passes its requests to
+    // the member.
     let peer = (1, Ipv4Addr::LOCALHOST.into());
     let mut connection = Connection::new(options, peer, Secret::from_bytes([1; 16]), client.now());
     let mut watches = Watches::default();

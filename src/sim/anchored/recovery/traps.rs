@@ -1,8 +1,15 @@
 //! Sequences of faults that chance rarely produces. Each begins without pods. Most only have to
 //! pass the checks that run after every step.
 //!
-//! The check that matters most is that no pod holds the lock once the record's wait has passed. The
-//! parent module defines *option*, *setting*, *permit* and *mark*.
+//! The check that matters most is that no pod holds the application's lock once the record's *wait*
+//! has passed, which is the time without a renewal that allows a recovery.
+//!
+//! A *pod* is one simulated instance, and is given by its position, from 0. Its *option* is its own
+//! `recover_after`: 20 s (`short_wait`), 70 s (`long_wait`) or none. The *setting* is the
+//! replicated value that its cluster obeys. `BOUND`, 30 s, is the time in which a recovery
+//! completes. `crash` restarts a process after the given time, `isolate` cuts a pod off from the
+//! others, and `cut_off` also from the anchor. `expect_recovery` checks that a new cluster grants
+//! the lock within a bound, and `forget_writes` permits the loss of the writes so far.
 
 use std::time::Duration;
 
@@ -39,6 +46,7 @@ impl Deployment {
         self.recover_after = short_wait();
         self.start_with_long_ttl();
         self.settle(PRODUCTION)?;
+        // The new pod takes over as the leader, and its option becomes the setting.
         self.stop(0);
         self.wait_for_finite_wait()?;
         self.hold_through_outage(seconds(45))
@@ -61,6 +69,7 @@ impl Deployment {
         self.recover_after = long_wait();
         self.scale_to(3)?;
         ensure(self.leader(PRODUCTION) == Some(0), "the first pod does not lead")?;
+        // While pod 0 is paused, the others elect a leader. Then only pod 0 reaches the anchor.
         self.isolate(0);
         self.pause(0, seconds(8));
         self.run_for(seconds(7))?;
@@ -153,7 +162,8 @@ impl Deployment {
             world.run_for(seconds(3))?;
             world.anchor().is_down = true;
             world.run_for(BOUND)?;
-            // The outage must have set the newcomer's count back by 15 s, so it has not marked yet.
+            // An outage must set the newcomer's count of the time without a renewal back by 15 s,
+            // so that it has not marked the record yet when the leader returns.
             world.anchor().is_down = false;
             world.run_for(seconds(14))
         })
@@ -218,14 +228,15 @@ impl Deployment {
         self.kill_every_pod()
     }
 
-    /// The closed record must have the wait of the session that is left, whose TTL is limited to 10
-    /// s.
+    /// The last pod closes the record while a session is still open. The record's wait must be the
+    /// TTL of that session, which is limited to 10 s.
     pub(super) fn close_beside_an_open_session(&mut self) -> Result<(), String> {
         self.start_with_long_ttl();
         self.settle(PRODUCTION)?;
         // The restart leaves the first session open.
         self.crash(0, Duration::ZERO);
         self.wait_until("it is back", |world| world.is_ready(0))?;
+        // The pod gets only 6 s for its stop, so it closes the record before that session expires.
         self.pods.get_mut(&0).expect("it runs").patience =
             crate::member::anchor::Patience::exactly(seconds(6));
         self.stop_all(PRODUCTION)?;
@@ -240,6 +251,7 @@ impl Deployment {
     pub(super) fn hang_the_disk_of_the_leader(&mut self) -> Result<(), String> {
         let (leader, followers) = self.leader_of_three()?;
         self.kill(followers[0]);
+        // Each sync takes 70 s, until the second call repairs the disk.
         self.cluster.machines[leader].disk.slow_down(Duration::ZERO, seconds(70));
         self.expect_recovery(2 * BOUND)?;
         self.cluster.machines[leader].disk.slow_down(Duration::ZERO, Duration::ZERO);
@@ -265,6 +277,7 @@ impl Deployment {
         self.recover_after = option;
         let pod = self.start_with_long_ttl();
         let application = self.pods[&pod].application.clone();
+        // The application opens its session only once the anchor is down.
         application.borrow_mut().is_idle = true;
         application.borrow_mut().keeps_lock = true;
         self.settle(PRODUCTION)?;

@@ -2,6 +2,13 @@
 //!
 //! The schedules are due at the seconds 30, 90, 150 and so on of the simulation. Results come in
 //! pairs: first that of the at-least-once schedule, and then that of the at-most-once one.
+//!
+//! A `Scene` has one *pod*, a simulated instance that runs both schedules. The argument of
+//! `Scene::new` is whether it has `recover_after`, and `run_to` runs until that second. Each new
+//! pod has an empty disk. The *position* of a schedule, which the anchor's record keeps, tells the
+//! next cluster how far it had got. The *calendar* is the second of each minute that is due, and
+//! `None` stops the schedules. `look_back` makes a new schedule run the times shortly before its
+//! start.
 
 use super::{
     ScheduleOutcome::{Missed, Unknown},
@@ -35,8 +42,8 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
     // The pod stops just before or just after the first due time.
     for (recovers, stop) in [(false, 29), (true, 31)] {
         let mut scene = Scene::new(recovers);
-        // A schedule with a position ignores this.
         scene.run_to(stop);
+        // A schedule with a position ignores this.
         scene.shared.lock().look_back = Duration::from_secs(10 * MINUTE);
         scene.stop_pod();
         scene.run_to(95);
@@ -83,6 +90,7 @@ fn a_cluster_that_dies_before_its_schedules_start_passes_their_positions_on() {
         } else {
             scene.kill_without_positions();
         }
+        // The cluster in between runs no schedule.
         let pod = scene.start_idle_pod();
         scene.world.wait_until("it is ready", |world| world.is_ready(pod)).unwrap();
         scene.world.run_for(Duration::from_secs(10)).unwrap();

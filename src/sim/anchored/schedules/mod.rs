@@ -6,6 +6,9 @@
 //! A *calendar* is the second of each minute at which the schedules are due. At first that is 30,
 //! so the due times are 30, 90, 150 and so on. A schedule's *position*, which the anchor's record
 //! keeps, tells the next cluster how far it had got. A *loss* is a due time that `on_loss` reports.
+//!
+//! A *pod* is one simulated instance. Each new one has an empty disk, so its cluster starts with an
+//! empty tree.
 
 mod lost_trees;
 mod model;
@@ -45,6 +48,7 @@ type Shared = Arc<Mutex<State>>;
 struct State {
     /// The second of each minute at which the schedules are due. `None` stops their calls.
     calendar: Option<u64>,
+    /// The `Schedule::look_back` of the schedules that start from now on.
     look_back: Duration,
     /// Whether the jobs fail.
     is_broken: bool,
@@ -74,6 +78,7 @@ impl Scene {
     /// Starts a pod whose schedules are due at the second 30. With `recovers`, it has the shortest
     /// `recover_after`.
     fn new(recovers: bool) -> Self {
+        // The seed is 1.
         let world = Deployment { waits_for_successor: false, ..Deployment::ideal(recovers, 1) };
         let shared = Arc::new(Mutex::new(State { calendar: Some(30), ..State::default() }));
         let mut scene = Self { world, pod: 0, shared };
@@ -138,10 +143,13 @@ async fn run_schedules(service: &Service, calendar: Option<u64>, shared: &Shared
         let kind = usize::from(is_at_most_once);
         let reported = Arc::clone(shared);
         let mut schedule = Schedule::every(Duration::from_secs(MINUTE))
+            // The offset counts from the Unix epoch, and the simulation does not start at a full
+            // minute.
             .offset(Duration::from_secs(START % MINUTE + second))
             .look_back(shared.lock().look_back)
             .on_loss(move |entry| {
-                // An entry may span a change of the times, but no more than one run in a minute.
+                // An entry is a range of due times, and may span a change of the calendar. It has
+                // at most one time in each minute.
                 let last = seconds(*entry.times.end());
                 let earlier = seconds(*entry.times.start())..last / MINUTE * MINUTE;
                 for due in earlier.step_by(MINUTE as usize).chain([last]) {

@@ -4,6 +4,8 @@
 //!
 //! Times are seconds of the simulation, and a *calendar* is the second of each minute that is due.
 //! The titles in quotes are the sections of that page which a method follows.
+//!
+//! A *loss* is a due time that is reported with an outcome other than a successful run.
 
 use std::{collections::VecDeque, mem};
 
@@ -18,6 +20,7 @@ pub(super) struct Model {
     pub(super) results: Results,
     /// The calendar of the instance, or `None` while none runs the schedule.
     pub(super) deployed: Option<u64>,
+    /// Whether the job fails.
     pub(super) is_broken: bool,
     /// Whether no cluster serves, so that due times only queue up.
     pub(super) lacks_cluster: bool,
@@ -125,6 +128,7 @@ impl Model {
     fn obey_commands(&mut self) {
         if let Some(due) = self.request.take() {
             self.results.runs.push(due);
+            // A requested run of a failing time counts as its success.
             self.queue.retain(|time| !(time.is_failing && time.due == due));
         }
         let is_failing = self.queue.front().is_some_and(|time| time.is_failing);

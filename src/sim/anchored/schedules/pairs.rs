@@ -2,6 +2,10 @@
 //!
 //! Each event begins in a minute of its own. An outage, a failure and a pause last until the second
 //! event has begun, so that it meets their backlog.
+//!
+//! A `Scene` has one *pod*, a simulated instance that runs an at-least-once and an at-most-once
+//! schedule. Both are due once a minute, at the second that the *calendar* names. A `Model`
+//! predicts the runs of one schedule, and the due times that it reports as lost.
 
 use super::{model::Model, *};
 
@@ -42,6 +46,7 @@ impl Play {
     /// Starts the schedules, and lets one minute pass without an event.
     fn new() -> Self {
         let models = [false, true].map(|is_at_most_once| Model::new(is_at_most_once, 30));
+        // `true` gives the pod a `recover_after` of 20 s.
         let mut play =
             Self { scene: Scene::new(true), models, now: 0, calendar: 30, is_down: false };
         play.run_to(MINUTE);
@@ -56,6 +61,7 @@ impl Play {
             Event::Outage => {
                 self.is_down = true;
                 self.deploy(self.calendar);
+                // The process is down for 30 s. It then runs no schedule until the event ends.
                 self.scene.world.crash(self.scene.pod, Duration::from_secs(30));
             }
             Event::Failure => self.set_broken(true),

@@ -1,7 +1,13 @@
 //! Faults between the arrival of an idle voter's successor and the handover to it.
 //!
-//! The idle voter promotes its successor, and makes it its *partner*: the other of two voters,
-//! which can then break a tie and go on alone. Only after that does the record cease to be idle.
+//! The last voter of a stopping cluster is *idle* while it waits for a successor: it serves
+//! nothing, and says so in the anchor's record. It promotes its successor, and makes it its
+//! *partner*: the other of two voters, which can then break a tie and go on alone. Only after that
+//! does the record cease to be idle.
+//!
+//! A *pod* is one simulated instance, and the first is pod 0. All run two schedules, and
+//! `settle_schedules` checks that each due time has got one true outcome. The *large znodes* show
+//! whether the tree has survived. `without_recovery` checks that the same cluster goes on.
 
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{
@@ -10,7 +16,8 @@ use crate::sim::{
 };
 
 impl Deployment {
-    /// Each successor is the next victim. Whatever the moment, it must get the tree in time.
+    /// Kills the idle instance at one step after another, with each successor as the next idle
+    /// instance. Whatever the step, the successor must get the tree in time.
     fn kill_the_idle_instance_at_each_step_of_its_handover(&mut self) -> Result<(), String> {
         type Step = fn(&mut Deployment, usize, usize) -> bool;
         // The successor has caught up, votes, could break a tie, and the record is no longer idle.
@@ -27,6 +34,7 @@ impl Deployment {
             self.stop(old);
             self.wait_until_idle()?;
             let new = self.start(PRODUCTION);
+            // The handover may complete between two checks, without showing this step.
             self.wait_until("the step is reached", |world| {
                 has_reached_step(world, old, new) || world.anchor().idle_lineage().is_none()
             })?;

@@ -6,6 +6,9 @@
 //! An *event* is one stop or kill of a scenario. It may permit outcomes that are otherwise wrong,
 //! until `end_event`. The *positions* in the anchor's record tell a new cluster how far each
 //! schedule had got.
+//!
+//! A *pod* is one simulated instance. The last one is *idle* while it waits for a successor, and
+//! runs no job then. `WALL_MS` is the wall-clock time at the start of the simulation.
 
 use std::{
     cell::RefCell,
@@ -29,7 +32,8 @@ use crate::{
 pub(in super::super) struct Ledger {
     /// The due times of the at-least-once schedule, and then those of the at-most-once one.
     times: [Arc<Mutex<Times>>; 2],
-    /// Whether the schedules should be paused, until an application has stored that command.
+    /// The operator's pending command: `true` to pause the schedules, and `false` to resume them.
+    /// It is `None` once an application has stored it.
     pub(super) order: Option<bool>,
     /// Whether an earlier release has dropped the positions in the present event. It then hides the
     /// times that were overdue.
@@ -125,6 +129,7 @@ impl Times {
     /// Records the start of a job, and checks that it was allowed.
     fn note_start(&mut self, due: u64) {
         let is_repeat = !self.started.insert(due);
+        // The first time after a pause may start before the schedule's leader learns of that pause.
         let why = if self.paused_at.is_some_and(|at| due > at + INTERVAL_MS) {
             "runs during a pause"
         } else if is_repeat && self.is_at_most_once {
@@ -179,6 +184,7 @@ pub(in super::super) async fn run(service: &Service, ledger: Rc<RefCell<Ledger>>
 async fn run_schedule(service: &Service, times: Arc<Mutex<Times>>) {
     let is_at_most_once = times.lock().is_at_most_once;
     let reported = Arc::clone(&times);
+    // The notice is shorter than a run, so that a shutdown can interrupt one.
     let mut schedule = Schedule::every(Duration::from_millis(INTERVAL_MS))
         .notice(RUN_TIME / 4)
         .on_loss(move |entry| {

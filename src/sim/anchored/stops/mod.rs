@@ -8,6 +8,10 @@
 //! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
 //! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has
 //! to wait only for the leases that were left.
+//!
+//! A *pod* is one simulated instance, and runs two schedules. Their *positions* in the record tell
+//! a new cluster how far they had got. `play` runs a named script, ends its faults, and checks that
+//! the cluster is healthy and has every acknowledged write since the last `forget_writes`.
 
 macro_rules! scripts {
     ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };
@@ -64,6 +68,8 @@ impl Deployment {
             // The events: an orderly stop, a kill of the idle instance, a kill of all pods, a kill
             // of all but one, and a kill of all after which release 0.7 rewrites the record.
             let event = self.rng.below(5);
+            // In 40% of the first two kinds of event, an operator's pause of the schedules must
+            // outlast the stop.
             let pauses = event < 2 && self.rng.chance(400_000);
             if pauses {
                 self.set_paused(true)?;
@@ -97,6 +103,7 @@ impl Deployment {
 
     /// Kills all pods except so many survivors.
     fn lose_pods(&mut self, survivors: usize) {
+        // A kill may lose the record of a run, which may then be repeated or reported as unknown.
         self.ledger().borrow_mut().expect_doubt();
         for at in self.pods_of(PRODUCTION).into_iter().skip(survivors) {
             self.kill(at);
@@ -120,7 +127,8 @@ impl Deployment {
         self.wait_until("the cluster is idle", |world| world.anchor().idle_lineage().is_some())
     }
 
-    /// Rewrites the record as an instance of release 0.7 does.
+    /// Rewrites the record as an instance of release 0.7 does, which drops the lines that 0.8 has
+    /// added. Those include the positions.
     pub(super) fn drop_lines_of_0_8(&mut self) {
         let Some(text) = self.anchor().text() else { return };
         let is_new = |line: &&str| {
@@ -179,6 +187,7 @@ mod tests {
 
     #[test]
     fn a_kill_of_the_idle_last_instance_costs_little_time_and_no_run() {
+        // Seed 0 plays the script `kill_the_idle_instance`.
         run_stops(0).unwrap();
     }
 

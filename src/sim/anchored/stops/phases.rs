@@ -3,6 +3,10 @@
 //!
 //! The simulator has no threads, so it plays what `Member` does when it is stopped or dropped.
 //! `member::tests::endings` checks that with real members.
+//!
+//! A *pod* is one simulated instance, and runs two schedules. `settle_schedules` checks that each
+//! of their due times has got one true outcome. In a tie-break, a voter that has lost its
+//! *partner*, the other voter, *claims* the offer in the record in order to go on alone.
 
 use std::time::Duration;
 
@@ -95,6 +99,7 @@ impl Deployment {
             self.slow_down_disks();
         }
         let survivor = self.pods_of(PRODUCTION)[0];
+        // This kills all pods except the first.
         self.lose_pods(1);
         self.start(PRODUCTION);
         self.reach(phase, survivor)?;
@@ -159,6 +164,7 @@ impl Deployment {
         application.borrow_mut().is_stopping = true;
     }
 
+    /// Ends the faults of an ending, so that they do not affect the next pod on the same machine.
     pub(in super::super) fn clean_up_after_ending(&mut self, pod: usize) {
         self.cluster.machines[pod].disk.set_full(false);
         self.heal();

@@ -2,6 +2,13 @@
 //!
 //! Each begins without pods. The last voter is *idle* while it waits for a successor, and serves
 //! nothing then. `settle_schedules` checks that each due time so far has one true outcome.
+//!
+//! A *pod* is one simulated instance, and is given by its position, from 0. `stop` shuts it down in
+//! order, `kill` deletes it with its disk, and `crash` restarts its process after the given time.
+//! `lose_pods(n)` kills all but the first `n`. `expect_doubt` permits the repeated runs and unknown
+//! outcomes that a kill can cause, and `forget_writes` the loss of the writes so far.
+//! `without_recovery` checks that the same cluster goes on. The *large znodes* show whether the
+//! tree has survived.
 
 use std::time::Duration;
 
@@ -138,6 +145,7 @@ impl Deployment {
             world.stop(0);
             world.wait_until_idle()?;
             world.crash(0, Duration::ZERO);
+            // The new process knows nothing of the shutdown.
             let pod = world.pods.get_mut(&0).expect("it runs");
             pod.leaves_since = None;
             pod.application.borrow_mut().is_stopping = false;
@@ -149,7 +157,8 @@ impl Deployment {
         self.settle_schedules()
     }
 
-    /// The loser of a tie returns with a tree that lacks the latest runs, and the pause.
+    /// The loser of a tie returns with a tree that lacks the latest runs and an operator's pause.
+    /// It must take both from the anchor's record.
     fn restart_the_loser_after_the_winner_has_stopped(&mut self) -> Result<(), String> {
         self.start_with_schedules(2)?;
         self.ledger().borrow_mut().expect_doubt();
@@ -197,6 +206,7 @@ impl Deployment {
         self.start_with_schedules(2)?;
         self.set_paused(true)?;
         self.stop_all(PRODUCTION)?;
+        // Pods that start without the ledger run no schedules.
         let ledger = self.ledger.take();
         self.forget_writes(PRODUCTION);
         self.scale_to(1)?;
@@ -263,8 +273,8 @@ impl Deployment {
         self.check_large_znodes()
     }
 
-    /// The founder needs 50 s for its tree, which is longer than the other survivor leaves to
-    /// better data.
+    /// The founder needs 50 s to write its tree. That is longer than the other survivor waits for
+    /// an instance with better data, but it must not replace the founder.
     fn recover_on_a_slow_disk(&mut self) -> Result<(), String> {
         self.start_with_schedules(4)?;
         self.write_large_znodes()?;
@@ -303,7 +313,7 @@ impl Deployment {
         self.expect_ready(pod, bound)
     }
 
-    /// Checks that `pod` is ready within `bound`, and the time for the syncs of a founding.
+    /// Checks that `pod` is ready within `bound` plus the time for the syncs of a founding.
     pub(super) fn expect_ready(&mut self, pod: usize, bound: Duration) -> Result<(), String> {
         // With commits of 300 ms, the founder's own disk adds to the bound.
         let bound = bound + self.conditions.commit_latency * FOUNDING_SYNCS;

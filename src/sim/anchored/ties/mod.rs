@@ -7,6 +7,11 @@
 //! The record holds an *offer*, which the leader *confirms* with its *partner*, the other voter. A
 //! voter that loses its partner *claims* the offer, and the one that wins it goes on alone.
 //! `recovers` is whether the pods have `recover_after`.
+//!
+//! A *pod* is one simulated instance, and is given by its position, from 0. `play` runs a named
+//! script, ends its faults, and checks that the cluster is healthy. A *storm* is a random mix of
+//! faults. Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each
+//! call to the anchor.
 
 mod model;
 mod scripts;
@@ -39,6 +44,7 @@ pub fn run_tie_breaks(seed: u64) -> Result<(), String> {
     for run in 0..MODEL_RUNS {
         model::run(seed.wrapping_mul(MODEL_RUNS).wrapping_add(run))?;
     }
+    // Each case has two seeds: one without `recover_after`, and one with it.
     let position = usize::try_from(seed / 2).unwrap_or(usize::MAX);
     let recovers = seed % 2 == 1;
     if let Some(script) = scripts::SCRIPTS.get(position) {
@@ -120,6 +126,7 @@ impl Deployment {
             let own_term = Rc::clone(&shared);
             let path = path.clone();
             Box::pin(async move {
+                // A new process does not hold the lock of the previous one.
                 own_term.take();
                 let service = Service::new(client);
                 let Ok(lock) = service.lock(path.as_str()).acquire().await else { return };
@@ -185,6 +192,7 @@ impl Deployment {
         let had_lock = self.holds_own_lock(survivor);
         let mut written_at = self.cluster.now;
         let mut write = None;
+        // The survivor's commit index at the previous step. The first step counts as no progress.
         let mut commit = u64::MAX;
         let failure = self.run_until(time, |world| {
             let Some(status) = world.status(survivor) else {
@@ -300,6 +308,7 @@ mod tests {
         for seed in 0..testkit::length::pick(12, 2_000) {
             tie_breaks += model::run(seed).unwrap();
         }
+        // The model would check nothing if its runs broke no ties.
         assert!(tie_breaks >= 12, "only {tie_breaks} ties were broken");
     }
 }

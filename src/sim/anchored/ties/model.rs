@@ -8,6 +8,10 @@
 //! A member is only a `Consensus` and a disk. After each step, the model checks that no committed
 //! entry was replaced, no term has two leaders, and no read is stale. At the end, either of two
 //! voters must be able to go on alone.
+//!
+//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other of two
+//! voters. A voter that *claims* the offer first wins it, and goes on alone. A *process* is one
+//! boot of a member. Members are given by their positions, and probabilities in parts per million.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -76,6 +80,7 @@ impl Model {
     fn new(seed: u64) -> Self {
         // The second argument only selects a random stream.
         let mut rng = Rng::stream(seed, 0x5b << 32);
+        // All members start in term 1, without a vote, and with the snapshot at index 1 committed.
         let disk = RestoredLog {
             hard_state: HardState::new(1, 0, 1),
             snapshot: SnapshotMeta { index: 1, term: 1, voters: vec![1, 2, 3], learners: vec![4] },
@@ -126,6 +131,7 @@ impl Model {
                 975..988 if self.rng.chance(reply_ppm) => self.report_win(),
                 988..990 => self.record = None,
                 990..996 => {
+                    // With one side, this heals the network.
                     let count = 1 + self.rng.below(2);
                     self.sides = [0; MEMBERS].map(|_| self.rng.below(count));
                 }

@@ -3,6 +3,14 @@
 //!
 //! The voters are the pods 0 and 1, and each holds a lock of its own, which it must keep if it
 //! survives. `BOUND` is the time in which the survivor commits again.
+//!
+//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other voter. A
+//! voter that loses its partner *claims* the offer, and the *winner* goes on alone.
+//!
+//! A *pod* is one simulated instance. `crash` restarts its process after the given time, `isolate`
+//! cuts it off from the other pods, and `cut_off` also from the anchor. `expect_survival(pod,
+//! bytes, time)` makes writes of that size through a pod for that time, and checks that they never
+//! pause for longer than `BOUND`, 3 s. `without_recovery` checks that the same cluster goes on.
 
 use std::time::Duration;
 
@@ -200,7 +208,8 @@ impl Deployment {
         })
     }
 
-    /// The store has the confirmation but lacks later writes, and only it reaches the anchor.
+    /// The store of pod 1 is rolled back. It has the confirmation but lacks later writes, so it
+    /// must not go on alone, although no other pod reaches the anchor.
     fn roll_back_a_voter(&mut self) -> Result<(), String> {
         self.run_for(seconds(1))?;
         let image = self.cluster.machines[1].disk.image();
@@ -209,13 +218,15 @@ impl Deployment {
             world.cut_off(0);
             world.crash(1, Duration::ZERO);
             world.cluster.machines[1].replace_disk(image);
+            // This tells the simulator that the member may stop or fail to start.
             world.cluster.machines[1].destroyed = true;
             world.run_for(seconds(7))?;
             ensure(world.sole_voters().is_empty(), "the rolled-back store goes on alone")
         })
     }
 
-    /// By its store, the voter needs no other vote. It cannot hear the winner either.
+    /// The store of pod 0 is rolled back to a time when it was the only voter, and the pod cannot
+    /// hear the winner. It must not elect itself.
     fn roll_back_a_voter_to_the_time_when_it_was_alone(&mut self) -> Result<(), String> {
         self.crash(1, seconds(4));
         self.run_for(BOUND)?;
@@ -228,6 +239,7 @@ impl Deployment {
             world.isolate(0);
             world.crash(0, Duration::ZERO);
             world.cluster.machines[0].replace_disk(image);
+            // This tells the simulator that the member may stop or fail to start.
             world.cluster.machines[0].destroyed = true;
             world.run_for(seconds(7))?;
             ensure(world.sole_voters() == [1], "the rolled-back store has elected itself")
@@ -279,6 +291,8 @@ impl Deployment {
         self.kill(1);
         let new = self.start(PRODUCTION);
         if self.recover_after.is_none() {
+            // Without `recover_after`, only a rescue marks the record. This one allows an empty
+            // tree.
             self.request_rescue(new, true)?;
         }
         // The claim and its reply can be on their way while the record is marked.

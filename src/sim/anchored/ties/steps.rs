@@ -8,6 +8,11 @@
 //! A *window* is a time in which one voter depends on the other, and so is *exposed*. The *victim*
 //! is the pod that is lost, and the *survivor* the other one. Outside its windows, the survivor
 //! must go on in the same cluster. Within one, the cluster must only be safe, and recover later.
+//!
+//! A *pod* is one simulated instance, and a *step* of the simulator takes 50 ms. The record holds
+//! an *offer*, which the leader *confirms* with the other voter. A voter that loses the other
+//! *claims* the offer, and goes on alone if it wins. `recovers` is whether the pods have
+//! `recover_after`.
 
 use std::time::Duration;
 
@@ -56,6 +61,7 @@ struct View {
     leads: bool,
     members: usize,
     voters: usize,
+    /// Whether this pod has noticed the loss of the other, and should claim the offer.
     has_tie: bool,
     has_begun_to_leave: bool,
     /// Whether this pod would go on if the other one were lost now.
@@ -148,6 +154,7 @@ impl Case {
             let bytes = if self.loss == Loss::FullDisk { LARGE_WRITE_BYTES } else { 0 };
             let result = world.expect_survival(survivor, bytes, LOSS_TIME);
             result.map_err(|why| format!("{why}, {}", world.describe()))?;
+            // A crashed voter returns at once. After any other loss, the survivor must be alone.
             if self.change == Change::None && self.loss != Loss::Crashed {
                 ensure(world.sole_voters() == [survivor], "the loss has had no effect")?;
             }
@@ -183,6 +190,7 @@ impl Change {
         let conditions = Conditions::apart(ROUND_TRIP);
         let create =
             if self == Self::SecondPromotion { Deployment::single } else { Deployment::pair };
+        // Each change has a fixed seed, so that it runs in the same way each time.
         let mut world = create(conditions, Faults::none(), recovers, self as u64)?;
         let leader = world.leader(PRODUCTION).ok_or("there is no leader")?;
         match self {

@@ -5,6 +5,11 @@
 //! next cluster *inherits* the position. It is *exact* if the schedule is known not to have moved
 //! since it was taken. A *survey* takes the positions from a tree. Times are in milliseconds since
 //! the Unix epoch.
+//!
+//! A position has the schedule's *record* of its progress: its `last` time, the *notes* with its
+//! next due times, and the outcomes of past ones. A *loss* is a due time without a successful run.
+//! The *leader* is the instance that runs the schedule. In `next_due(schedule, 0, now)`, the 0
+//! means that no due time is too late to run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -29,6 +34,7 @@ fn daily() -> Schedule {
 
 /// Returns the position of a schedule that has run for some weeks.
 fn position_of(schedule: &Schedule) -> Position {
+    // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
     let mut record = Record::new(NOW, &Stat::default(), &[], None);
     record.adopt(schedule, NOW);
     for _ in 0..20 {
@@ -54,9 +60,11 @@ fn troubled_position() -> Position {
     position.attempts = AttemptCount { due: due + DAY, started: 3 };
     record.inherit_attempts(position.attempts);
     record.outcomes.has_attempt_failed = true;
+    // The small offsets only keep the times distinct.
     position.attempted_at = Some(due + DAY + 9);
     position.commands.rerun = Some(due);
     let stat = Stat { ctime_ms: due + DAY + 99, mzxid: Zxid::new(1), ..Stat::default() };
+    // An empty command pauses the schedule.
     position.commands.pauses.add(b"", &stat);
     position
 }
@@ -77,9 +85,9 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
     assert_eq!(read.record.notes(), position.record.notes());
     assert_eq!(read.record.failing_time(), Some(position.attempts.due));
     assert_eq!(read.record.outcomes.restored_at, position.record.outcomes.restored_at);
-    // A position that was not exact gives up its requested run, whose outcome is then unknown.
     assert_eq!(Position::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
 
+    // A position that was not exact gives up its requested run, whose outcome is then unknown.
     read.give_up_requests();
     let losses = read.record.outcomes.take_unreported();
     let outcomes: Vec<_> = losses.iter().map(|loss| loss.to_public().outcome).collect();
@@ -91,6 +99,7 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
 fn the_format_is_stable_and_all_places_fit_in_the_record() {
     let mut data = position_of(&daily()).encode().to_vec();
     let hex: Vec<String> = data.iter().map(|byte| format!("{byte:02x}")).collect();
+    // These bytes are pinned, because other releases must be able to read them.
     let record = "809890edb7342081f0b25280b899290080f0bdd40c0000";
     let outcomes = "00010000010080d0c69d0c01";
     // The zeros at the end are the rest of an untroubled position: no attempts, pauses or requests.
@@ -115,6 +124,8 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
     let last = record.last();
     assert!(!record.is_changed_by(&uneven));
 
+    // The times change after 25 s. The position has kept the first two of the overdue times, and
+    // the new schedule cannot compute the others.
     record.adopt(&daily(), last + 25_000);
     for due in [last + 3_000, last + 10_000] {
         assert_eq!(record.next_due(&daily(), 0, last + 25_000), Ok(Some(due)));
@@ -128,7 +139,9 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
 #[test]
 fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
     // The numbers are the last time, the start and the end of the gap, the time of a change, the
-    // count of rewinds, two times for each rewind, and the upcoming times (`Record::notes`).
+    // count of rewinds, two times for each rewind, and the upcoming times (`Record::notes`). The
+    // *gap* is a period that the clock has jumped over. A *rewind* has set the record back after
+    // such a jump, and its two times enclose the runs that were made early.
     for numbers in ["50 10 20 0 2 60 70 80 90", "50 0 0 65 0 60", "50 0 0 75 0 60 70"] {
         let notes = format!("quorate:times {numbers}");
         let record = Record::new(50, &Stat::default(), notes.as_bytes(), None);
@@ -149,6 +162,8 @@ fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
         let scheduler = Scheduler::new(&service, "/job", daily()).unwrap();
         testbed.finish(scheduler.define()).unwrap();
 
+        // `define` has created the schedule's znodes. `quorate-run` is the request for a run now,
+        // and `quorate-rerun` the request to repeat a due time.
         let mut get = |name: &str| testbed.wait(service.get(format!("/job/{name}"))).unwrap();
         assert_eq!(get("quorate-paused"), Some(Bytes::new()));
         let has_latest = get("quorate-attempts/latest").is_some();
@@ -209,6 +224,7 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
     let paths: Vec<String> = (0..StoredPosition::PLACES + 2).map(|it| format!("/{it}")).collect();
     let keys = |paths: &[String]| -> BTreeSet<u64> { paths.iter().map(|it| key(it)).collect() };
     for path in &paths {
+        // These three znodes make a schedule that a leader has begun.
         drop(service.put(path, "quorate:schedule"));
         drop(service.put(format!("{path}/last"), encode_time(NOW)));
         drop(service.put(format!("{path}/quorate-times"), ""));
@@ -233,6 +249,7 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
 
     assert_eq!(survey_with_candidates(&[], &[]), (keys(&paths[2..]), 0), "the latest ones");
     assert_eq!(survey_with_candidates(&[], &paths[..128]), (keys(&paths[..128]), 0));
+    // The schedule that has just been in use displaces the oldest of the unused ones.
     assert_eq!(survey_with_candidates(&paths[128..129], &paths[..128]), (keys(&paths[1..129]), 0));
     assert_eq!(survey_with_candidates(&paths, &paths[..128]), (keys(&paths[..128]), 2));
 }
@@ -250,9 +267,12 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
             Survey::take(&view, &BTreeSet::new())
         };
 
+        // Each step adds one znode of the schedule. `obsolete` lists the inherited positions that
+        // may be deleted.
         let survey = survey_after("/job", "quorate:schedule".into());
         assert_eq!((survey.positions, survey.obsolete), (vec![inherited], vec![]));
 
+        // Until a leader has continued the schedule, this `last` does not count, but a pause does.
         survey_after("/job/last", encode_time(NOW + 99 * DAY));
         let survey = survey_after("/job/quorate-paused", Bytes::new());
         let position = Position::decode(&survey.positions[0].data).unwrap();

@@ -3,6 +3,11 @@
 //! A *calendar* is the set of due times of a schedule. A nightly job that moves from 04:00 to
 //! 02:00, and is deployed at 03:00, runs by neither calendar on that day. A *rollback* is a change
 //! back to the earlier calendar.
+//!
+//! A `Job` is a schedule with its stored record, and starts at minute 600. All times are minutes,
+//! of which a day has 1,440. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue
+//! times and returns them, and `deploy(schedule, now)` lets a new leader take over with that
+//! schedule. `entries` has the first time, the last time and the outcome of each past period.
 
 use super::*;
 
@@ -10,7 +15,7 @@ fn daily_at(hour: u64) -> Schedule {
     every(1_440).offset(minutes(60 * hour))
 }
 
-/// Returns the minute of this hour on the third day.
+/// Returns the minute of this hour on the third day. Hours from 24 on belong to the later days.
 fn today(hour: u64) -> u64 {
     2 * 1_440 + 60 * hour
 }
@@ -53,6 +58,8 @@ fn the_first_run_of_a_schedule_can_fall_between_two_calendars() {
     job.deploy(every(100).offset(minutes(90)), 601);
     job.deploy(every(100).offset(minutes(95)), 640);
     job.deploy(every(100).offset(minutes(30)), 650);
+    // Each of the first three calendars is replaced before its first run. The last one is deployed
+    // after its own time, 630.
     assert_eq!(job.entries(), [(630, 630, Missed)]);
 }
 
@@ -60,6 +67,7 @@ fn the_first_run_of_a_schedule_can_fall_between_two_calendars() {
 fn a_run_between_two_calendars_follows_the_overdue_times_through_a_failover() {
     let mut job = Job::new(daily_at(4));
     job.deploy(daily_at(2), today(3));
+    // The same schedule again is a failover. The run of the second day is still overdue.
     job.deploy(daily_at(2), today(5));
     let overdue = today(4) - 1_440;
     assert_eq!(job.run_at(today(5)), [overdue]);
@@ -76,6 +84,7 @@ fn a_restore_does_not_hide_a_run_between_two_calendars() {
 
 #[test]
 fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on() {
+    // This schedule has no due time, so the record's notes, which list the next ones, have none.
     let Job { schedule, record, .. } = Job::new(Schedule::from_fn(|_| None));
     assert!(!Record::has_other_times(&record.notes(), &schedule));
     assert!(Record::has_other_times(&record.notes(), &every(1)));

@@ -3,6 +3,13 @@
 //! A *leap* is a jump forward by a minute or more, and the *gap* is the period that it passes over.
 //! *Early runs* are those by a clock that is ahead. A *rewind* sets the record back once the clock
 //! is right again. A time is *confirmed* if the clocks of two machines agree on it.
+//!
+//! A `Job` is a schedule with its stored record, and starts at minute 600. Times are minutes, which
+//! `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times and
+//! returns them, and `resume(now)` ends a pause, which skips them. `fail_over`, `reload` and
+//! `deploy` let a new leader read the record: as it is, with another last time, or with another
+//! schedule. `entries` has the first time, the last time and the outcome of each past period.
+//! `STEADY` is the step of a clock that has not jumped.
 
 use super::*;
 
@@ -19,7 +26,8 @@ impl Job {
         job
     }
 
-    /// Lets a new leader correct the record. Returns whether that has skipped a period.
+    /// Lets a new leader, whose clock has jumped by `step` and shows `now`, correct the record.
+    /// Returns whether that has skipped a period.
     fn correct(&mut self, now: u64, step: ClockStep, is_confirmed: bool) -> bool {
         self.fail_over();
         self.record.correct(&self.schedule, ms(now), step, is_confirmed)
@@ -46,6 +54,7 @@ fn step_of(minutes: u64) -> ClockStep {
 #[test]
 fn a_record_is_surprising_only_if_it_is_off_by_over_a_minute() {
     let Job { schedule, record, .. } = Job::new(every(10));
+    // The record is at 600, and its next due time is 610.
     for (now, expected) in
         [(ms(599) - 1, true), (ms(599), false), (ms(611), false), (ms(611) + 1, true)]
     {
@@ -55,6 +64,7 @@ fn a_record_is_surprising_only_if_it_is_off_by_over_a_minute() {
 
 #[test]
 fn a_lead_is_excessive_only_beyond_an_hour() {
+    // The *lead* is the time by which the record, at 600, is ahead of the clock.
     let record = Job::new(every(1)).record;
     assert_eq!(record.too_far_ahead_by(ms(540)), None);
     assert_eq!(record.too_far_ahead_by(ms(540) - 1), Some(ms(60) + 1));
@@ -135,6 +145,7 @@ fn an_at_least_once_schedule_does_not_claim_that_its_skipped_early_runs_have_not
         if skipped == Paused {
             job.resume(630);
         } else {
+            // At 631, the times up to 630 count as too late to run.
             job.record.next_due(&job.schedule, ms(630), ms(631)).unwrap();
         }
         assert_eq!(job.entries(), [(601, 610, Done), (611, 625, Unknown), (626, 630, skipped)]);
@@ -151,6 +162,7 @@ fn an_at_least_once_schedule_that_is_set_back_repeats_its_early_runs() {
 
 #[test]
 fn a_second_rewind_reaches_only_the_part_of_the_gap_that_has_not_run() {
+    // After the first rewind, the gap is 602 to 610. 612 has run since, and 601 before the leap.
     for (now, expected) in [(605, true), (612, false), (601, false)] {
         let mut job = Job::after_leap(punctual(), 625);
         assert!(job.sets_back(610, false));
@@ -166,6 +178,7 @@ fn skips_without_a_run_between_them_are_one_gap_and_a_short_one_does_not_replace
     job.resume(610);
     job.resume(620);
     job.run_at(621);
+    // The two pauses have made one gap from 601 to 620. This skip of a second is no leap.
     job.record.skip_pause(&job.schedule, ms(621) + 1_000);
     for now in [615, 605] {
         assert!(job.sets_back(now, false), "to {now}");
@@ -205,6 +218,7 @@ fn an_at_most_once_schedule_keeps_16_periods_of_early_runs() {
 #[test]
 fn the_periods_of_early_runs_that_have_passed_do_not_count_towards_the_limit() {
     let mut job = Job::new(punctual());
+    // These are 20 rewinds, more than the limit of 16. The schedule passes each before the next.
     for start in (600..800).step_by(10) {
         job.run_at(start + 5);
         assert!(job.sets_back(start + 2, true), "at {start}");
@@ -243,7 +257,8 @@ fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
 #[test]
 fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_evidence() {
     // `own` is a step of the clock on which the record began. If it is `refuted`, other machines
-    // have also outvoted the time before the step.
+    // have also outvoted the time before the step. The schedule has run until `reached`, and
+    // `expected` is the record's last time after the correction.
     let own = |step| ClockStep { has_begun_record: true, ..step_of(step) };
     let refuted = |step| ClockStep { is_refutation: true, ..own(step) };
     for (schedule, reached, step, expected) in [
@@ -298,6 +313,7 @@ fn a_schedule_skips_to_the_creation_of_its_record_only_with_evidence() {
 #[test]
 fn an_operator_can_set_the_record_back_to_before_its_creation() {
     let mut job = Job::new(every(1));
+    // The operator overwrites the record's last time.
     job.reload(ms(590), &[]);
     assert!(!job.record.correct(&job.schedule, ms(601), STEADY, true));
     assert_eq!(job.run_at(601), Vec::from_iter(591..=601));

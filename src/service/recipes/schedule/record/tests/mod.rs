@@ -2,11 +2,14 @@
 //!
 //! The times in these tests are minutes since the Unix epoch, so that 600 is 10:00.
 //!
-//! The *record* is the stored progress of a schedule. Its *notes* list the upcoming due times, and
-//! its *entries* give the outcome of each period of past ones. A *change* is the deployment of a
-//! schedule with other times. `record.rs` defines the words for wrong clocks. In `next_due` and
-//! `skip_pauses`, the last two arguments are the time up to which due times are too late to run,
-//! and the current time.
+//! The *record* is the stored progress of a schedule, which its *leader*, the instance that runs
+//! it, writes. `last` is the time up to which nothing remains to be run. The *notes* list the
+//! upcoming due times, and the *entries* give the outcome of each period of past ones. A *change*
+//! is the deployment of a schedule with other times. A *rewind* sets the record back after a clock
+//! was ahead, and the *gap* is the period that this clock has jumped over.
+//!
+//! In `next_due` and `skip_pauses`, the last two arguments are the time up to which due times are
+//! too late to run, and the current time. `skip_pauses` returns whether it has passed all pauses.
 
 mod changes;
 mod clocks;
@@ -50,8 +53,10 @@ impl Job {
     /// Starts a schedule at 600, while the Raft leader's clock shows `created`.
     fn created_at(schedule: Schedule, created: u64) -> Self {
         let stat = Stat { ctime_ms: ms(created), ..Stat::default() };
+        // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
         let mut record = Record::new(ms(600), &stat, &[], None);
         record.adopt(&schedule, ms(600));
+        // Later leaders tell from the version that the record has been written.
         Self { schedule, record, stat: Stat { version: 1, ..stat } }
     }
 
@@ -85,6 +90,7 @@ impl Job {
                 break;
             }
             if schedule.is_at_most_once {
+                // An at-most-once run is *open* from its recorded start until its outcome.
                 record.open(schedule, due, ms(now));
                 record.outcomes.close(Done);
             } else {
@@ -173,7 +179,8 @@ fn a_time_is_missed_from_its_max_delay_on() {
     assert_eq!(job.run_at(623), [0; 0]);
     assert_eq!(job.entries(), [(610, 610, Done), (620, 620, Missed)]);
 
-    // A record that changed without a loss would cost a write.
+    // A call that finds nothing to run or to skip must not change the record, because each change
+    // costs a write.
     let before = job.record.clone();
     job.run_at(629);
     assert_eq!(job.record, before);
@@ -237,6 +244,8 @@ fn a_change_misses_a_period_only_if_all_listed_times_are_overdue() {
 
 #[test]
 fn a_pause_across_a_change_skips_the_times_of_both_schedules() {
+    // `last` is the latest due time in a pause until `end`. The old schedule has 610 and 620, and
+    // the new one 630 and 637.
     for (end, last) in [(622, 620), (625, 620), (629, 620), (640, 637)] {
         let mut job = Job::new(every(10));
         job.deploy(every(7), 625);
@@ -289,6 +298,7 @@ fn the_times_that_were_passed_without_outcomes_get_those_of_their_listed_runs() 
     job.fail_over();
     assert_eq!(job.entries()[5..], [(607, 609, Unknown)]);
 
+    // An operator sets `last` back, which removes the later outcomes.
     job.reload(ms(602), &runs);
     assert_eq!(job.entries(), [(601, 601, Done), (602, 602, Unknown)]);
 }
@@ -296,6 +306,8 @@ fn the_times_that_were_passed_without_outcomes_get_those_of_their_listed_runs() 
 #[test]
 fn an_open_run_gets_only_the_result_of_its_own_listed_run() {
     let own = listed_run(601, RunOutcome::Ok);
+    // The first three differ from the open run: in the due time, as a requested run, or by a start
+    // before it was opened.
     for (run, expected) in [
         (Run { due_ms: ms(600), ..own.clone() }, Unknown),
         (Run { is_requested: true, ..own.clone() }, Unknown),
@@ -337,6 +349,8 @@ fn a_count_of_a_passed_time_does_not_replace_the_attempt_at_the_next() {
 
 #[test]
 fn the_skipped_times_up_to_a_restore_are_unknown() {
+    // The restore at 605 may have lost the record of earlier runs, which an at-most-once schedule
+    // must therefore skip.
     for (schedule, next) in [(every(1), 601), (every(1).at_most_once(), 606)] {
         let mut job = Job::new(schedule);
         job.record.note_restore(&job.schedule, ms(605));

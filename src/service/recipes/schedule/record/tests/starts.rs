@@ -3,6 +3,13 @@
 //! After the loss of all members, a schedule starts with a new record. The *downtime* is the period
 //! from that loss to the start of the next cluster. A schedule may also *look back*, and run the
 //! times shortly before its creation.
+//!
+//! A `Job` is a schedule with its stored record, and starts at minute 600. Times are minutes, which
+//! `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times and
+//! returns them. `entries` has the first time, the last time and the outcome of each past period.
+//! `correct(schedule, now, STEADY, true)` compares the record with a clock that has not jumped, and
+//! that a second machine confirms. It sets the record back if that is ahead and may go back, and
+//! returns whether it has skipped any time.
 
 use super::*;
 
@@ -49,6 +56,8 @@ fn a_new_record_runs_the_times_that_it_looks_back_on_and_reports_the_rest_of_a_d
 
 #[test]
 fn an_at_most_once_schedule_allows_for_a_minute_between_the_clocks_of_two_clusters() {
+    // The lost cluster's clock was ahead, so it may have run times after 600. Only the first minute
+    // is given up, however far ahead it was.
     for lost_since in [601, 9_000] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(lost_since));
         job.record.correct(&job.schedule, ms(590), STEADY, true);
@@ -61,6 +70,7 @@ fn an_at_most_once_schedule_allows_for_a_minute_between_the_clocks_of_two_cluste
 fn a_call_that_has_waited_since_the_previous_cluster_does_not_repeat_its_runs() {
     for schedule in [every(1), every(1).at_most_once()] {
         let mut job = Job::new(schedule);
+        // The call began at 600, and the previous cluster has run the schedule until 603.
         let downtime = Downtime { since: minutes(603), until: minutes(605) };
         job.record.begin(&job.schedule, Some(downtime), ms(606));
         assert_eq!(job.run_at(606), [606]);
@@ -70,6 +80,8 @@ fn a_call_that_has_waited_since_the_previous_cluster_does_not_repeat_its_runs() 
 
 #[test]
 fn an_at_most_once_schedule_is_set_back_only_into_the_downtime() {
+    // The downtime begins at 560, but the lost cluster may have run the minute after that too.
+    // `expected` is the record's last time.
     for (now, expected) in [(570, 570), (560, 600)] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(560));
         job.record.correct(&job.schedule, ms(now), STEADY, true);
@@ -81,6 +93,7 @@ fn an_at_most_once_schedule_is_set_back_only_into_the_downtime() {
 fn a_record_that_is_set_back_to_before_its_creation_stays_there_through_a_failover() {
     for schedule in [every(1), every(1).at_most_once()] {
         let mut job = Job::new(schedule);
+        // An operator overwrites the record's last time.
         job.reload(ms(590), &[]);
         job.run_at(592);
         job.fail_over();
