@@ -4,6 +4,10 @@
 //! `Client` carries out the actions against a `Model`, and queues the inputs. A *contender* is a
 //! position in the queue of a lock or an election, and its *token* is the `czxid` of its znode. A
 //! `Layout` is the naming of those znodes by Curator or by kazoo, two ZooKeeper client libraries.
+//!
+//! A contender is `Held` until the end of its lease, `Suspended` after that, and `Lost` once its
+//! znode or its session is gone. `acquire` takes the contender's random id and the data of its
+//! znode. The pair in an `Input::Listed` has the names of a page, and whether more pages follow.
 
 mod model;
 mod observer;
@@ -45,7 +49,8 @@ fn first(model: &Model) -> Option<Zxid> {
 }
 
 /// Checks that tokens increase, and that a holder whose znode exists is first in the queue. No two
-/// tokens that a guard accepts are then held at once.
+/// tokens that a guard accepts are then held at once. `at` is the client that has just taken a
+/// step, and `tokens` has those of all holders so far.
 fn check_holders(
     model: &Model,
     clients: &[(Client, Lock)],
@@ -91,8 +96,8 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
         let faults = if calm { Faults::Off } else { faults };
         let at = rng.below(5) as usize;
         let (client, lock) = &mut clients[at];
-        // 0, 10 and 11 answer a request, and 1 and 12 deliver events. A calm step only draws 0 to
-        // 3.
+        // 0, 10 and 11 answer a request, and 1 and 12 deliver events. Every number without an arm
+        // of its own lets the lock handle an input. A calm step draws only 0 to 3.
         match rng.below(if calm { 4 } else { 14 }) {
             0 | 10 | 11 => client.answer(&mut model, &mut rng, faults),
             1 | 12 => client.watch(&model, &mut rng, faults),
@@ -169,6 +174,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
         let holders = clients.iter().filter(|it| holder(&it.1).is_some()).count();
         // A session that moved has left its znode behind. Its client deletes it when it gives up.
         let lost = |(_, lock): &(Client, Lock)| lock.state(Duration::ZERO) == State::Lost;
+        // Without such a client, a waiter implies that there is a holder.
         let anybody = clients.iter().any(waiting) && !clients.iter().any(lost);
         assert!(
             holders == 1 || !anybody,
@@ -203,6 +209,7 @@ fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
 }
 
 /// Drives one lock until it has nothing more to do. Returns the number of events that it received.
+/// The 50 rounds are enough for the longest listing, in pages of one name or more.
 fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
     let mut rng = XorShift(7);
     let mut events = 0;
@@ -284,6 +291,7 @@ fn after_a_loss_the_old_znode_is_deleted_before_contending_again() {
     lock.acquire([2; 16], Bytes::new());
     // A request in flight is lost when the session moves.
     client.out = None;
+    // Skip the cancellation of the old watch, if there is one.
     let action = lock.action().map(|action| match action {
         Action::Unwatch(_) => lock.action(),
         action => Some(action),
@@ -314,6 +322,8 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
             .collect();
         // `eye` is the observer's client.
         let (mut eye, mut observer) = (Client::new(9), Observer::new(path));
+        // `told` has each leader that the observer has reported, with its *proposal*, the data of
+        // its znode. `proclaim` replaces that data.
         let mut told: Vec<Leadership> = Vec::new();
         for step in 0..3_000 {
             let (client, election) = &mut candidates[rng.below(3) as usize];
@@ -388,6 +398,7 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     // The predecessor is deleted at zxid 11, and the second page is read at 12.
     let (zxid, result) = (Zxid::new(12), Ok((vec![name], false)));
     lock.handle(Input::Listed { zxid, result });
+    // The watch must start before the deletion, or the contender would wait forever.
     let watch = lock.action();
     assert!(matches!(watch, Some(Action::Watch { from, .. }) if from < Zxid::new(11)));
 }

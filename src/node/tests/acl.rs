@@ -3,6 +3,13 @@
 //!
 //! An ACL grants rights to *principals*, and a caller has *identities* that may match them. The
 //! superuser has all rights, and sets up the znodes. Most tests run on a single member.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. `open_session` takes a
+//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
+//! passed to `submit_seq` is the write's sequence number. The number passed to `Watch::of` is the
+//! credit.
 
 use super::*;
 use crate::{
@@ -77,6 +84,7 @@ fn filters(at: &Path) -> Vec<Filter> {
 }
 
 /// Returns each kind of principal, with identities that match it and identities that do not.
+/// `Principal::Auth` stands for the identities of the client that sets the ACL.
 fn principals() -> Vec<(Principal, Vec<Identity>, Vec<Identity>)> {
     let digest = |hash| Identity::Digest(DigestId::new("ann", hash).expect("short"));
     let subject = |text| Subject::new(text).expect("short");
@@ -197,6 +205,8 @@ fn every_read_needs_its_permission_for_every_principal() {
     let mut fixture = Fixture::new();
     let (mut refused, mut allowed) = (0, 0);
     for (number, (acl, identities, held)) in (0..).zip(cases()) {
+        // `own.1` has the identities that match the ACL's principal. `held` has the rights that the
+        // reader must get.
         let own = principals().into_iter().find(|own| own.0 == acl.grants()[0].principal);
         let at = fixture.guarded(&format!("/n{number}"), &acl, &own.expect("one of them").1);
         let child = at.join("e").expect("valid");
@@ -260,6 +270,8 @@ fn every_watch_delivers_only_readable_events_for_every_principal() {
                 }
             }
         }
+        // `Principal::Auth` becomes the identities of the writer. The superuser is added so that
+        // the write itself is allowed.
         let mut setter = own.clone();
         setter.push(Identity::Super);
         let child = at.join("c").expect("valid");
@@ -328,10 +340,12 @@ fn a_replaced_acl_hides_undelivered_events() {
     fixture.cluster.node(id(1)).credit(lags, 1);
     fixture.cluster.settle();
     assert_eq!(delivered(&fixture.cluster, lags), made(&["/c"]));
-    // Skipped events used no credit, and neither watch lags.
+    // Skipped events have used no credit, so two more let the lagging watch deliver both of these
+    // changes.
     fixture.write(all(), set_acl("/b", Acl::open()).into());
     fixture.cluster.node(id(1)).credit(lags, 2);
     fixture.write(all(), set("/b").into());
+    // Each watch adds the new ACL and the new data of `/b` to its three creations, or to its one.
     let changed = (EventKind::DataChanged, "/b".to_string());
     for watch in [keeps_up, lags] {
         assert_eq!(delivered(&fixture.cluster, watch).last(), Some(&changed));
@@ -374,7 +388,7 @@ fn an_acl_inside_a_transaction_grants_nothing() {
         mode: CreateMode::Persistent,
         acl: None,
     };
-    // The znode is readable for one operation, then unreadable, and deleted before the watch
+    // The znode is readable for one operation, then unreadable, and deleted before the second watch
     // starts.
     fixture.write(all(), Txn::all([make, set_acl("/made", shut())]));
     fixture.write(all(), delete("/made"));
@@ -396,6 +410,7 @@ fn an_acl_inside_a_transaction_grants_nothing() {
         let kinds: Vec<_> = events.iter().map(|it| (it.kind, it.path.as_str())).collect();
         let opened = [EventKind::AclChanged, EventKind::DataChanged].map(|it| (it, "/opened"));
         assert_eq!(kinds, opened);
+        // Neither event has the earlier data, and only the change of data has the new value.
         let data: Vec<_> = events.iter().map(|it| (&it.before, it.after.is_some())).collect();
         assert_eq!(data, [(&None, false), (&None, true)], "{events:?}");
     }
@@ -408,6 +423,7 @@ fn the_initial_view_of_a_watch_has_the_same_permissions() {
     let reader = who(&[Identity::Ip([10, 0, 0, 1].into())]);
     let (no, at) = (OpError::NoAuth { path: path("/shut"), right: Rights::READ }, path("/shut"));
     for (identities, expected) in [(Identities::none(), Err(no)), (reader, Ok(()))] {
+        // The number only has to differ between the two cases.
         for caller in callers(&mut fixture.cluster, u64::from(expected.is_ok()), &identities) {
             let (filter, from, credit) = (Filter::Node(at.clone()), None, 1);
             let armed = fixture.cluster.node(id(1)).watch(Watch {
@@ -477,6 +493,7 @@ fn the_new_reads_return_the_current_state() {
     // The quota counts `/q` itself, its ephemeral child and the three others.
     assert!(set == quota && usage.nodes == 5 && usage.warns(&quota));
     assert_eq!(fixture.read(world(), ReadOp::Quota(Path::root())), Ok(ReadOutcome::Quota(None)));
+    // Each case has the most descendants to count, the count, and whether there are more.
     for (max, nodes, more) in [(2, 2, true), (4, 4, false), (u64::MAX, 4, false)] {
         let found = fixture.read(world(), ReadOp::Descendants { path: at.clone(), max });
         assert_eq!(found, Ok(ReadOutcome::Descendants { nodes, more }));
@@ -486,6 +503,7 @@ fn the_new_reads_return_the_current_state() {
     let names: Vec<_> = page.children.iter().map(|it| (&it.name[..], it.stat.is_some())).collect();
     assert_eq!((names, page.resume.as_deref()), (vec![("0", true), ("1", true)], Some("1")));
     // A page of a session's znodes has a continuation even if none of them is readable.
+    // `OWNED_MAX` znodes fill the first page, and `/q/e` sorts after them.
     let closed = create_with("/closed", &shut());
     fixture.write(all(), closed);
     let below = |n| format!("/closed/e{n:04}");
@@ -503,6 +521,7 @@ fn the_new_reads_return_the_current_state() {
     let found = fixture.read(world(), ReadOp::Owned { lease, after: Some(last) });
     let Ok(ReadOutcome::Owned(second)) = found else { panic!("{found:?}") };
     assert_eq!((second.paths, second.resume), (vec![path("/q/e")], None));
+    // No lease has this id.
     let lease = crate::LeaseId::new(77).expect("valid");
     let ended = RequestError::Op(OpError::NoLease { lease });
     assert_eq!(fixture.read(world(), ReadOp::Owned { lease, after: None }), Err(ended));
@@ -590,6 +609,7 @@ fn a_rate_limited_session_gets_a_retry_delay() {
     let hole = SubmitError::OutOfSequence { expected: 2, actual: 3 };
     assert_eq!(cluster.submit_seq(at, session, 3, create("/3")), Err(hole));
     cluster.submit_seq(at, second, 1, create("/s")).expect("each session has its own");
+    // A read without a session has no rate limit.
     cluster.node(at).read(Read { caller: Caller::world(), ..barrier(session) }).expect("nobody's");
     // A keep-alive is not subject to the rate.
     let keep_alive = Request::KeepAlive { session, epoch: 1, acked: 0 };
@@ -608,6 +628,7 @@ fn a_rate_limited_session_gets_a_retry_delay() {
         cluster.submit_seq(at, session, n, create(&format!("/{n}"))).expect("a burst");
     }
     assert!(cluster.submit_seq(at, session, 5, create("/5")).is_err());
+    // Two ticks refill one operation.
     cluster.run(2);
     // A transaction whose guard fails is charged too.
     let guard = Guard { path: path("/none"), check: crate::Check::Exists(true) };

@@ -3,6 +3,17 @@
 //!
 //! Such a lease is granted to a session, and has its own TTL and keep-alives. Here the TTL is 2 s,
 //! or 40 ticks. The holder's deadline is 99% of the TTL, which allows for clock drift.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. `open_session` takes a
+//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
+//! passed to `submit_seq` is the write's sequence number. The last argument of `attach` is the new
+//! epoch.
+//!
+//! The leader *holds* keep-alives, and logs them together once per renewal interval of 10 ticks. A
+//! `Subject`, from `leases`, is a lease with a holder on a follower. The epoch is the number after
+//! the session in the calls of `keep_alive`.
 
 use testkit::length;
 
@@ -77,6 +88,7 @@ fn a_lease_deadline_counts_from_the_committed_keep_alive() {
     let node = cluster.node(at);
     let gone = node.submit(Request::KeepLeaseAlive { session, epoch: 1, lease });
     assert_eq!(gone, Err(SubmitError::NoLease { session, lease }));
+    // The session's own lease is renewed only by `Request::KeepAlive`.
     let lease = session.lease();
     let own = node.submit(Request::KeepLeaseAlive { session, epoch: 1, lease });
     assert_eq!(own, Err(SubmitError::NoLease { session, lease }));
@@ -101,6 +113,7 @@ fn a_new_leader_keeps_the_remaining_time_of_a_lease() {
     // Use up most of the TTL of both leases. Only `lease` then gets a keep-alive.
     cluster.run(30);
     let left = stat(&mut cluster, at, session, other).remaining;
+    // 0.5 s are left, but the replicated clock may be a renewal interval behind.
     assert!(left < Duration::from_millis(1_100), "{left:?}");
     keep_alive(&mut cluster, at, session, 1, lease);
     let sent = cluster.now;
@@ -114,6 +127,7 @@ fn a_new_leader_keeps_the_remaining_time_of_a_lease() {
     assert!(now <= left, "nothing is armed anew: {now:?} of {left:?}");
     cluster.run(25);
     assert_eq!(renewals(&cluster, at), [sent + TTL.mul_f64(0.99)]);
+    // `other` gets no keep-alive, so it expires by the end of this run.
     cluster.run(12);
     assert!(lives(&cluster, at, lease) && !lives(&cluster, at, other));
 }
@@ -175,7 +189,8 @@ fn a_lease_that_ended_before_an_installed_snapshot_is_reported() {
     cluster.outputs.get_mut(&at).expect("runs").clear();
     cluster.lose = Box::new(move |frame| frame.to == at);
     for _ in 0..8 {
-        // The holder of the other lease reaches the leader by another route.
+        // The keep-alives of `stays` are given directly to the leader, as if its holder had another
+        // route.
         cluster.run(8);
         // The applied index serves as a keep-alive number that keeps growing.
         let number = 1_000 + cluster.nodes[&leader].log.applied;
@@ -248,6 +263,7 @@ fn keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     assert!(entries <= 2 * seconds as u64 + 1, "{entries} in {seconds} s");
     let renewed = |it: &&Output| matches!(it, Output::Renewed { .. });
     let renewed = cluster.outputs[&at].iter().filter(renewed).count();
+    // About 60,000 keep-alives were sent.
     assert!(renewed > 50_000, "{renewed}");
     assert_eq!(cluster.nodes[&at].status().sessions, 10_000, "and all of them live");
 }
@@ -290,6 +306,7 @@ fn piled_up_expiries_are_spread() {
     let last = cluster.disks[&at].entries.last().expect("some").index;
     cluster.run(100);
     assert_eq!(cluster.nodes[&at].status().sessions, 0);
+    // `spread` has the number of expiries in each entry that has any.
     let mut spread = Vec::new();
     let mut ended = Vec::new();
     for entry in cluster.disks[&at].entries.iter().filter(|it| it.index > last) {

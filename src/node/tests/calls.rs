@@ -1,5 +1,11 @@
 //! Requests whose frames are lost or duplicated, refused by the leader, or lost with it. Each must
 //! get a response, and take effect once (docs/design/requests.md, "Frames of commands").
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -30,6 +36,7 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
         counted.set(counted.get() + u32::from(is_copy));
         frame.from == at
     });
+    // No frame of `at` arrives, so its link looks as if the large write were still occupying it.
     let large = Op::Set { path: crate::Path::root(), data: vec![7; 900_000].into(), version: None };
     let ticket = cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
     cluster.run(60 * SECOND);
@@ -153,7 +160,7 @@ fn a_command_lost_with_a_leader_is_resent_to_the_next_one() {
     cluster.settle();
     cluster.lose = Box::new(|_| false);
     let leader = cluster.leader().expect("elected");
-    // A command of the leader itself, which is partitioned from now on.
+    // The leader is partitioned from here on, so its own command cannot commit either.
     let own = cluster.submit(leader, plain(txn()));
     cluster.lose = Box::new(move |frame| frame.from == leader || frame.to == leader);
     cluster.run(80);
@@ -223,6 +230,7 @@ fn a_duplicated_frame_of_plain_commands_is_applied_once() {
     assert_eq!(version(&mut cluster), Some(3), "repeated at once");
     // After a restart the leader has forgotten the frame, but it also leads in a later term.
     cluster.restart(leader);
+    // Make the restarted member the leader again.
     for _ in 0..400 {
         match cluster.leader() {
             Some(now) if now == leader => break,
@@ -269,7 +277,8 @@ fn a_change_that_a_new_leader_has_accepted_is_not_lost_with_the_earlier_terms() 
     let old = cluster.leader().expect("elected");
     let at = follower(&cluster);
     let new = (1..=3).map(id).find(|&member| member != old && member != at).expect("a third");
-    // The member follows the new leader, but does not get its first entry yet.
+    // `at` follows the new leader, but does not get its first entry yet. That entry would tell it
+    // that its requests to earlier leaders had no effect.
     cluster.lose = Box::new(move |frame| {
         frame.to == at && matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
     });

@@ -3,6 +3,10 @@
 //! The leader refuses a change unless the voters that have responded recently, and do not lag, form
 //! a quorum after it. A voter counts as silent after an election timeout of 10 ticks, and as
 //! lagging once it lacks an entry that is 30 ticks old. The longer runs let those times pass.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks. `lose` selects the
+//! frames to drop.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -24,6 +28,7 @@ fn three() -> (Cluster, NodeId, [NodeId; 2]) {
 #[test]
 fn any_member_accepts_a_change_and_returns_the_same_refusal() {
     let (mut cluster, leader, [one, other]) = three();
+    // Here and below, this lets the leader hear from all voters.
     cluster.run(3);
     cluster.join(4);
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
@@ -54,6 +59,7 @@ fn any_member_accepts_a_change_and_returns_the_same_refusal() {
         };
         assert!(behind.as_ref().is_err_and(is_behind), "{behind:?} at {at}");
     }
+    // Only one change may be under way at a time.
     let first = cluster.submit(one, Request::AddLearner(id(7)));
     let second = cluster.submit(one, Request::AddLearner(id(8)));
     cluster.run(3);
@@ -167,8 +173,8 @@ fn an_operator_can_force_a_removal() {
     cluster.elect();
 }
 
-/// The joiner knows no peer that it could contact, so it would wait forever. The leader notifies it
-/// when its id is to be added again.
+/// The removed member knows no peer that it could contact, so it would wait forever. The leader
+/// notifies it when someone requests to add its id again.
 #[test]
 fn a_joiner_that_was_removed_before_it_had_the_tree_is_notified() {
     let (mut cluster, leader, _) = three();
@@ -211,7 +217,8 @@ fn a_member_that_asks_for_its_own_removal_is_answered() {
         let (mut cluster, leader, [leaves, _]) = three();
         cluster.run(3);
         let ticket = cluster.submit(leaves, Request::Remove(leaves));
-        // It may learn only that the others no longer accept its messages.
+        // Unless it `hears` the leader, the member never applies its removal, and learns of it only
+        // because the others refuse its messages.
         cluster.lose = Box::new(move |frame| {
             frame.to == leaves && !hears && matches!(frame.body, Body::Raft(_))
         });
@@ -256,7 +263,8 @@ fn an_unanswered_change_is_unknown_and_an_unsent_one_has_no_effect() {
     assert_eq!(cluster.changed(one, nobody), Some(Err(RequestError::NoLeader)));
 }
 
-/// The network may duplicate any frame, and a leader of another term accepts none of them.
+/// The network may duplicate any frame. A leader examines each request for a change once, and only
+/// if it names the leader's own term.
 #[test]
 fn a_change_is_taken_once_and_in_its_term_alone() {
     let (mut cluster, leader, [one, _]) = three();
@@ -279,7 +287,8 @@ fn a_change_is_taken_once_and_in_its_term_alone() {
     cluster.run(3);
     // The leader would refuse the change if it examined it, because member 4 has been added.
     assert_eq!(refusals.get(), 0, "a repeated frame is not looked at");
-    // Send the request with other terms, and finally with the current one.
+    // Send the request with other terms, and finally with the current one. Each copy gets a new
+    // number, so that it is no duplicate. `looks` is the number of copies examined so far.
     let mut frame = Frame::decode(&asks[0], usize::MAX).expect("our own");
     let term = cluster.nodes[&leader].status().term;
     for (term, looks) in [(term - 1, 0), (term + 1, 0), (u64::MAX, 0), (term, 1)] {
@@ -299,7 +308,7 @@ fn a_malformed_change_is_refused() {
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
     let frames = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("our own"));
     let mut frame = frames.filter(|it| matches!(it.body, Body::ChangeAsk(_))).last().expect("sent");
-    // The context of a change has 16 bytes.
+    // The context of a change, which identifies its request, must have 16 bytes.
     let short = MembershipChange::AddLearner(id(5)).encode(Bytes::from_static(b"short"));
     for (n, bytes) in [(1, Bytes::new()), (2, Bytes::from_static(b"rubbish")), (3, short)] {
         let Body::ChangeAsk(ask) = &mut frame.body else { panic!("it is one") };
@@ -316,7 +325,8 @@ fn a_removed_leader_informs_the_last_member() {
     let mut cluster = Cluster::elected(2);
     let stays = cluster.leader().expect("elected");
     let goes = if stays == id(1) { id(2) } else { id(1) };
-    // The change is on both disks, but neither member knows that.
+    // The responses of `goes` will be lost, so the change is on both disks, but neither member
+    // knows that it is committed.
     let raft = |frame: &Frame, kinds: &[u32], from: NodeId| match &frame.body {
         Body::Raft(message) => frame.from == from && kinds.contains(&message.kind),
         _ => false,
@@ -334,6 +344,7 @@ fn a_removed_leader_informs_the_last_member() {
         raft(frame, &[append, heartbeat], goes) && late
             || raft(frame, &[append, heartbeat, vote, pre_vote], stays)
     });
+    // Returns whether `node` has applied the removal.
     let knows = |it: &Cluster, node| !it.nodes[&node].status().members.contains_key(&goes);
     for _ in 0..400 {
         cluster.run(1);

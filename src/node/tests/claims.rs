@@ -2,6 +2,12 @@
 //!
 //! A *claim* is the ephemeral znode by which a session holds a lock. The session's member *tracks*
 //! it, and produces one update when the znode is removed or the session is detached.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::iter;
 
@@ -15,6 +21,7 @@ fn claims<const N: usize>(cluster: &mut Cluster, at: NodeId, paths: [&str; N]) -
         cluster.submit_seq(at, session, seq, create_as(path, CreateMode::Ephemeral)).unwrap();
     }
     cluster.settle();
+    // The znodes are known to exist at this zxid.
     let as_of = cluster.node(at).zxid();
     paths.map(|path| Claim { session, path: path.parse().unwrap(), as_of })
 }
@@ -42,6 +49,7 @@ fn a_claim_ends_once_with_its_znode_its_attachment_or_its_node() {
         cluster.submit(id(1), Request::CloseSession { seq });
     };
     let reattach: End = |cluster, claim| {
+        // The secret is that of `claims`.
         cluster.submit(id(1), attach(claim.session, Secret::from_bytes([1; 16]), 2));
     };
     let stop: End = |cluster, _| cluster.node(id(1)).disk_failed("input/output error");
@@ -91,6 +99,7 @@ fn an_installed_snapshot_ends_the_claims_that_it_lacks() {
     cluster.settle();
     cluster.lose = Box::new(|_| false);
     cluster.run(10);
+    // Index 1 is that of the bootstrap snapshot.
     assert!(cluster.node(at).log.snapshot_index > 1, "it has installed a snapshot");
     assert_eq!(updates(&mut cluster, at), [(evicted_id, ClaimStatus::Removed)]);
     assert!(cluster.node(at).tracks_claim(kept_id));

@@ -4,6 +4,11 @@
 //! Members that were each started alone have separate histories, and remain sole voters even if
 //! they are later configured as one cluster. Each must then refuse clients instead of diverging
 //! further.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. A `plain` request has no session.
 
 use super::*;
 use crate::request::{Consistency, Read, ReadOp};
@@ -42,6 +47,8 @@ fn sole_voters_with_different_histories_refuse_clients() {
     let mut cluster = alone_then_together(3);
     for member in (1..=3).map(id) {
         assert!(refuses_clients(cluster.node(member)));
+        // *Strangers* are members of another cluster with the same name: here the other two of the
+        // three configured members.
         let status = cluster.node(member).status();
         assert_eq!((status.strangers.len(), status.configured.len()), (2, 3));
         assert_eq!(status.ended, None);
@@ -55,6 +62,7 @@ fn sole_voters_with_different_histories_refuse_clients() {
     // The conflict ends once the peers have come back with empty disks.
     cluster.founders = vec![id(1)];
     for member in [2, 3] {
+        // The number makes the store id differ from all earlier ones.
         cluster.disks.insert(id(member), Disk::new(20 + member as u8));
         cluster.start(id(member));
     }
@@ -82,6 +90,7 @@ fn a_predecessor_is_no_conflict_but_a_successor_is() {
 fn a_reported_conflict_stops_only_a_sole_voter() {
     for voters in [1, 3] {
         let mut cluster = Cluster::elected(voters);
+        // The owner of a node can report a conflict that it has found itself.
         let conflict = Conflict { address: "peer:7001".into(), lineage: None };
         cluster.node(id(1)).set_conflict(Some(conflict));
         assert_eq!(refuses_clients(cluster.node(id(1))), voters == 1);

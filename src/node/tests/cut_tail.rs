@@ -4,6 +4,10 @@
 //! A member with a *cut tail* must not vote until it has caught up with a leader, or an operator
 //! sets `accept_cut_tail`. "Storage rule S5" is the row of that page that says so. The runs of 300
 //! ticks exceed the 100 ticks without a leader after which the member reports `Waiting::CutTail`.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout.
 
 use super::*;
 
@@ -13,6 +17,7 @@ fn cut(cluster: &mut Cluster, member: NodeId) {
     let disk = cluster.disks.get_mut(&member).expect("a disk");
     disk.entries.pop();
     let left = disk.entries.last().expect("more than one").index;
+    // The commit index must not lie beyond the end of the log.
     if let Some(hard_state) = &mut disk.hard_state {
         hard_state.commit = hard_state.commit.min(left);
     }
@@ -70,6 +75,7 @@ fn a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
     }
     cluster.run(2);
+    // All members crash, and two of them lose their last entry, so no quorum may vote.
     for member in 1..=3 {
         cluster.kill(id(member));
     }

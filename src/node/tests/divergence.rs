@@ -9,6 +9,16 @@
 //! The tests corrupt the memory of the member `bad` directly. A changed value (`flip`) enters the
 //! digest only when its znode is next written. A changed clock (`corrupt_clock`) shows at the next
 //! comparison. A digest of 7 stands for any wrong one.
+//!
+//! A repair has four phases: the *search* of the marks, the *request* for the peer's state, the
+//! *fetch* of that state, and its verification against the digests of the voters.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
+//! frames to drop. A `plain` request has no session. `open_session` takes a member, the byte of
+//! which the secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq`
+//! is the write's sequence number. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::{
@@ -142,6 +152,7 @@ fn a_corrupt_leader_stops_and_the_healthy_majority_continues() {
     flip(&mut cluster, bad, b"y");
     cluster.write(bad, set("/a")).expect("written");
     let first_bad = cluster.nodes[&bad].namespace.zxid();
+    // Write until the comparison has quarantined the leader, which then refuses requests.
     for _ in 0..2 * FEW {
         let write = plain(set("/b"));
         if cluster.node(bad).submit(write).is_err() {
@@ -204,6 +215,7 @@ fn nothing_is_acknowledged_in_quarantine() {
     let bad = followers(&cluster, leader)[0];
     let ticket = plain(set("/b"));
     cluster.submit(leader, ticket);
+    // Only `bad` gets the entry, and it is not drained, so its write stays in the test's hands.
     cluster.drain(leader);
     while let Some((from, to, bytes)) = cluster.network.pop_front() {
         if to == bad {
@@ -329,6 +341,7 @@ fn a_member_that_installs_a_later_snapshot_skips_the_comparison() {
     assert!(cluster.nodes.values().all(|node| node.status().divergence.is_none()));
     // A late report for an earlier request has nothing to be compared with.
     let node = cluster.node(other);
+    // Index 20 is far below that of the installed snapshot.
     let asked = DigestReport { index: 20, version: 1, digest: 7 };
     node.compare_states(asked);
     for from in [id(1), id(2), id(3)].into_iter().filter(|&it| it != other) {
@@ -475,13 +488,14 @@ fn a_restart_does_not_end_a_quarantine() {
 fn a_quarantined_member_queries_peers_that_joined_later() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
+    // At this index, the cluster still has three members.
     let restored = cluster.nodes[&bad].log.applied;
     cluster.join(4);
     cluster.change(leader, Request::AddLearner(id(4))).expect("added");
     cluster.run(20);
     cluster.change(leader, Request::Promote(id(4))).expect("caught up");
     cluster.run(20);
-    // This mark in the local record makes the member start in quarantine.
+    // The member records on its disk that its state has diverged, and so restarts in quarantine.
     cluster.node(bad).admission.set_diverged_at(restored);
     cluster.run(1);
     cluster.restart(bad);
@@ -491,13 +505,14 @@ fn a_quarantined_member_queries_peers_that_joined_later() {
     assert_replaced(&mut cluster, bad, None);
 }
 
-/// All peers that it knows have been removed in the meantime.
+/// All peers that the quarantined member knows have been removed while it was down.
 #[test]
 fn a_quarantined_member_queries_unknown_peers_of_its_cluster() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
     let gone: Vec<NodeId> = cluster.nodes.keys().copied().filter(|&it| it != bad).collect();
+    // The member records on its disk that its state has diverged, and so restarts in quarantine.
     cluster.node(bad).admission.set_diverged_at(restored);
     cluster.run(1);
     cluster.kill(bad);
@@ -529,7 +544,7 @@ fn pending_requests_are_answered_from_the_replacement_state() {
     let bad = followers(&cluster, leader)[0];
     let session = cluster.open_session(bad, 7, Duration::from_secs(60)).session;
     cluster.lose = Box::new(move |frame| {
-        // Its appends are lost for a while, so its log stays behind.
+        // `bad` gets no Raft messages, so its log stays behind, and no offer of a state yet.
         matches!(frame.body, Body::StateOffer { .. })
             || (matches!(frame.body, Body::Raft(_)) && frame.to == bad)
     });
@@ -547,6 +562,7 @@ fn pending_requests_are_answered_from_the_replacement_state() {
     cluster.run(25);
     let leader = cluster.elect();
     cluster.join(4);
+    // A later change of the membership must still be applied by all members alike.
     cluster.submit(leader, Request::AddLearner(id(4)));
     cluster.run(25);
     cluster.assert_agreement();
@@ -571,6 +587,7 @@ fn an_idle_cluster_writes_nothing() {
     // One change triggers one comparison, after which the cluster is idle again.
     cluster.write(leader, set("/a")).expect("written");
     cluster.run(2_000);
+    // One entry has the write, and one the comparison.
     assert_eq!(cluster.nodes[&leader].status().last_index, last + 2);
 }
 
@@ -631,6 +648,7 @@ fn a_member_is_not_quarantined_for_a_state_that_a_snapshot_is_replacing() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let (mut cluster, member, others) = with_open_comparison(limits);
     cluster.lose = Box::new(move |frame| frame.to == member);
+    // These writes overflow the log, so that the member needs a snapshot.
     for _ in 0..10 {
         write_some(&mut cluster, others[0]);
         cluster.run(3);
@@ -716,7 +734,9 @@ fn a_repair_uses_only_the_answers_to_its_current_request() {
     let damaged = Body::SnapshotChunk(Chunk { index, term: 1, offset: 0, bytes, crc: Some(0) });
 
     // Each row has a sender, its message, and then the expected phase and number of digests that
-    // were received for the offered state. `peer` is the member that was asked.
+    // were received for the offered state. `peer` is the member that was asked. Only a response
+    // from it, with the requested position, advances the phase. Its damaged chunk makes the repair
+    // request a state again, and any member may then offer one.
     for (from, body, expected) in [
         (other, marks(after), ("search", 0)),
         (peer, marks(after.next()), ("search", 0)),
@@ -751,11 +771,13 @@ fn the_voters_of_a_copied_state_are_asked_again_and_other_intervals_end_the_memb
     let larger = Cluster::new(4).node(id(1)).membership.clone();
     let node = cluster.node(member);
     outvote(node, others, Digest::VERSION);
-    // The copy has another tick interval, so the member must stop once a majority confirms it.
+    // The copy has another tick interval, so the member must stop once a majority confirms the
+    // copy's digest. Its index is arbitrary.
     let copy = Namespace::new(Parameters { tick_us: 1, ..*node.namespace.parameters() });
     let report = DigestReport { index: 99, version: Digest::VERSION, digest: copy.digest().value };
     quarantine(node).begin_verification(report.index, copy, &larger);
 
+    // No request is answered, so the member repeats them within these ticks.
     let mut asked = BTreeSet::new();
     for _ in 0..15 {
         cluster.now += TICK;

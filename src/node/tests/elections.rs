@@ -4,6 +4,11 @@
 //! from a peer has closed. The followers of that peer, its *successors*, then campaign in the order
 //! of their ids without waiting for an election timeout. A hint is *false* if the leader is still
 //! alive.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session.
 
 use super::*;
 use crate::wire::Body;
@@ -11,6 +16,7 @@ use crate::wire::Body;
 /// Returns a cluster, its leader, and the other voters in the order in which they campaign.
 fn elected(voters: u64) -> (Cluster, NodeId, Vec<NodeId>) {
     let mut cluster = Cluster::elected(voters);
+    // Let a heartbeat pass, so that all followers are current.
     cluster.run(4);
     let leader = cluster.leader().expect("elected");
     (cluster, leader, (1..=voters).map(id).filter(|it| *it != leader).collect())
@@ -40,6 +46,7 @@ fn closed_connections_elect_a_leader_without_a_tick() {
 fn a_pre_vote_that_arrives_before_the_close_is_answered_after_it() {
     let (mut cluster, leader, others) = elected(3);
     cluster.kill(leader);
+    // The second follower still trusts the leader, so it cannot grant the first one's pre-vote yet.
     disconnect(&mut cluster, leader, &others[..1]);
     assert_eq!(cluster.leader(), None);
     disconnect(&mut cluster, leader, &others[1..]);
@@ -64,6 +71,7 @@ fn the_next_successor_campaigns_in_its_turn_if_the_first_is_down() {
     cluster.kill(leader);
     cluster.kill(others[0]);
     disconnect(&mut cluster, leader, &others[1..]);
+    // The successors take turns, one in each tick.
     cluster.run(2);
     assert_eq!(cluster.leader(), Some(others[1]));
 }
@@ -78,6 +86,7 @@ fn a_hint_is_kept_while_a_write_is_in_flight() {
         cluster.node(to).step(from, bytes).expect("a valid frame");
     }
     cluster.kill(leader);
+    // The first successor takes the write of the entry, and does not confirm it yet.
     let (write, token) = cluster.node(first).ready().and_then(|it| it.write).expect("the entry");
     disconnect(&mut cluster, leader, &others);
     assert_eq!(cluster.leader(), None);
@@ -93,6 +102,7 @@ fn false_hints_on_a_minority_do_not_depose_the_leader() {
         let (mut cluster, leader, others) = elected(voters);
         let term = cluster.node(leader).status().term;
         // Each hint ends with the next heartbeat, so those of different rounds do not add up.
+        // Each of the six rounds gives a hint to a group that is one voter short of a quorum.
         for minority in others.chunks(voters as usize / 2).cycle().take(6) {
             disconnect(&mut cluster, leader, minority);
             let ticket = cluster.submit(minority[0], plain(Op::Get { path: path("/") }.into()));
@@ -124,6 +134,7 @@ fn a_voter_without_hints_takes_part_after_its_election_timeout() {
     }
 }
 
+/// A frame from a new boot of the leader has the same effect as a hint.
 #[test]
 fn a_leader_that_restarts_is_replaced_without_a_hint() {
     let (mut cluster, leader, _) = elected(3);
@@ -178,6 +189,7 @@ fn a_frame_that_never_completes_keeps_its_leader_only_for_a_time() {
         others.iter().for_each(|other| cluster.node(*other).partial_frame(leader));
         cluster.run(1);
         // Partial frames count as a sign of life for six election timeouts, which are 60 ticks.
+        // The bound of 55 leaves a margin.
         assert!(tick > 55 || cluster.leader() == Some(leader), "tick {tick}");
     }
     assert!(cluster.leader().is_some_and(|next| next != leader));

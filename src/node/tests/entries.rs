@@ -1,4 +1,9 @@
 //! Tests that undecodable commands never enter the log, and that invalid ones have no effect there.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use super::*;
 use crate::{
@@ -59,8 +64,10 @@ fn a_path_without_room_for_its_number_is_refused_before_it_is_encoded() {
 fn a_field_that_cannot_be_has_no_effect_on_any_member() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
+    // The origin names the request that a command belongs to, which does not matter here.
     let origin = OriginId { node: leader, boot_nonce: 1, counter: 1 };
     let path = crate::Path::new(&format!("/{}", "x".repeat(LONGEST - 1))).expect("valid");
+    // The path has no room for a sequence number.
     let mode = CreateMode::PersistentSequential;
     let txn: Txn = Op::Create { path: path.into(), data: Bytes::new(), mode, acl: None }.into();
     let commands = [
@@ -138,6 +145,8 @@ fn a_member_stops_before_a_committed_entry_that_it_cannot_decode() {
 
     // The command has a length of 3, and consists of the unknown protobuf field 99.
     let unknown_command = Entry::encode(0, 0, &[Bytes::from_static(&[3, 0x9a, 0x06, 0])]);
+    // The first case damages the membership change, and the second the write of `/after`. The
+    // member must stop with the state of the entry before.
     for (position, data) in [(change, Bytes::from_static(&[0xff])), (change + 1, unknown_command)] {
         let disk = cluster.disks.get_mut(&at).expect("a disk");
         disk.entries.clone_from(&intact);

@@ -4,6 +4,13 @@
 //! an entry*, and `has_more` is set. A *flow* is one sender's requests: those of a session, or the
 //! sessionless ones of a source. Flows take turns. A *window* limits what is unacknowledged. The
 //! large counts in these tests make the work exceed one budget.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. A `plain` request has no session. `open_session` takes a
+//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
+//! passed to `submit_seq` is the write's sequence number. The number passed to `Watch::of` is the
+//! credit.
 
 use super::*;
 use crate::{
@@ -48,6 +55,7 @@ fn refused_deletion() -> Txn {
 /// `/last`. Returns the ticket of the latter.
 fn pause_within_entry(cluster: &mut Cluster, at: NodeId) -> Ticket {
     cluster.submit(at, plain(create("/first")));
+    // The caller has put 3,000 znodes below `/a`, so these deletions exceed the budget.
     (0..7).for_each(|_| _ = cluster.submit(at, plain(refused_deletion())));
     let last = cluster.submit(at, plain(create("/last")));
     cluster.drain(at);
@@ -82,6 +90,7 @@ fn no_snapshot_begins_within_an_entry_and_a_restart_applies_all_at_once() {
     assert!(cluster.node(at).transfers.local.is_none());
     finish(&mut cluster);
     cluster.run(20);
+    // Index 1 is that of the bootstrap snapshot.
     assert!(cluster.node(at).log.snapshot_index > 1);
     cluster.restart(at);
     cluster.drain(at);
@@ -99,6 +108,7 @@ fn a_small_write_passes_heavy_commands() {
         cluster.drain(at);
     }
     let answered = heavy.iter().filter(|ticket| cluster.answer(at, **ticket).is_some()).count();
+    // The small write has passed more than half of the 40 heavy ones.
     assert!(answered < 20, "{answered}");
     finish(&mut cluster);
     assert!(heavy.iter().all(|ticket| cluster.answer(at, *ticket).is_some()));
@@ -173,6 +183,8 @@ fn watches_share_events_only_if_they_may_see_the_same() {
         cluster.write(at, set.into()).unwrap();
     }
     let from = cluster.node(at).zxid();
+    // Watches `/a` as the caller with the address 10.0.0.`last`, and returns the watch with that
+    // number.
     let watch = |cluster: &mut Cluster, last, from| {
         let caller = Caller::Plain(Identities::new([Identity::Ip(addr(last))]).unwrap());
         let watch = Watch { caller, from, ..Watch::of(Filter::Subtree(path("/a")), 100) };
@@ -251,6 +263,7 @@ fn a_higher_limit_for_deletions_lets_lists_skip_no_more() {
 #[test]
 fn no_state_is_offered_to_a_peer_within_an_entry() {
     let (mut cluster, at) = filled(1, 3_000);
+    // Asks the node to offer a snapshot to member 2, and returns whether a transfer has begun.
     let is_offered = |cluster: &mut Cluster| {
         let node = cluster.node(at);
         let meta = node.membership.meta(node.log.applied, node.log.term);

@@ -3,6 +3,12 @@
 //! The *tail* is the log in memory, of which a member keeps up to 2 MiB while no member lags. By
 //! default, a snapshot is due after the log on disk has grown by 8 MiB. The last tests cover other
 //! memory that must be released: the history of changes, scans, and transfers to removed members.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `run` counts ticks, of which 10 are an election timeout. `lose` selects the frames to drop.
+//! `open_session` takes a member, the byte of which the secret consists, and the TTL, and starts at
+//! epoch 1. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::config::{ConfigBuilder, Retention};
@@ -60,6 +66,7 @@ fn a_lagging_member_catches_up_from_the_log_even_after_a_change_of_leader() {
     cluster.start(lagging);
     cluster.run(10);
     cluster.assert_agreement();
+    // `begun` counts the snapshots that a disk has begun to write, including that of the bootstrap.
     assert_eq!(cluster.disks[&lagging].begun, begun, "it needed no snapshot");
     assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
 }
@@ -68,6 +75,7 @@ fn a_lagging_member_catches_up_from_the_log_even_after_a_change_of_leader() {
 fn no_log_is_kept_for_a_member_that_needs_a_snapshot_anyway() {
     let (mut cluster, leader) = cluster(Limits { log_tail_bytes_max: 4 * MIB, ..short_history() });
     let lagging = follower(&cluster);
+    // The member misses 5 MiB, which is more than the log may keep for it.
     cluster.kill(lagging);
     cluster.node(leader).disconnected(lagging);
     overwrite(&mut cluster, leader, 40);
@@ -89,6 +97,7 @@ fn a_member_that_is_catching_up_may_exceed_the_limit() {
     overwrite(&mut cluster, leader, 1);
     // After this time the leader stops slowing down its proposals for that member.
     cluster.run(10);
+    // The member now lacks 1.5 MiB, which exceeds the limit of the tail.
     overwrite(&mut cluster, leader, 11);
     cluster.lose = Box::new(|_| false);
     cluster.run(10);
@@ -110,9 +119,11 @@ fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
             starts.entry(*member).or_default().resize(disk.begun - 1, tick);
         }
     }
+    // Each member has begun two snapshots, at least 10 s (200 ticks) apart.
     for ticks in starts.values() {
         assert!(matches!(ticks[..], [first, second] if second - first >= 200), "{starts:?}");
     }
+    // Each voter has a slot of 16 ticks, and starts its snapshot in the first four of them.
     let mut all: Vec<u32> = starts.values().flatten().copied().collect();
     all.sort_unstable();
     assert!(all.windows(2).all(|pair| pair[1] - pair[0] >= 12), "{starts:?}");
@@ -141,7 +152,8 @@ fn a_configured_log_size_decides_when_a_snapshot_is_due() {
 fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
     let mut cluster = Cluster::new(0);
     cluster.founders = vec![id(1)];
-    // It compacts after 128 entries instead of 16,384.
+    // An entry counts as at least 512 bytes on disk, so the node below takes a snapshot after 128
+    // entries instead of 16,384.
     cluster.disks.insert(id(1), Disk::new(1));
     let retention = Retention { snapshot_bytes: 64 << 10, ..cluster.config(id(1)).retention };
     let builder = Config::founding(ClusterId::named("test"), id(1), [id(1)]).found_at_once(true);
@@ -151,6 +163,7 @@ fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
     cluster.outputs.insert(id(1), Vec::new());
     cluster.elect();
     cluster.open_session(id(1), 1, Duration::from_secs(3_600));
+    // While the session lives, the leader logs the time once in 10 ticks, which makes 500 entries.
     for _ in 0..50 {
         cluster.run(100);
         assert!(cluster.disks[&id(1)].entries.len() <= 130);
@@ -179,6 +192,7 @@ fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_
         assert_eq!(cluster.nodes[&leader].namespace.release(), oldest.rules());
         cluster.nodes[&leader].status().limits.history_bytes_max
     };
+    // 4 MiB is the shortened history, and 16 MiB that of `Limits::default`.
     assert_eq!(history(|builder| builder, Release::OWN), 4 * MIB);
     assert_eq!(history(|builder| builder, Release::V0_3), 16 * MIB);
     assert_eq!(history(|builder| builder.limits(Limits::default()), Release::OWN), 16 * MIB);
@@ -193,6 +207,7 @@ fn the_changes_of_a_large_transaction_outlast_the_history_for_a_request_timeout(
     let watch = Watch { from: Some(cluster.node(at).zxid()), ..Watch::of(filter, 100) };
     let put = |number| Op::Put { path: format!("/{number}").parse().unwrap(), data: Bytes::new() };
     cluster.write(at, Txn::all((0..20).map(put))).unwrap();
+    // The 20 changes exceed the history, but stay available for the request timeout of 5 ticks.
     cluster.run(4);
     assert!(cluster.node(at).watch(watch.clone()).is_ok());
     cluster.run(1);
@@ -211,6 +226,7 @@ fn the_tree_of_an_abandoned_scan_is_handed_out_to_be_dropped_after_a_minute() {
     cluster.node(at).read(first_page).unwrap();
     // From this write on, the scan holds memory of its own.
     cluster.write(at, create("/c")).unwrap();
+    // `garbage` counts the values that the node has handed out to be dropped on another thread.
     let before = cluster.garbage;
     cluster.now += Duration::from_secs(60);
     cluster.run(1);
@@ -223,7 +239,8 @@ fn nothing_is_kept_for_a_removed_member() {
     let leader = cluster.leader().expect("elected");
     let removed = follower(&cluster);
     cluster.kill(removed);
-    // Begin to send it both a snapshot and a copy of the state.
+    // Begin to send the member both a snapshot and the copy of the state that a quarantined member
+    // gets. The second is made by moving a first offer.
     let node = cluster.node(leader);
     let meta = node.membership.meta(node.log.applied, node.consensus.term());
     node.offer_snapshot(removed, &meta);
@@ -234,6 +251,7 @@ fn nothing_is_kept_for_a_removed_member() {
     cluster.change(leader, Request::Remove(removed)).expect("removed");
     let node = cluster.node(leader);
     assert!(node.transfers.outgoing.is_empty() && node.transfers.to_quarantined.is_empty());
+    // A *pin* is the record of a member's store.
     assert!(node.admission.pin(removed).is_none());
     assert!(!node.is_responsive(removed));
 }

@@ -5,6 +5,11 @@
 //! exchange *greetings* (`Hello` frames), in which they *pin* (durably record) each other's stores.
 //! The bootstrap snapshot has term 1, so a member in that term has never voted. The store 99 is a
 //! new, empty disk (docs/design/identity.md).
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `lose` selects the frames to drop.
 
 use prost::Message as _;
 
@@ -48,6 +53,7 @@ fn a_sole_founder_listens_first() {
     cluster.found_at_once = false;
     cluster.founders = vec![id(1)];
     cluster.join(1);
+    // The founder is still listening for *calls*, the contact from an existing cluster.
     cluster.run(95);
     let status = cluster.nodes[&id(1)].status();
     assert_eq!((status.waiting, status.term), (Some(Waiting::Calls), 1));
@@ -79,6 +85,7 @@ fn a_sole_voter_elects_itself_in_its_first_tick_unless_it_expects_others() {
 fn a_founder_that_lost_its_disk_founds_no_second_cluster() {
     // The frames of the wiped founder may be lost, because it knows no addresses of the others.
     for is_heard in [true, false] {
+        // The founder is down for `pause` ticks, so the others may or may not have a new leader.
         for pause in [0, 5, 60] {
             let mut cluster = grown();
             cluster.kill(id(1));
@@ -105,6 +112,7 @@ fn a_second_cluster_stops_on_contact_with_the_first() {
     wipe(&mut cluster, id(1), 99);
     cluster.run(150);
     assert!(cluster.nodes[&id(1)].is_leader(), "nobody could tell it");
+    // The first cluster can now reach the second one, but not the reverse.
     cluster.lose = Box::new(|it| it.from == id(1));
     cluster.run(60);
     assert!(is_wiped(&cluster, id(1)), "{:?}", cluster.nodes[&id(1)].status());
@@ -143,7 +151,8 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     alone.run(3);
     let since = alone.nodes[&id(1)].admission.member_since_ms();
     assert!(since > 0);
-    // Clusters that are in contact with their own member 1, including a younger one.
+    // The callers are a cluster that is in contact with its own member 1, one of the same age, and
+    // a younger one.
     for theirs in [0, since, since + 1_000] {
         call(&mut alone, theirs);
         assert_eq!(alone.leader(), Some(id(1)));
@@ -158,6 +167,7 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     disk.local = Some(record.encode_to_vec().into());
     upgraded.restart(id(1));
     upgraded.run(30);
+    // Even a much older cluster stops none of these.
     for cluster in [&mut grown, &mut three, &mut upgraded] {
         call(cluster, 1);
         assert_eq!(cluster.nodes[&id(1)].ended(), None, "of several, or of unknown age");
@@ -171,6 +181,8 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
 #[test]
 fn contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
     let mut cluster = Cluster::new(3);
+    // Member 3 misses the greetings that would complete its bootstrap: those that confirm the list
+    // of stores (`agrees`), and those of bootstrapped founders.
     let is_last =
         |it: &Frame| matches!(&it.body, Body::Hello(hello) if hello.agrees || hello.founded);
     cluster.lose = Box::new(move |it| it.to == id(3) && is_last(it));
@@ -228,6 +240,8 @@ fn a_founder_that_the_others_do_not_list_is_notified() {
         let text = waiting(3).expect("it waits").to_string();
         assert_eq!(waiting(3), Some(Waiting::Unlisted(vec![id(1), id(2)])), "{text}");
         assert!(text.contains("members 1 and 2"), "{text}");
+        // The other founders are held up by the different list only if they have not bootstrapped
+        // yet.
         let told = (!founded).then_some(Waiting::OtherBootstrap(id(3)));
         assert_eq!(waiting(1), told, "lists that differ found nothing");
     }
@@ -244,7 +258,8 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
     second.disks.insert(id(3), Disk::new(99));
     second.start(id(3));
     [1, 2, 3].into_iter().for_each(|member| pass(&mut first, member));
-    // Member 1 receives from the second process, and member 2 from the first.
+    // Member 1 receives from the second process, and member 2 from the first. Here and below, three
+    // rounds let each side learn and confirm the other's stores.
     for _ in 0..3 {
         let greeting = greeting(&mut second, 3, 1);
         hear(&mut first, 3, 1, greeting);
@@ -252,7 +267,7 @@ fn an_id_that_was_started_twice_founds_no_two_clusters() {
     }
     // These greetings of member 1 name the second process, and are delivered late.
     let late = [2, 3].map(|to| greeting(&mut first, 1, to));
-    // Member 1 switches to the first process.
+    // Member 1 switches to the first process, which it accepts after the second has been silent.
     pass(&mut first, 1);
     for _ in 0..3 {
         exchange(&mut first, &[(3, 1), (2, 1), (2, 3), (1, 3)]);

@@ -1,4 +1,8 @@
 //! Tests that members report full disks to each other.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. A `plain` request has no
+//! session.
 
 use super::*;
 
@@ -9,7 +13,8 @@ fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
     cluster.run(25);
 }
 
-/// Otherwise a client could be redirected from one full disk to the next forever.
+/// A member sends a client elsewhere only if `others_have_room`. Without the reports, a client
+/// could be redirected from one full disk to the next forever.
 #[cfg(feature = "driver")]
 #[test]
 fn peers_are_assumed_to_have_space_until_they_report_a_full_disk() {
@@ -38,7 +43,8 @@ fn a_burst_enters_a_full_log_gradually() {
     }
     let commit = cluster.nodes[&leader].status().commit;
     for node in cluster.nodes.values_mut() {
-        // This leaves 8 KiB beyond the reserve for votes, while the deletions take more than 30 KB.
+        // This leaves 8 KiB beyond the reserve of 16 KiB for votes, while the deletions take more
+        // than 30 KB.
         let log_room_bytes = Some(24 << 10);
         node.set_disk(DiskUse { is_full: true, log_room_bytes, ..DiskUse::default() });
     }

@@ -9,6 +9,11 @@
 //! An `image` is such a copy of a `Disk`. Setting its field `image` gives its boots other nonces
 //! than those of the original, as real randomness would. "Hazard H4" is a row in
 //! docs/design/raft.md.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
+//! frames to drop. A `plain` request has no session.
 
 use prost::Message as _;
 
@@ -71,10 +76,12 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
             [1, 3].iter().any(|&it| cluster.nodes[&id(it)].admission.takes_part_in_raft());
         let voted = cluster.disks[&wiped].hard_state.map(|it| (it.term, it.vote));
         cluster.kill(wiped);
+        // The number makes the store id differ from those of the founders.
         cluster.disks.insert(wiped, Disk::new(99));
         cluster.start(wiped);
         cluster.run(60);
         let status = cluster.nodes[&wiped].status();
+        // `is_founded` is whether one of the other founders had completed its bootstrap.
         if !is_founded {
             // The first store never voted, so the new one can replace it.
             cluster.elect();
@@ -161,8 +168,9 @@ fn a_rolled_back_disk_that_was_opened_often_is_refused() {
         }
         cluster.run(20);
         let ended = cluster.nodes[&victim].ended().cloned();
-        // The store remembers its 16 latest boots. The rollback is not detected once the boot that
-        // the peers know would have dropped out of that list.
+        // The store remembers the 16 boots before its current one. The boot that the peers know has
+        // the counter of the image's first opening, so the rollback is detected until that opening
+        // drops out of the list.
         let told = matches!(ended, Some(Ended::RolledBack { .. }));
         assert_eq!(told, openings <= 17, "{openings}: {ended:?}");
     }
@@ -200,7 +208,7 @@ fn a_disk_that_lost_acknowledged_entries_is_refused() {
     }
 }
 
-/// Otherwise it could vote twice in one term.
+/// A member that has forgotten its vote could vote twice in one term.
 #[test]
 fn a_disk_that_lost_a_vote_is_refused() {
     let mut cluster = Cluster::elected(3);
@@ -238,6 +246,7 @@ fn a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
             cluster.submit(leader, plain(create(&format!("/{n}"))));
             cluster.settle();
         }
+        // The disk loses the last `lost` entries up to this index.
         let promised = cluster.nodes[&leader].consensus.last_index();
         cluster.kill(leader);
         let disk = cluster.disks.get_mut(&leader).expect("a disk");
@@ -330,6 +339,7 @@ fn a_founder_stays_one_and_a_joiner_stays_one() {
 fn founders_with_different_configurations_report_it() {
     let mut cluster = Cluster::new(3);
     cluster.kill(id(3));
+    // Member 3 starts over with an empty disk, and with other limits than its peers.
     cluster.disks.insert(id(3), Disk::new(3));
     cluster.limits.payload_bytes_max = 1_000;
     cluster.start(id(3));
@@ -375,6 +385,7 @@ fn frames_of_others_are_refused_and_have_no_effect() {
     }
     let after = node.status();
     assert_eq!((before.term, before.commit), (after.term, after.commit));
+    // The loop has sent two bad frames for each byte of the good one.
     assert!(after.refused_frames > 100);
 }
 

@@ -3,6 +3,14 @@
 //! A node is *drained* once `ready` has returned all its outputs, and refuses a tick until then. It
 //! is *blocked* while it waits for its disk, which `set_withdrawn` simulates. The *reserve* is room
 //! beyond the limits on pending requests, for senders that have few of them.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
+//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
+//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
+//! write's sequence number. The number passed to `Watch::of` is the credit.
 
 use testkit::log::LogCapture;
 
@@ -78,7 +86,8 @@ fn every_input_must_be_drained_before_the_next_tick() {
     }
 }
 
-/// The node holds back the write of an entry so that the response to a read can leave first.
+/// The node holds back the write of an entry so that the response to a read can leave first. Raft
+/// must not change until that write has been handed out.
 #[test]
 fn raft_gets_no_input_while_a_write_is_held_back() {
     let (mut cluster, leader, peer) = elected();
@@ -183,7 +192,10 @@ fn a_stopping_leader_attempts_one_transfer() {
     );
     assert!(cluster.node(leader).hand_over());
     assert!(cluster.node(leader).consensus.is_transferring());
+    // The transfer times out, and the next call must not start another.
     cluster.run(22);
+    // `hand_over` is the transfer before a shutdown. It returns whether the member still leads, and
+    // has a successor.
     assert!(cluster.node(leader).hand_over());
     assert!(!cluster.node(leader).consensus.is_transferring(), "it would hold up writes again");
 }
@@ -222,6 +234,7 @@ fn the_status_explains_each_change_of_leader() {
             leader
         }),
         ("had not run", |cluster, leader, other| {
+            // The late tick makes the leader record a pause of its process.
             cluster.now += 6 * TICK;
             cluster.run(1);
             cluster.node(leader).transfer_leader(other).unwrap();
@@ -269,6 +282,7 @@ fn a_write_that_hangs_is_logged_and_requests_learn_how_long_it_has_blocked_the_n
         tick(&mut cluster, id(1)).unwrap();
     }
     assert!(log.text().contains("a disk write has taken an election timeout"), "{}", log.text());
+    // The wait counts from the first refused tick, so four of them make three intervals.
     for _ in 0..=3 {
         assert_eq!(tick(&mut cluster, id(1)), Err(Misuse::WriteOut));
     }
@@ -293,6 +307,7 @@ fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick
     let frame = Message::new(id(1), vec![7; 1_000].into());
     // Split the frame into pieces of 256 bytes, of which only the first will arrive.
     Fragments::new(Some(256), 0).send(frame, &mut pieces);
+    // This is the number of ticks in the default interval of 50 ms.
     for ticks_per_default in [1, 5] {
         let mut cluster = single(Limits::default());
         let node = cluster.node(id(1));
@@ -335,6 +350,7 @@ fn reads_and_watches_are_refused_at_their_limits() {
 fn watches_count_against_the_rate_limit_of_their_session() {
     let mut cluster = Cluster::new(0);
     cluster.founders = vec![id(1)];
+    // A session is allowed one operation per second, with a burst of two.
     cluster.session_rate = Some((1, 2));
     cluster.join(1);
     cluster.elect();
@@ -368,6 +384,8 @@ fn the_reserve_is_for_senders_that_hold_little() {
     // requests. With this limit, one is too many.
     let mut cluster = single(Limits { pending_count_max: 4_096, ..Limits::default() });
     let node = cluster.node(id(1));
+    // `busy` is a remote client, to which `set_source` attributes the requests that follow. The
+    // number passed to `has_reserve_for` is the size of a request.
     let busy = Source::Connection { queue: 1, number: 1 };
     let quiet = Flow::Sessionless(Source::Local);
     node.set_source(busy);
@@ -388,6 +406,7 @@ fn the_lineage_of_a_watch_counts_only_if_it_resumes_on_a_node_that_has_one() {
     let from = Zxid::new(5);
     let resumed = Watch { lineage: other, from: Some(from), ..watch_all() };
     let mut cluster = Cluster::new(3);
+    // No member has a lineage yet, so the watch is only too far ahead.
     let behind = SubmitError::Behind { from, applied: Zxid::ZERO };
     assert_eq!(cluster.node(id(1)).watch(resumed.clone()).err(), Some(behind));
 

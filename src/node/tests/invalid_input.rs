@@ -3,6 +3,11 @@
 //!
 //! The main test is a fuzzer with a fixed seed. It records the frames of a real run, mutates them,
 //! and feeds them to nodes in every role.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
+//! frames to drop.
 
 use std::{
     panic,
@@ -43,10 +48,13 @@ impl Random {
     }
 }
 
+/// The number of panics on the fuzzer's thread, including those that were caught.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the frames of an election, writes, reads, a snapshot and a membership change.
 fn real_frames() -> Vec<Frame> {
+    // These limits make a few writes cause a snapshot in several chunks, and a comparison of
+    // states.
     let limits = Limits {
         log_tail_bytes_max: 2_000,
         snapshot_chunk_bytes: 512,
@@ -132,6 +140,7 @@ fn mutate_raft(draw: &mut Random, message: &mut RaftMessage) {
     }
 }
 
+/// Changes some fields of a frame. The sizes of random bytes are arbitrary.
 fn mutate(draw: &mut Random, body: &mut Body) {
     match body {
         Body::Raft(message) => mutate_raft(draw, message),
@@ -203,7 +212,8 @@ fn mutate(draw: &mut Random, body: &mut Body) {
 }
 
 /// Returns a cluster with a leader, a pre-candidate, a quarantined follower, the learner 4, and the
-/// empty node 5 that was never added.
+/// empty node 5 that was never added. A member is *quarantined* while it waits for a replacement of
+/// its corrupt state.
 fn subjects() -> Cluster {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -247,6 +257,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     }));
     let frames = real_frames();
     let mut draw = Random(XorShift(0x1234_5678_9abc_def1));
+    // These count the frames, the accepted frames, and the replacements of the cluster.
     let (mut fed, mut taken, mut renewed) = (0, 0, 0);
     let mut roles = std::collections::BTreeMap::new();
     let mut cluster = subjects();
@@ -273,7 +284,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
             mutate(&mut draw, &mut frame.body);
         }
         if status.role == Role::PreCandidate && draw.next(50) == 0 {
-            // Random input rarely produces a candidate.
+            // Random input rarely produces a candidate, so grant the pre-vote occasionally.
             let (kind, term) = (PRE_VOTE_RESPONSE, status.term + 1);
             frame.body = Body::Raft(RaftMessage { kind, term, ..RaftMessage::default() });
         }
@@ -300,6 +311,8 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let _ = panic::take_hook();
     assert_eq!(PANICS.load(Ordering::SeqCst), before, "caught ones included");
     assert!(taken > frame_count() / 10, "many are valid: {taken}");
+    // The frames have reached all five roles: leader, follower, pre-candidate, candidate and
+    // learner.
     assert!(renewed > frame_count() / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
 }
 
@@ -322,6 +335,7 @@ fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
         from: other,
         to: leader,
         incarnation: cluster.nodes[&other].admission.incarnation(),
+        // The frame number is unused, so that the frame is not dropped as a duplicate.
         body: Body::Forward(Forward { commands, term, number: 100 }),
     };
     let frame = frame.encode();

@@ -7,6 +7,12 @@
 //!
 //! Leases expire by the *replicated clock*, which advances only by the time that leaders put into
 //! entries. It counts microseconds, so a tick is 50,000.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use testkit::{
     length,
@@ -128,9 +134,11 @@ pub(super) fn check_random_faults(kind: LeaseKind, seed: u64) {
     let subject = Subject::open(&mut cluster, kind);
     let Subject { at, session, mut until, .. } = subject;
     let mut losses = SplitMix(seed);
+    // One frame in eight is lost.
     cluster.lose = Box::new(move |_| losses.below(8) == 0);
     // The keep-alives and the changes of leader stop at this tick. The message loss goes on.
     let quiet_from = 60 + draw(100);
+    // `lived` holds until the lease expires. `until` is the latest deadline reported to its holder.
     let mut lived = true;
     for tick in 0..400 {
         if lived && tick < quiet_from && draw(6) == 0 {
@@ -139,6 +147,7 @@ pub(super) fn check_random_faults(kind: LeaseKind, seed: u64) {
         if tick < quiet_from && draw(25) == 0 {
             let leader = cluster.nodes.values().find(|node| node.is_leader());
             match leader.map(|node| node.config.id) {
+                // The holder's member is never restarted, because that would detach the session.
                 Some(leader) if leader != at && draw(2) == 0 => cluster.restart(leader),
                 Some(leader) => {
                     let to = id(1 + draw(3));
@@ -244,6 +253,7 @@ fn a_leaders_first_tick_does_not_count() {
     cluster.run(1);
     cluster.write(at, create("/a")).expect("written");
     let after = clock(&cluster, at);
+    // The clock gains at most the 11 ticks of the run above, and not the new leader's first tick.
     assert!(after - before <= 11 * 50_000, "{}", after - before);
     let carried = after;
     cluster.write(at, create("/b")).expect("written");
@@ -271,7 +281,8 @@ fn missed_ticks_are_not_made_up_for() {
 #[test]
 fn the_clock_moves_while_a_deadline_exists_and_an_idle_cluster_writes_nothing() {
     let mut cluster = Cluster::elected(3);
-    // The states are compared once after the last change.
+    // The members compare their states once, within 200 ticks of the last change, which takes an
+    // entry.
     cluster.run(200);
     let idle = cluster.disks[&id(1)].writes;
     let last = cluster.nodes[&id(1)].status().last_index;
@@ -328,6 +339,7 @@ fn an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
         assert!(cluster.nodes[&new].namespace.session(session).is_some(), "{:?}", cluster.now);
     }
     assert_eq!(renewals(&cluster, at), [sent + TTL.mul_f64(0.99)]);
+    // The renewed TTL has passed, without a further keep-alive.
     cluster.run(40);
     assert!(cluster.nodes[&new].namespace.session(session).is_none());
 }
@@ -371,7 +383,8 @@ fn a_lease_survives_an_outage_and_still_ends() {
     let leader = cluster.elect();
     cluster.run(5);
     assert!(cluster.nodes[&leader].namespace.session(session).is_some(), "an outage ends nothing");
-    // It expires after the remaining time, one tick, the grace period and the spreading delay.
+    // The session expires after its remaining time. The run also covers the renewal interval in
+    // which a new leader expires nothing.
     cluster.run(80);
     assert!(cluster.nodes[&leader].namespace.session(session).is_none());
 }
@@ -433,7 +446,8 @@ fn containers_and_ttl_znodes_expire_on_replicated_time() {
     assert_eq!(cluster.nodes[&at].status().applied, applied, "an idle cluster writes nothing");
 }
 
-/// What is full here is the leader's log of uncommitted entries, because no frame arrives.
+/// The limit that this test reaches is that of the leader's uncommitted entries, because no frame
+/// arrives.
 #[test]
 fn a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     let limits =
@@ -446,6 +460,7 @@ fn a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
         cluster.submit(leader, plain(txn));
     }
     cluster.run(1);
+    // Returns the elapsed microseconds that the leader has not put into an entry yet.
     let waiting = |cluster: &Cluster| {
         let leadership = cluster.nodes[&leader].leadership.as_ref();
         u128::from(leadership.expect("it leads").unproposed_us)
@@ -516,6 +531,7 @@ fn one_member_with_a_fast_takeover_lets_sessions_shorten_their_ttl() {
     cluster.restart(at);
     cluster.run(6);
     let session = cluster.open_session(at, 1, TTL).session;
+    // The session's next keep-alives ask for the short TTL.
     cluster.node(at).pending.keep_alives.shorten(session, crate::time::as_micros(SHORT));
     let sent = cluster.now;
     keep_alive(&mut cluster, at, session);

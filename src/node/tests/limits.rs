@@ -1,5 +1,12 @@
 //! Tests that a cluster's limits are replicated state, which a member's configuration cannot
 //! change.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `settle` delivers the frames in flight without a tick. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use super::*;
 use crate::{Acl, DigestId, Grant, LimitName, OpError, Principal, Rights, config::ConfigError};
@@ -49,6 +56,7 @@ fn state_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
         cluster.submit_seq(leader, session, seq, txn).expect("taken");
         cluster.settle();
     }
+    // The existing znodes and the session already exceed most of these limits.
     let strict = Limits {
         payload_bytes_max: 1,
         nodes_max: 2,
@@ -69,6 +77,7 @@ fn state_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
     assert_eq!(limits(&cluster, 4), strict);
     cluster.assert_agreement();
     let image: Vec<Bytes> = cluster.nodes[&leader].image().chunks().collect();
+    // This is a new cluster with another name, whose store ids start at 11.
     let restored = Cluster::restored("other", 11, &image);
     assert_eq!(limits(&restored, 1), strict, "a backup has its limits");
 }
@@ -78,6 +87,7 @@ fn a_members_configuration_does_not_change_the_limits() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
     let before = limits(&cluster, 2);
+    // `nodes_max` is replicated, while `watches_max` is local to each member.
     cluster.limits = Limits { nodes_max: 5, watches_max: 7, ..Limits::default() };
     cluster.restart(id(2));
     cluster.run(30);
@@ -88,6 +98,7 @@ fn a_members_configuration_does_not_change_the_limits() {
 #[test]
 fn a_founder_follows_its_current_configuration_until_the_bootstrap() {
     let mut cluster = Cluster::new(0);
+    // Member 4 never starts, so this first configuration cannot bootstrap.
     cluster.founders = vec![id(1), id(4)];
     cluster.limits.nodes_max = 5;
     cluster.join(1);
@@ -137,6 +148,7 @@ fn path(text: &str) -> crate::Path {
 #[test]
 #[ignore = "slow"]
 fn acls_and_paths_of_a_transaction_count_together() {
+    // These limits are so high that none of them refuses the transaction below.
     let wide = Limits {
         payload_bytes_max: 64 << 20,
         window_bytes_max: 256 << 20,

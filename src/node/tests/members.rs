@@ -1,4 +1,8 @@
 //! Tests of elections, failover and membership changes.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `lose` selects the frames to drop. A `plain` request has no session.
 
 use super::*;
 
@@ -47,6 +51,7 @@ fn nothing_acknowledged_is_lost_when_the_leader_dies() {
             }
         }
     }
+    // The 12 rounds have attempted 60 writes.
     assert!(acknowledged.len() >= 50, "most rounds write: {}", acknowledged.len());
     cluster.assert_agreement();
 }
@@ -61,6 +66,7 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
     let lost = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     cluster.kill(lost);
     cluster.join(4);
+    // The new member waits to be added as a learner.
     assert_eq!(cluster.nodes[&id(4)].status().waiting, Some(Waiting::Admission));
     let added = cluster.submit(leader, Request::AddLearner(id(4)));
     cluster.run(30);
@@ -185,7 +191,8 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
     cluster.assert_agreement();
 }
 
-/// Instances join and leave, each with a new id. A member's record of them must not grow.
+/// Instances join and leave, each with a new id. A member's *pins*, its durable records of the
+/// stores of all members, must not grow.
 #[test]
 #[ignore = "slow"]
 fn pins_of_removed_members_are_dropped() {
@@ -208,18 +215,19 @@ fn pins_of_removed_members_are_dropped() {
     }
     cluster.elect();
     cluster.write(id(1), create("/a")).expect("written");
-    // A member that learns of the removals from a snapshot.
+    // This member learns of the removals from a snapshot.
     cluster.join(76);
     cluster.submit(cluster.leader().expect("elected"), Request::AddLearner(id(76)));
     cluster.run(12);
     cluster.assert_agreement();
 }
 
-/// Otherwise it would keep time and accept entries by different rules than its cluster.
+/// Such a member would keep time and accept entries by different rules than its cluster.
 #[test]
 fn a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
+    // Opens member 4 with a tick of 200 ms instead of 50 ms.
     let slow = |cluster: &mut Cluster| {
         let restored = cluster.disks.get_mut(&id(4)).expect("a disk").open();
         let slow = Config::joining(ClusterId::named("test"), id(4));
@@ -251,6 +259,7 @@ fn a_change_that_is_not_possible_when_its_turn_comes_is_answered() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let node = cluster.node(leader);
+    // Both values are arbitrary. The context is what matches the entry with the pending request.
     let (ticket, context) = (Ticket(99), [7; 16]);
     let change = MembershipChange::Remove(id(9));
     let sent = Some(Sent { term: 1, context });
@@ -338,6 +347,7 @@ fn a_member_accepts_frames_of_peers_regardless_of_its_own_limits() {
     let mut cluster = Cluster::with_limits(3, limits.clone());
     let leader = cluster.elect();
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
+    // The restarted member limits the messages and entries that it sends to 1 KiB.
     cluster.limits = Limits { message_bytes_max: 1 << 10, entry_bytes_max: 1 << 10, ..limits };
     cluster.restart(at);
     cluster.run(5);

@@ -2,6 +2,13 @@
 //!
 //! A *bare* node is driven by the application's own loop instead of a `Host`. A mistake is *named*
 //! if `Status::mistakes` lists it.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The number
+//! passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::{
@@ -61,11 +68,13 @@ fn ticks_of_an_undrained_node_are_named_but_a_repeated_tick_is_not() {
         assert_eq!(cluster.node(id(1)).tick(now), Err(Misuse::NotDrained));
         cluster.drain(id(1));
     };
+    // A loop that drains the node and repeats the refused tick makes no mistake.
     for _ in 0..5 {
         tick_after_input(&mut cluster);
         cluster.tick_all();
     }
     assert_eq!(cluster.node(id(1)).status().mistakes, []);
+    // A refused tick that is not repeated is a mistake, whether or not the next one is accepted.
     for refuses_every_tick in [true, false] {
         tick_after_input(&mut cluster);
         if refuses_every_tick {
@@ -96,6 +105,8 @@ fn a_watch_that_waits_for_credit_is_named() {
 
 #[test]
 fn replies_that_are_never_acknowledged_are_not_reported_as_overload() {
+    // A session may have two writes whose replies it has not acknowledged. A third can be retried
+    // while those are in flight, but not once they have been answered.
     let mut cluster = Cluster::with_limits(1, Limits { window_count_max: 2, ..Limits::default() });
     cluster.elect();
     let session = cluster.open_session(id(1), 1, Duration::from_secs(10)).session;
@@ -152,6 +163,7 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
         }
     };
     cluster.lose = Box::new(move |frame| frame.from == at || frame.to == at);
+    // The arguments are the contender's random id and the data of its znode.
     lock.acquire([1; 16], Bytes::new());
     run(&mut cluster, &mut lock, 2);
     lock.release();
@@ -161,6 +173,7 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
     run(&mut cluster, &mut lock, 100);
 
     let (_, parent) = cluster.node(at).view().read(&path).expect("it exists");
+    // `cversion` counts the creations and deletions of children.
     assert_eq!(parent.cversion, 2, "the contender's znode was created, and then deleted");
     assert_eq!(lock.state(cluster.now), State::Idle);
 }

@@ -5,6 +5,11 @@
 //! stores. A *server* has a fixed number, and gets a new member id if it loses its store. Ids that
 //! are equal modulo 1,000 belong to one server. A member *dials* the peers for which its transport
 //! has an address.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout.
 
 use super::*;
 
@@ -48,11 +53,13 @@ fn a_cluster_of_copies_replaces_no_running_member() {
         if is_written_since {
             production.write(leader, create("/acknowledged")).expect("written");
         }
+        // `record` collects the frames in `sent`, from which `run_beside` forwards them.
         copy.record = true;
         (1..=3).for_each(|member| copy.start(id(member)));
         run_beside(&mut copy, &mut production, 60);
 
-        // A member that only the copy has added names the right stores too.
+        // A member that only the copy has added lists the same stores as `production` in its
+        // greeting, and must still not be *pinned* (recorded as a peer) there.
         copy.join(4);
         let copied_leader = copy.elect();
         copy.change(copied_leader, Request::AddLearner(id(4))).expect("added");
@@ -69,6 +76,7 @@ fn a_removal_from_another_cluster_stops_no_member() {
     let leader = cluster.elect();
     let term = cluster.nodes[&leader].status().term;
     let follower = follower(&cluster);
+    // Member 4, whose store the cluster does not know, tells the follower that it was removed.
     let boot = Boot { counter: 1, nonce: 1 };
     let incarnation = crate::id::Incarnation { store: StoreId::from_bytes([99; 16]), boot };
     let body = crate::wire::Body::Refused {
@@ -79,7 +87,7 @@ fn a_removal_from_another_cluster_stops_no_member() {
     };
     let removal =
         Frame { cluster: ClusterId::named("test"), from: id(4), to: follower, incarnation, body };
-    // The member has no leader at first, and later hears one.
+    // After the restart, the follower has no leader at first, and later hears one.
     cluster.restart(follower);
     for _ in 0..40 {
         cluster.node(follower).step(id(4), removal.encode()).expect("it is a valid frame");
@@ -137,7 +145,8 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     production.restart(restarted);
     dial(production.node(restarted), &[leader], true);
     for _ in 0..20 {
-        // TCP returns the frames for a member that it does not dial on a caller's connection.
+        // `restarted` does not dial `copied`, so TCP would send its frames for that member over the
+        // connection that the copy has opened.
         for bytes in std::mem::take(&mut production.sent) {
             let frame = Frame::decode(&bytes, usize::MAX).expect("our own frame");
             if frame.from == restarted {
@@ -150,7 +159,8 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     run_beside(&mut copy, &mut production, 40);
     assert_undisturbed(&mut production, leader, term);
 
-    // A member for which there is no address is only delayed.
+    // If `restarted` has no address for a member, it still accepts that member's new boot, but only
+    // after a delay.
     dial(production.node(restarted), &[leader], true);
     production.restart(copied);
     production.run(150);
@@ -180,5 +190,6 @@ fn an_empty_server_applies_at_the_first_probe_of_its_cluster() {
     dial(cluster.node(id(2)), &[id(1)], true);
     let probe_interval = cluster.config(id(1)).election_ticks;
     cluster.run(probe_interval as usize);
+    // To *apply* is to tell the leader that this member is empty and waits to be added.
     assert!(cluster.node(id(1)).status().applicants.contains(&id(2)));
 }

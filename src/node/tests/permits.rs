@@ -6,7 +6,13 @@
 //! the voters, their *promises* not to begin a recovery extend the permit without the anchor.
 //!
 //! The *setting* is the option `recover_after`, here at its minimum of 20 s. A lease may take half
-//! of that, so a usual permit lasts 10 s, and every wait is 10 s longer than its permit.
+//! of that, so a usual permit lasts 10 s, and every wait is 10 s longer than its permit. The local
+//! function `run` takes a duration, and `cluster(n)` starts `n` voters.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `lose` selects the frames to drop. A `plain` request has no session.
 
 use super::*;
 use crate::{
@@ -64,6 +70,7 @@ fn cluster_with(
     cluster
 }
 
+/// Adds and promotes a member. The leader needs a permit to propose these changes.
 fn add_voter(cluster: &mut Cluster, member: u64) {
     renew(cluster, PermitNeeds::default());
     cluster.join(member);
@@ -109,7 +116,9 @@ fn the_waits_of_a_renewal_cover_its_permit_and_only_several_voters_are_listed() 
     let both = PermitNeeds { extended_time: seconds(60), ..SLOW };
     // An extension that ends no later than the permit itself is useless.
     let in_vain = PermitNeeds { extended_time: seconds(25), ..SLOW };
-    // The times are in seconds. `short_wait` is the wait of the listed voters, if there is a list.
+    // Each case has the number of voters, the request, and then three expected times in seconds:
+    // the length of the permit, the wait of the record, and the shorter wait of the listed voters,
+    // if there is a list.
     for (voters, needs, permit, wait, short_wait) in [
         (1, PermitNeeds::default(), 10, 20, None),
         (1, SLOW, 25, 35, None),
@@ -131,7 +140,8 @@ fn the_waits_of_a_renewal_cover_its_permit_and_only_several_voters_are_listed() 
 fn a_renewal_covers_a_longer_permit_without_prolonging_it() {
     let mut cluster = cluster(1);
     renew(&mut cluster, SLOW);
-    // The long permit runs down until the usual one of 10 s ends later.
+    // Each step has the record's wait and the remaining permit, in seconds. The long permit runs
+    // down until the usual one of 10 s ends later.
     for (wait, permit) in [(30, 20), (25, 15), (20, 10), (20, 10)] {
         run(&mut cluster, seconds(5));
         assert_eq!(renew(&mut cluster, PermitNeeds::default()).record_wait, Some(seconds(wait)));
@@ -156,6 +166,8 @@ fn promises_extend_a_permit_up_to_its_end_also_with_long_election_timeouts() {
         for passed in 1..=60 {
             run(&mut cluster, seconds(1));
             let remaining = remaining(&mut cluster);
+            // The extensions keep the permit between 4 s and its usual 10 s, until they reach their
+            // end.
             let end = seconds(60 - passed);
             assert!(remaining >= end.min(seconds(4)), "{remaining:?} after {passed} s");
             assert!(remaining <= end.min(seconds(10)), "{remaining:?} after {passed} s");
@@ -197,6 +209,8 @@ fn a_permit_needs_every_listed_voter_and_is_not_revived() {
 
 #[test]
 fn a_promise_to_another_term_or_from_the_future_does_not_count() {
+    // Each case has the promise's distance from the leader's term, the seconds by which it lies in
+    // the future, and whether it extends the permit.
     for (term_offset, ahead, counts) in [(0, 0, true), (1, 0, false), (0, 1, false)] {
         let mut cluster = cluster(2);
         renew(&mut cluster, OUTLASTING);
@@ -218,6 +232,7 @@ fn a_promise_that_arrives_after_a_lapse_does_not_count() {
     let mut cluster = cluster(2);
     renew(&mut cluster, OUTLASTING);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndex { .. }));
+    // The permit of 10 s lapses. The promise was asked for before that, but arrives afterwards.
     run(&mut cluster, seconds(11));
     let term = cluster.node(id(1)).status().term;
     let promise = PermitPromise { term, asked_at: cluster.now - seconds(2) };
@@ -253,6 +268,7 @@ fn a_renewal_without_a_reply_ends_the_extensions_within_its_own_wait() {
     // The renewal is never granted, but it may have replaced the record by one without a list.
     cluster.node(id(1)).request_permit(PermitNeeds::default()).unwrap();
     run(&mut cluster, seconds(8));
+    // These 2 s are the rest of the usual permit of 10 s, which nothing has extended.
     assert_eq!(remaining(&mut cluster), seconds(2));
 }
 
@@ -265,6 +281,7 @@ fn a_renewal_without_a_reply_makes_the_extensions_need_its_voters() {
         cluster.change(id(1), Request::AddLearner(id(3))).unwrap();
         cluster.run(40);
         cluster.change(id(1), Request::Promote(id(3))).unwrap();
+        // This renewal is never granted, but the record may now list member 3 too.
         cluster.node(id(1)).request_permit(OUTLASTING).unwrap();
         cluster.lose = Box::new(move |frame| frame.from == id(3) && !is_heard);
         run(&mut cluster, seconds(15));
@@ -297,6 +314,7 @@ fn only_the_leader_of_the_next_term_inherits_a_permit_and_it_cannot_extend_it() 
         Box::new(|frame| frame.to == id(3) && matches!(frame.body, Body::ReadIndexReply { .. }));
     hand_over(&mut cluster, 2);
     let inherited = remaining(&mut cluster);
+    // Of the 25 s, a little more than 3 s have passed.
     assert!((seconds(20)..seconds(22)).contains(&inherited), "{inherited:?}");
     cluster.write(id(2), create("/served")).unwrap();
     assert_eq!(cluster.node(id(2)).status().permit.unwrap().extendable_until, None);
@@ -323,6 +341,7 @@ fn a_leader_that_is_elected_again_keeps_its_permit() {
 fn a_permit_under_another_setting_is_not_inherited() {
     let mut cluster = cluster(2);
     let request = cluster.node(id(1)).request_permit(SLOW).unwrap();
+    // The leader's own setting is 30 s, so it changes the cluster wait after this permit.
     cluster.node(id(1)).grant_permit(&request, RecoveryWait::new(seconds(30)));
     run(&mut cluster, seconds(1));
     assert_eq!(cluster.node(id(2)).status().recover_after, Some(seconds(30)));
@@ -333,7 +352,8 @@ fn a_permit_under_another_setting_is_not_inherited() {
 #[test]
 #[cfg(feature = "sim")]
 fn the_rules_of_0_7_allow_only_the_permit_of_the_setting() {
-    // A recovery from a survivor does not finish an upgrade.
+    // The cluster starts from the image of a survivor, because a recovery does not finish an
+    // upgrade. It therefore keeps the rules of 0.7.
     let mut cluster = Cluster::new(0);
     let survivor = Cluster::new(1).node(id(1)).image().chunks().collect();
     (cluster.founders, cluster.backup) = (vec![id(1)], Some(survivor));

@@ -5,6 +5,13 @@
 //! of clients while one is full. A *backlog* is a lasting queue of such commands. A follower may
 //! hold it up for a fifth of the request timeout. Proposals also wait for room on the disk and in
 //! the uncommitted log.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
+//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
+//! secret consists, and the TTL, and starts at epoch 1.
 
 use super::*;
 use crate::wire::Body;
@@ -25,9 +32,9 @@ fn clock(cluster: &Cluster, at: NodeId) -> Duration {
     Duration::from_micros(cluster.nodes[&at].namespace.clock_us())
 }
 
-/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. For
-/// 14 ticks, that entry may still be on its way. It delays the next entry for two ticks, and a
-/// backlog may be held up for four.
+/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. For 14
+/// ticks, that entry may still be on its way. With the request timeout of 20 ticks, it delays the
+/// next entry for two ticks (a tenth), and a backlog may be held up for four.
 fn with_slow_follower() -> (Cluster, NodeId, NodeId) {
     let limits = Limits { request_ticks_max: 20, entry_bytes_max: 1 << 10, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
@@ -41,6 +48,7 @@ fn with_slow_follower() -> (Cluster, NodeId, NodeId) {
 #[test]
 fn a_write_waits_for_a_slow_follower_only_while_entries_are_streamed_to_it() {
     type Event = fn(&mut Node, NodeId);
+    // Each case has an event on the leader, and whether the next write still waits.
     let cases: [(Event, bool); 3] = [
         (|_, _| {}, true),
         (|leader, slow| leader.disconnected(slow), false),
@@ -68,6 +76,7 @@ fn a_slow_follower_holds_up_a_backlog_for_a_fifth_of_the_request_timeout() {
 #[test]
 fn time_without_a_backlog_does_not_end_the_wait_for_a_slow_follower() {
     let (mut cluster, leader, _) = with_slow_follower();
+    // This is longer than the four ticks for which a backlog may be held up.
     cluster.run(6);
     cluster.write(leader, set_root(40_000)).unwrap();
     let ticket = cluster.submit(leader, plain(create("/a")));
@@ -80,6 +89,7 @@ fn a_leader_writes_no_more_entries_than_its_disk_has_room_for() {
     let limits = Limits { entry_bytes_max: 1 << 10, ..Limits::default() };
     let mut cluster = Cluster::with_limits(1, limits);
     let at = cluster.elect();
+    // While a session lives, the leader logs the time once in each renewal interval of 10 ticks.
     cluster.open_session(at, 1, TTL);
     let before = last_index(&cluster, at);
     let room = |bytes| DiskUse { log_room_bytes: Some(bytes), ..DiskUse::default() };
@@ -133,9 +143,11 @@ fn the_clock_waits_while_the_uncommitted_log_has_no_room_for_a_renewal() {
     cluster.lose = Box::new(
         move |frame| matches!(&frame.body, Body::Raft(message) if message.kind == append_response),
     );
+    // This leaves less room than the 1,024 bytes that an entry may take.
     cluster.submit(leader, plain(set_root(3_500)));
     cluster.settle();
     let before = last_index(&cluster, leader);
+    // Two renewals, the periodic entries that advance the clock, would be due in this time.
     cluster.run(22);
     assert_eq!(last_index(&cluster, leader), before);
 }
@@ -197,7 +209,8 @@ fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
     assert_eq!(cluster.node(at).status().sessions, 0);
 }
 
-/// Makes `node` send a split frame to `peer`, which gets only one piece and requests the others.
+/// Makes `node` regard its link to `peer` as congested. It sends a frame in pieces of 8,000 bytes,
+/// of which the peer gets only one, and requests the others.
 fn congest(node: &mut Node, peer: NodeId) {
     let mut receiver = Fragments::new(None, 0);
     let mut pieces = Vec::new();

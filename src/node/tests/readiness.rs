@@ -2,6 +2,10 @@
 //!
 //! A member is *ready* if it has recently confirmed with the leader that its tree is current. It
 //! does so with a read *round*, which it starts once per second even without reads.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `lose` selects the frames
+//! to drop. A `plain` request has no session.
 
 use super::*;
 use crate::wire::Body;
@@ -35,6 +39,7 @@ fn idle_members_stay_ready_with_one_round_of_the_leader_per_second() {
             _ => None,
         });
     let rounds = contexts.collect::<BTreeSet<_>>().len();
+    // One round more or fewer may fall into that time.
     assert!((9..=11).contains(&rounds), "{rounds}");
 }
 
@@ -49,7 +54,7 @@ fn a_member_that_gets_only_heartbeats_is_lagging() {
     assert!(matches!(readiness(&cluster, at), Err(NotReady::Lagging { entries: 1, .. })));
     assert_eq!(readiness(&cluster, leader), Ok(()));
 
-    // A restart must not make it forget that.
+    // A restart must not make the member forget that it lags.
     cluster.restart(at);
     for _ in 0..20 {
         cluster.run(1);

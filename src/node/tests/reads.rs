@@ -4,6 +4,12 @@
 //! A *round* is one request to the leader for its commit index (`ReadIndex`), which a batch of
 //! linearizable reads shares. Its *context* identifies it. A *page* is the result of a list or a
 //! scan, and uses up some of the limited work of a drain.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -64,6 +70,7 @@ fn a_read_joins_only_a_round_that_has_not_left() {
         }
         false
     });
+    // This covers the retry of the round whose response was lost.
     cluster.run(12);
     assert!(rounds.get() >= 2);
     match cluster.answer(at, second) {
@@ -113,6 +120,7 @@ fn a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
     let at = follower(&cluster);
     let leader = cluster.leader().expect("elected");
     let mut tickets = Vec::new();
+    // After a tick, the follower begins a new round although the previous one is unanswered.
     for _ in 0..2 {
         cluster.now += TICK;
         let now = Now { mono: cluster.now, wall_ms: 1 };
@@ -239,7 +247,7 @@ fn read_between_two_writes(consistency: Consistency) {
     assert!(view.read(&path).is_ok(), "the view stays what it was");
 }
 
-/// Returns a cluster in which three pages of [`large_page`] use up the budget of a drain.
+/// Returns a single member on which three reads of `large_page` use up the budget of a drain.
 fn with_large_page() -> (Cluster, NodeId) {
     let mut cluster = Cluster::elected(1);
     let put = Op::Put { path: "/kv/a".parse().expect("valid"), data: vec![0; 900_000].into() };
@@ -247,6 +255,7 @@ fn with_large_page() -> (Cluster, NodeId) {
     (cluster, id(1))
 }
 
+/// Returns a scan of the children of `/kv`, with their data.
 fn large_page(caller: Caller, consistency: Consistency) -> Read {
     let list = List::of("/kv".parse().expect("valid")).with_data();
     Read { caller, op: ReadOp::Scan { list: Box::new(list), snapshot: None }, consistency }
@@ -307,6 +316,7 @@ fn deferred_reads_of_a_session_keep_their_order_and_precede_its_later_write() {
         let Ok(Outcome::Created { stat, .. }) = cluster.reply(at, write) else { panic!("written") };
         let answered = cluster.outputs[&at].iter().filter_map(|output| match output {
             Output::Read { ticket, zxid, result: Ok(_) } => {
+                // Only a linearizable read may see a later write of its session.
                 assert!(*zxid < stat.czxid || consistency == Consistency::Linearizable);
                 Some(*ticket)
             }
@@ -342,6 +352,7 @@ fn a_write_is_applied_between_the_parts_of_a_page_unless_it_follows_in_the_sessi
     let own = cluster.submit_seq(at, session, 1, create("/kv/own")).expect("taken");
     cluster.drain(at);
     assert!(cluster.answer(at, own).is_some());
+    // The page has neither `/kv/other` nor `/kv/own`, because it shows the state at its start.
     assert_eq!(children(&cluster, page), Some(999));
     assert!(!cluster.node(at).has_more());
 }

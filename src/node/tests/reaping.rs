@@ -3,6 +3,11 @@
 //! To *reap* is to remove such a znode. The leader proposes one batch per tick. A batch has up to
 //! `reaps_max` znodes, and more if clients have recently created more. A due znode may wait for a
 //! renewal interval (10 ticks) before the leader notices it.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `lose` selects the frames to drop. A `plain` request has no session.
 
 use super::*;
 
@@ -69,6 +74,7 @@ fn reaping_keeps_up_with_creation_far_above_reaps_max() {
         assert!(count <= bound, "{count} znodes after {tick} ticks");
     }
     assert!(znodes(&cluster, at) > 3 * ITEMS_PER_TICK * 10, "the items were created");
+    // This is time enough even for batches of only `reaps_max` znodes.
     cluster.run(bound / 4);
     assert_eq!(znodes(&cluster, at), 1);
     assert_eq!(cluster.nodes[&at].status().release, Release::FIRST);
@@ -118,6 +124,7 @@ fn a_backlog_is_reaped_in_bounded_batches_between_client_writes() {
         cluster.write(at, set.clone()).expect("answered without waiting for the backlog");
         assert!(before - znodes(&cluster, at) <= 4);
     }
+    // The root and `/value` remain.
     assert_eq!(znodes(&cluster, at), 2);
 }
 
@@ -133,6 +140,7 @@ fn a_batch_is_not_proposed_again_while_it_is_uncommitted() {
         }
         cluster.run(1);
     }
+    // The next batch stays uncommitted for four ticks, so its znodes still appear to be due.
     cluster.lose = Box::new(|_| true);
     cluster.run(4);
     cluster.lose = Box::new(|_| false);
@@ -148,6 +156,7 @@ fn long_paths_end_a_batch_early() {
         Limits { uncommitted_bytes_max: 8_192, entry_bytes_max: 1_024, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
     let leader = cluster.elect();
+    // A batch ends once it has half of `uncommitted_bytes_max`. Each path has 1,000 bytes.
     for n in 0..20 {
         let path = format!("/{n:0>999}");
         cluster.write(leader, create_op(&path, CreateMode::Ttl(LIFETIME)).into()).expect("created");

@@ -5,6 +5,13 @@
 //! have run that release for the upgrade delay (400 ticks here), or at `Request::FinishUpgrade`.
 //! All nodes run the current code, and only claim an earlier release. A test upgrades a member by
 //! removing it from `Cluster::earlier` (release 0.1) or a similar set, and restarting it.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `settle` delivers the frames in flight without a tick. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use prost::Message as _;
 
@@ -22,6 +29,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
     cluster.settle();
     let data = Bytes::from(entry.encode_to_vec());
     cluster.node(leader).consensus.propose(data).expect("taken");
+    // The proposal has bypassed the node, which must be told that it has outputs.
     cluster.node(leader).drain.is_due = true;
     cluster.run(3);
     cluster.nodes.values().map(|node| node.ended().cloned()).collect()
@@ -38,6 +46,7 @@ fn an_entry_of_a_later_release_names_that_release() {
         needs_release: (2 << 16) | 1,
         ..Default::default()
     };
+    // 0 names no release.
     let unnamed = proto::EntryRecord { needs_release: 0, ..unknown.clone() };
     // An entry that names a release which this member supports does not explain the failure either.
     let own = proto::EntryRecord { needs_release: 1, ..unknown.clone() };
@@ -50,6 +59,7 @@ fn an_entry_of_a_later_release_names_that_release() {
         ..unknown.clone()
     };
     let remedy = format!("release {next} or later, on the same data");
+    // Each case has the entry, the release that the member must name, and the end of its message.
     let cases = [
         (raised, Some(next), &remedy[..]),
         (later, Some(Release { major: 0, minor: 99 }), "release 0.99 or later, on the same data"),
@@ -170,8 +180,8 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     cluster.assert_agreement();
 }
 
-/// The first release could decode neither. It allows 4,096 bytes in a path, including the ten
-/// digits of a sequential znode, and 4,096 operations.
+/// The first release could decode neither long paths nor long transactions. It allows 4,096 bytes
+/// in a path, including the ten digits of a sequential znode, and 4,096 operations.
 #[test]
 fn long_paths_and_long_transactions_wait_for_the_release_that_takes_them() {
     let mut cluster = earlier(3);
@@ -235,6 +245,7 @@ fn elect_first(cluster: &mut Cluster) {
 }
 
 /// Asserts that member 1 refuses the operations of 0.3 and that the refusals leave no trace.
+/// `rules` are those in force, and `held_back_by` lists the members that do not run 0.3 yet.
 fn assert_0_3_is_refused(cluster: &mut Cluster, rules: Release, held_back_by: &[NodeId]) {
     let session = cluster.open_session(id(1), 1, Duration::from_secs(10)).session;
     let state = |cluster: &Cluster| {
@@ -264,7 +275,8 @@ fn assert_0_3_is_refused(cluster: &mut Cluster, rules: Release, held_back_by: &[
     let Some(proto::snapshot_record::Kind::Head(head)) = record.kind else {
         panic!("a snapshot starts with its head");
     };
-    // The snapshot keeps a format that the oldest member can read.
+    // The snapshot keeps a format that the oldest member can read. The pair is the version of that
+    // format, and the minor number of the rules, which the first format leaves at 0.
     let expected = if rules == Release::FIRST { (1, 0) } else { (2, 2) };
     assert_eq!((head.version, head.release), expected);
     cluster.assert_agreement();
@@ -316,6 +328,8 @@ fn the_delay_restarts_when_all_members_reach_a_later_release() {
     cluster.earlier = [id(3)].into();
     [1, 2].into_iter().for_each(|member| cluster.restart(id(member)));
     elect_first(&mut cluster);
+    // Member 3 runs 0.2 for half of the delay, and then the current release. The delay must count
+    // from the second restart.
     cluster.earlier.clear();
     cluster.on_0_2 = [id(3)].into();
     cluster.restart(id(3));

@@ -2,6 +2,12 @@
 //!
 //! Members mark their own transactions as `internal`. Even the superuser cannot change these znodes
 //! otherwise.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout.
+//!
+//! The reserved znodes are `stopping`, `succeeded` and `founded` below `/quorate`. The znodes that
+//! ZooKeeper clients rely on, such as `/zookeeper/config`, can be changed but not deleted.
 
 use super::*;
 use crate::{Identities, Path, Quota};
@@ -49,6 +55,7 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
 fn the_subtree_of_the_members_can_be_deleted_only_while_they_have_nothing_in_it() {
     let mut cluster = Cluster::elected(1);
     cluster.run(3);
+    // Submits a transaction as the superuser, and returns whether it has succeeded.
     let mut run = |txn| {
         let ticket =
             cluster.submit(id(1), Request::Txn { identities: Identities::superuser(), txn });

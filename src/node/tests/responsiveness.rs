@@ -4,6 +4,11 @@
 //! Before a change, the leader checks that the voters which remain can form a quorum. Only
 //! responses after the request count, and only those of voters that lack no entry older than 30
 //! ticks.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session.
 
 use super::*;
 use crate::{node::cluster::fragments::Fragments, wire::Body};
@@ -39,7 +44,8 @@ fn the_responses_since_an_abandoned_change_do_not_confirm_the_quorum_of_the_next
     let (mut cluster, _, followers) = elected(3);
     cluster.submit(followers[1], Request::Remove(followers[1]));
     cluster.settle();
-    // The leader has asked for a retry, which the restart prevents.
+    // The leader has asked the member to repeat its request once the quorum is confirmed, which the
+    // restart prevents.
     cluster.restart(followers[1]);
     cluster.run(25);
     assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
@@ -54,6 +60,7 @@ fn the_response_of_a_voter_that_lags_does_not_confirm_a_quorum() {
         frame.to == lagging && has_entries
     });
     cluster.write(leader, create("/missed")).expect("written");
+    // The entry that `lagging` lacks becomes older than 30 ticks.
     cluster.run(35);
     assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
 }
@@ -101,6 +108,7 @@ fn run_with_slow_disk(
 fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
     let (mut cluster, leader, followers) = elected(3);
     let mut node = cluster.nodes.remove(&leader).expect("it runs");
+    // Returns a request for the first tick of a run.
     let write = |path: &str| (0, plain(create(path)));
     // The leader learns that its disk is always slow. It then allows one write several election
     // timeouts without blocking.
@@ -110,6 +118,7 @@ fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
     // When the change is requested, the leader's own disk has lacked an entry for 35 ticks.
     let requests = [write("/slowest"), (35, Request::Remove(followers[0]))];
     let outputs = run_with_slow_disk(&mut cluster, &mut node, 40, requests.into());
+    // These runs complete the remaining writes, and let the leader apply the change.
     run_with_slow_disk(&mut cluster, &mut node, 7, BTreeMap::new());
     run_with_slow_disk(&mut cluster, &mut node, 7, BTreeMap::new());
     assert!(!node.status().members.contains_key(&followers[0]), "{outputs:?}");
@@ -125,6 +134,7 @@ fn the_activity_of_a_removed_member_is_forgotten() {
 #[test]
 fn a_follower_shows_its_leader_that_it_is_alive_while_a_frame_of_that_leader_arrives() {
     let (mut cluster, leader, followers) = elected(3);
+    // The transport reports that a frame from the leader has begun to arrive.
     cluster.node(followers[0]).partial_frame(leader);
     let now = Now { mono: cluster.now, wall_ms: 0 };
     // The tick is refused because the node has a frame to send.
@@ -142,6 +152,7 @@ fn a_follower_keeps_its_leader_while_the_pieces_of_a_frame_arrive() {
     cluster.nodes.retain(|member, _| *member == follower);
     let mut pieces = Vec::new();
     let frame = Message::new(follower, Bytes::from(vec![0; 16_384]));
+    // Split the frame into pieces of 256 bytes.
     Fragments::new(Some(256), 0).send(frame, &mut pieces);
 
     // One piece arrives in each tick of four election timeouts.

@@ -8,6 +8,15 @@
 //!
 //! Numbers such as 11 and 21 in the calls are store ids, which differ from those of the original
 //! cluster.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
+//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
+//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
+//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
+//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
+//! write's sequence number. The last argument of `attach` is the new epoch. The number passed to
+//! `Watch::of` is the credit.
 
 use super::*;
 use crate::{
@@ -64,6 +73,7 @@ fn a_restored_cluster_never_reuses_identifiers() {
     let there = ["/a", "/b", "/e", "/lost"].map(|path| new.exists(at, path));
     assert_eq!(there, [true, true, false, false]);
     assert_eq!(new.nodes[&at].status().sessions, 0);
+    // Neither session exists in the restored cluster, although the secrets are right.
     for (session, secret) in [(session, 7), (other.session, 8)] {
         let ticket = new.submit(at, attach(session, Secret::from_bytes([secret; 16]), 9));
         new.settle();
@@ -77,6 +87,7 @@ fn a_restored_cluster_never_reuses_identifiers() {
         panic!("made");
     };
     assert!(stat.czxid > lost, "tokens grow");
+    // A member that joins later gets the new lineage too.
     new.join(4);
     let leader = new.elect();
     new.submit(leader, Request::AddLearner(id(4)));
@@ -105,6 +116,8 @@ fn a_watch_resumes_only_in_its_own_history() {
     // The other cluster has the same zxid, so a zxid alone is accepted.
     assert!(two.node(there).watch(resume(None, seen)).is_ok());
     let resume_at = state(&mut two).2;
+    // The second cluster refuses every position in the lineage of the first, or of the original
+    // cluster.
     for (lineage, from) in [(lineage, seen), (before, seen), (before, saved), (lineage, saved)] {
         let refused = two.node(there).watch(resume(Some(lineage), from)).map(drop);
         assert!(
@@ -182,6 +195,7 @@ fn a_restored_cluster_accepts_no_write_before_it_has_a_majority_of_its_voters() 
     let (_, backup, _) = old();
     // `quorate restore` runs the node without knowing the deployment.
     let mut new = restore_alone(&backup, 11, 1, |_, config| config);
+    // Only member 1 knows that the deployment has five voters, of which three are a majority.
     new.configure = |member, config| config.configured_voters(if member == id(1) { 5 } else { 0 });
     new.restart(id(1));
     new.elect();
@@ -247,6 +261,8 @@ fn a_restored_cluster_that_starts_with_enough_voters_is_in_service_without_a_wri
 fn a_restored_cluster_of_numbered_servers_waits_for_all_of_its_voters() {
     let (_, backup, _) = old();
     let mut new = restore_alone(&backup, 11, 1, |_, config| config.configured_voters(3));
+    // A *numbered* server is known by its id modulo this number, and gets a new id with a new
+    // store.
     let id_modulus = std::num::NonZeroU64::new(100);
     let config = Config { id_modulus, addresses_by_number: true, ..new.config(id(1)) };
     let restored = new.disks.get_mut(&id(1)).expect("a disk").open();
@@ -290,10 +306,11 @@ fn an_empty_founder_joins_a_restored_peer_with_the_same_store() {
         restored.abandon_bootstrap();
         assert!(restored.is_joiner());
         disk.local = restored.local;
-        // The unused bootstrap snapshot is still on disk at the second start.
+        // The member must open twice, although its unused bootstrap snapshot is still on disk.
         new.restart(id(member));
         new.restart(id(member));
         new.run(20);
+        // *Applicants* are the empty members that wait to be added.
         assert_eq!(new.nodes[&id(1)].status().applicants, [id(member)].into());
         new.change(id(1), Request::AddLearner(id(member))).expect("added");
         new.run(40);
@@ -335,7 +352,7 @@ fn a_joiner_applies_to_one_cluster_until_that_is_silent() {
     assert!(has_applicant(&both, other));
 }
 
-/// Otherwise both would have two of three voters, and serve.
+/// If the member followed both clusters, each would have two of three voters, and serve.
 #[test]
 fn a_member_that_two_clusters_have_added_follows_only_one() {
     let mut both = two_restored_and_a_joiner(|_, config| config.configured_voters(3));
@@ -354,6 +371,7 @@ fn a_member_that_two_clusters_have_added_follows_only_one() {
         assert_eq!((status.leader, status.lineage), (Some(id(1)), lineage));
         assert!(both.change(id(2), Request::Promote(id(3))).is_err());
         both.write(id(3), create(path)).expect("the first cluster is in service");
+        // The restarted node reuses tickets, so the old replies must not be found.
         both.outputs.values_mut().for_each(Vec::clear);
         both.restart(id(3));
     }

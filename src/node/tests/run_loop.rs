@@ -4,6 +4,10 @@
 //! Each write comes with a *token*, which the caller returns once the write is durable. A write is
 //! *out* until then. A *barrier* is a write, such as that of a new term, during which the node
 //! accepts no input. Most tests drive one node by hand, so that they can leave writes out.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. A `plain` request has no session.
 
 use super::*;
 use crate::wire::Body;
@@ -70,6 +74,7 @@ fn write_out(node: &mut Node) -> (Write, Token) {
 /// Starts a leader's next term, and returns the pending barrier write.
 fn barrier_out(node: &mut Node, disk: &mut Disk) -> (Write, Token) {
     for n in 1.. {
+        // The bootstrap snapshot has term 1, so a higher term is that of the first election.
         let votes = |write: &Write| write.hard_state.is_some_and(|it| it.term > 1);
         if let Some(barrier) = drain_until(node, disk, votes) {
             return barrier;
@@ -130,6 +135,7 @@ fn with_plain_entries_pending_the_node_continues_and_answers_in_order() {
 /// Nothing waits for a local snapshot until the step that installs it.
 #[test]
 fn bytes_of_its_own_snapshot_delay_nothing() {
+    // The chunks of 512 bytes make a snapshot take several ticks.
     let limits = Limits { snapshot_log_bytes: 20_000, ..snapshots::small() };
     let mut disk = Disk::new(1);
     let config = Config::founding(ClusterId::named("test"), id(1), [id(1)])
@@ -161,6 +167,7 @@ fn bytes_of_its_own_snapshot_delay_nothing() {
         }
         tick(&mut node);
     }
+    // `bytes` counts the writes with parts of the snapshot. The other write has the entry.
     let bytes = out.iter().filter(|(write, _)| stages(write)).count();
     assert_eq!((bytes, out.len()), (1, 2), "the entry goes out behind it, and no more of it");
     for (write, token) in out {
@@ -199,6 +206,7 @@ fn a_member_that_is_restarted_again_and_again_shortens_its_log() {
         node.submit(plain(create(&format!("/n{n:0>50}")))).expect("taken");
         drain(&mut node, &mut disk);
     }
+    // No tick has passed since these writes, so no snapshot has begun.
     let before = disk.entries.len();
     for _ in 0..3 {
         node = open(&mut disk);
@@ -224,6 +232,8 @@ fn a_token_out_of_order_ends_the_node() {
     let (_, first) = write_out(&mut node);
     let (_, second) = write_out(&mut node);
     assert_eq!(node.confirm_and_take(second).err(), Some(Misuse::ForeignToken));
+    // The misuse has spent the second token without confirming its write, which counts as dropping
+    // it.
     assert_eq!(node.confirm_and_take(first).err(), None);
     assert!(node.ready().is_some_and(|ready| ready.messages.is_empty() && ready.write.is_none()));
     assert_eq!(node.ended(), Some(&Ended::TokenDropped));
@@ -375,6 +385,7 @@ fn between_two_entries(cluster: &mut Cluster) -> &mut Node {
 #[test]
 fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
     let mut cluster = Cluster::elected(1);
+    // `ready_ahead` may pass a write to its callback before it applies the committed entries.
     let (node, mut early) = (between_two_entries(&mut cluster), None);
     let ready = node.ready_ahead(Some(&mut |it| early = it.write)).expect("an answer");
     let (write, token) = early.expect("it went ahead");

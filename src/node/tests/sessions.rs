@@ -7,6 +7,13 @@
 //! repetition, and gives the same session.
 //!
 //! The names of sequential znodes show how often and in which order writes were applied.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The last
+//! argument of `attach` is the new epoch.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -65,6 +72,7 @@ fn exactly_once_in_order_under_loss_and_crashes() {
         let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;
         // The multiplication spreads the small seeds, and the generator needs a nonzero state.
         let mut random = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        // A third of the frames with forwarded commands are lost.
         cluster.lose = Box::new(move |frame| {
             let state = random.next_u64();
             matches!(frame.body, Body::Forward(_)) && (state >> 32) % 3 == 0
@@ -141,6 +149,7 @@ fn a_refused_number_must_be_submitted_again_before_later_ones() {
         mode: CreateMode::Persistent,
         acl: None,
     };
+    // The 2 MiB exceed the default limit of a payload.
     let refused = cluster.submit_seq(at, session, 1, big.into());
     assert!(matches!(refused, Err(SubmitError::Limit { value: 2_097_152, max: 1_048_575, .. })));
     assert_eq!(
@@ -186,14 +195,15 @@ fn an_applied_write_is_answered_again_by_a_member_with_a_full_disk() {
     assert_eq!(again(4, 3, "/c"), Err(SubmitError::DiskFull));
 }
 
-/// The open request goes to a leader that crashes, and again to the next one. Both entries are
-/// committed.
+/// The open request goes to a leader that crashes. The next leader commits that entry, and also
+/// gets the request again.
 #[test]
 fn a_repeated_open_gives_one_session() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let old = cluster.leader().expect("elected");
-    // The old leader commits, and crashes before any member learns of the commit.
+    // The followers log the request, but their responses are lost, so the old leader crashes before
+    // it knows of a commit.
     let secret = Secret::from_bytes([9; 16]);
     let ticket = cluster.submit(at, open(secret, TTL));
     let replicated = Rc::new(Cell::new(0));
@@ -233,6 +243,7 @@ fn a_repeated_open_elsewhere_ends_the_first_attachment() {
     };
     cluster.submit(first, write(1, "/from-the-first"));
     cluster.drain(first);
+    // The first member does not learn of the move yet.
     cluster.lose = Box::new(move |frame| frame.to == first);
     let again = cluster.open_session(second, 7, TTL);
     assert_eq!((again.session, again.epoch), (session, 2));
@@ -262,6 +273,7 @@ fn a_repeated_open_after_a_restart_is_a_new_attachment() {
     let at = follower(&cluster);
     let opened = cluster.open_session(at, 7, TTL);
     cluster.restart(at);
+    // The restarted node reuses tickets, so the old response must not be found.
     cluster.outputs.insert(at, Vec::new());
     cluster.elect();
     cluster.run(3);
@@ -294,6 +306,7 @@ fn a_later_attachment_fences_off_the_older_one() {
         cluster.submit_seq(first, session, 1, create("/late")),
         Err(SubmitError::NotAttached { session, epoch: 1 })
     );
+    // Epoch 2 is already in use.
     let stale = cluster.submit(first, attach(session, secret, 2));
     let wrong = Secret::from_bytes([6; 16]);
     let forged = cluster.submit(first, attach(session, wrong, 3));
@@ -359,6 +372,7 @@ fn only_the_limit_on_cached_replies_pauses_a_session() {
     let mut cluster = Cluster::with_limits(1, limits);
     let at = cluster.elect();
     let session = cluster.open_session(at, 1, TTL).session;
+    // The root and `/a` reach `nodes_max`.
     cluster.write(at, create("/a")).expect("written");
     let excess = cluster.submit_seq(at, session, 1, create("/b")).expect("taken");
     cluster.settle();

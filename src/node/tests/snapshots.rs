@@ -7,6 +7,13 @@
 //!
 //! Other test files use the fixtures of this one. "Storage rule" refers to docs/design/storage.md,
 //! "Rules".
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The last
+//! argument of `attach` is the new epoch. The number passed to `Watch::of` is the credit.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -83,6 +90,7 @@ fn a_member_behind_the_log_catches_up_by_a_snapshot_in_chunks() {
     cluster.write(leader, create("/after")).expect("written");
     cluster.run(2);
     cluster.assert_agreement();
+    // The installed snapshot must be durable too.
     cluster.restart(lagging);
     cluster.run(5);
     cluster.assert_agreement();
@@ -119,6 +127,7 @@ fn a_snapshot_that_its_follower_has_passed_is_not_offered_again() {
         cluster.write(leader, create(name)).expect("written");
         let node = cluster.node(leader);
         let (index, term) = (node.log.applied, node.consensus.term());
+        // The second call must replace the offer of the first.
         node.offer_snapshot(follower, &SnapshotMeta { index, term, ..SnapshotMeta::default() });
         assert_eq!(node.transfers.outgoing[&follower].id.index, index, "{name}");
     }
@@ -130,6 +139,8 @@ fn a_transfer_survives_losses_and_changes_of_term() {
     let (leader, lagging) = lagging(&mut cluster);
     let other = (1..=3).map(id).find(|&it| it != leader && it != lagging).expect("a third");
     cluster.start(lagging);
+    // `budget` is the number of pulls that may still pass, and `from_zero` counts those that start
+    // at the beginning of a snapshot.
     let budget = Rc::new(Cell::new(3));
     let left = budget.clone();
     let from_zero = Rc::new(Cell::new(0));
@@ -226,6 +237,7 @@ fn reads_and_later_writes_follow_the_events_of_an_installed_snapshot() {
         cluster.tick_all();
     }
     let is_event = |output: &&Output| matches!(output, Output::Events { .. });
+    // Before each response, every watch must have delivered this many transactions.
     for (ticket, transactions) in [(read, 100), (write, 101)] {
         let answer = cluster.answer(at, ticket).expect("answered");
         let earlier = cluster.outputs[&at].iter().take_while(|it| !std::ptr::eq(*it, answer));
@@ -271,7 +283,9 @@ fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
         other => panic!("{other:?}"),
     };
     for watch in watches {
-        // The second one was applied after the snapshot: its own event comes before it, too.
+        // Each pair below has a request, and the zxid up to which all events must precede its
+        // reply. `second` is the first write after the snapshot, so its own event precedes its
+        // reply too.
         let installed = zxid(second).before();
         for (ticket, until) in [(first, installed), (plain, installed), (second, zxid(second))] {
             let late = outputs.iter().rposition(|it| match it {
@@ -303,6 +317,8 @@ fn an_attach_request_is_sent_again_only_if_the_installed_snapshot_lacks_its_epoc
         cluster.submit(leader, overflow_log());
         cluster.settle();
         cluster.lose = Box::new(|_| false);
+        // This is enough for the transfer, and less than the 10 ticks after which the request would
+        // be resent anyway.
         cluster.run(9);
 
         let Some(Output::Session { result, .. }) = cluster.answer(at, ticket) else {
@@ -384,18 +400,20 @@ fn a_local_snapshot_shortens_the_log_and_restores_the_state() {
     cluster.assert_agreement();
 }
 
-/// Otherwise a large state would be rewritten after every few entries.
+/// With a fixed threshold, a large state would be rewritten after every few entries.
 #[test]
 #[ignore = "slow"]
 fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 1, ..small() };
     let mut cluster = Cluster::with_limits(1, limits);
     let only = cluster.elect();
+    // Creates a znode, lets any due snapshot finish, and returns the size of the last snapshot.
     let write = |cluster: &mut Cluster, path: String| {
         cluster.write(only, create(&path)).expect("written");
         cluster.run(60);
         cluster.nodes[&only].log.schedule.snapshot_bytes
     };
+    // Grow the state until its snapshot has 20 kB, far more than `snapshot_log_bytes`.
     let large = (0..1_000).find(|n| write(&mut cluster, format!("/{n:0>200}")) > 20_000);
     let bytes = cluster.nodes[&only].log.schedule.snapshot_bytes;
     cluster.restart(only);
@@ -409,6 +427,7 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
         write(&mut cluster, format!("/n{n:0>50}"));
     }
     assert_eq!(cluster.nodes[&only].log.snapshot_index, before, "5,000 bytes after {large:?}");
+    // The next snapshot follows only after many more of the long paths.
     let more = (0..1_000).find(|n| write(&mut cluster, format!("/m{n:0>200}")) > bytes);
     assert!(cluster.nodes[&only].log.snapshot_index > before && more > Some(40), "{more:?}");
 }
@@ -427,6 +446,7 @@ fn a_snapshot_has_the_digest_of_the_state_at_its_index() {
     let mut snapshots = BTreeSet::new();
     for n in 0..1_000 {
         cluster.write(leader, create(&format!("/n{n}"))).expect("written");
+        // Ticks advance a snapshot, and pass only after every second write.
         cluster.run(3 * (n % 2));
         let node = &cluster.nodes[&member];
         digests.insert(node.log.applied, node.namespace.freeze().digest());

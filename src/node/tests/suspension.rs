@@ -1,9 +1,15 @@
 //! Tests of the only voter while its anchor's record says that it is idle (docs/design/stopping.md,
 //! "Idling"). The test plays the `Member`.
 //!
-//! The `Member` *suspends* the node before it declares the cluster idle. The node then serves
-//! nothing, and lets no other member lead. It may be allowed one *partner*, a second voter, because
-//! two voters have no quorum without it.
+//! The `Member` *suspends* the node before it declares the cluster *idle*, which lets another
+//! instance replace the cluster. The node then serves nothing, and lets no other member lead. It
+//! may be allowed one *partner*, a second voter, because that voter has no quorum without the
+//! suspended one. `suspend` returns the node's final state once it has confirmed the suspension.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `settle` delivers the frames in flight without a tick. A `plain` request has
+//! no session.
 
 use super::*;
 use crate::consensus::OfferId;
@@ -17,11 +23,13 @@ fn only_a_sole_voter_that_has_applied_its_log_confirms_a_suspension() {
 
     let mut cluster = Cluster::elected(1);
     cluster.submit(id(1), plain(create("/last")));
+    // The entry is in the log, but is not applied until its write is confirmed.
     let (write, token) = cluster.node(id(1)).ready().unwrap().write.unwrap();
     assert!(cluster.node(id(1)).suspend().is_none());
     cluster.disks.get_mut(&id(1)).unwrap().persist(&write);
     cluster.node(id(1)).confirm_and_take(token).unwrap();
     cluster.settle();
+    // `is_complete` means that the state has every committed entry.
     assert!(cluster.node(id(1)).suspend().is_some_and(|state| state.is_complete));
     assert!(cluster.exists(id(1), "/last"));
 }
@@ -29,7 +37,8 @@ fn only_a_sole_voter_that_has_applied_its_log_confirms_a_suspension() {
 #[test]
 fn a_suspended_node_serves_nothing_and_allows_no_quorum_without_itself() {
     let mut cluster = Cluster::elected(1);
-    // An open offer in the record lets the partner go on alone later (see `ties`).
+    // The *offer* is a number in the record, here arbitrary, that one of two voters can claim in a
+    // tie-break. It lets the partner go on alone later.
     let offer = RecordedOffer::Open(OfferId::new(7).unwrap());
     cluster.node(id(1)).set_recorded(Recorded { offer, ..Recorded::default() });
     cluster.run(2);
@@ -49,6 +58,7 @@ fn a_suspended_node_serves_nothing_and_allows_no_quorum_without_itself() {
     assert_eq!(cluster.changed(id(1), second), Some(Ok(())));
     assert!(cluster.node(id(1)).status().partner_can_claim);
 
+    // With a third voter, the other two would be a quorum, so this promotion waits.
     let third = cluster.submit(id(1), Request::Promote(id(3)));
     cluster.node(id(1)).transfer_leader(id(2)).unwrap_err();
     cluster.run(10);

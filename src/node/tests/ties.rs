@@ -4,6 +4,15 @@
 //! Each of two voters is the other's *partner*. The anchor's record holds an *offer*, a random
 //! number that the leader *confirms* in the log. A voter that has lost its partner reports a *tie*,
 //! and its `Member` *claims* the offer. The one that *wins* it demotes the other and goes on alone.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
+//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
+//! frames to drop. A `plain` request has no session.
+//!
+//! A voter may claim only an offer that the log has confirmed for its current boot. After the
+//! restart of a partner, the other voter forms no quorum with the new process while the record has
+//! that offer, because the new process could be a copy. `OfferId::MAX` stands for any other offer.
 
 use super::*;
 use crate::{
@@ -80,6 +89,7 @@ fn an_offer_is_confirmed_once_and_healthy_voters_have_no_tie() {
 #[test]
 fn no_offer_is_confirmed_beside_an_earlier_release() {
     let mut cluster = Cluster::new(2);
+    // Member 2 runs release 0.4, and tie-breaks need the rules of 0.8.
     cluster.on_0_4.insert(id(2));
     cluster.restart(id(2));
     cluster.elect();
@@ -89,6 +99,7 @@ fn no_offer_is_confirmed_beside_an_earlier_release() {
 
 #[test]
 fn a_closed_connection_is_a_tie_at_once_and_silence_after_a_second() {
+    // The survivor is the leader, and then the follower.
     for survivor in [0, 1] {
         let (mut cluster, voters) = pair();
         let (survivor, lost) = (voters[survivor], voters[1 - survivor]);
@@ -102,6 +113,8 @@ fn a_closed_connection_is_a_tie_at_once_and_silence_after_a_second() {
         // A partner counts as lost after two election timeouts of silence.
         assert!((18..=22).contains(&ticks), "{ticks}");
         cluster.run(10);
+        // A tie is *new* for an election timeout, in which the node's `Member` hurries to claim the
+        // offer.
         assert!(!cluster.node(survivor).has_new_tie(), "the owner hurries only at first");
 
         win(&mut cluster, survivor);
@@ -145,6 +158,7 @@ fn no_member_counts_on_a_leader_that_cannot_commit_until_there_is_room_again() {
         let leader = cluster.leader().unwrap();
         let mut members = [1, 2, 3].map(id);
         members.sort_by_key(|member| *member != leader);
+        // A leader is *working* unless the member can tell that it cannot commit.
         let working =
             |cluster: &Cluster, at: usize| cluster.nodes[&members[at]].status().working_leader();
         cluster.run(40);
@@ -175,6 +189,7 @@ fn a_restarted_partner_counts_only_after_a_win_or_once_the_offer_is_gone() {
         cluster.restart(restarted);
         cluster.run(2);
         assert_eq!(cluster.node(survivor).status().tie, Some(OFFER));
+        // Nothing commits while the record has the offer, open or won, or has not been read.
         for offer in [RecordedOffer::Open(OFFER), RecordedOffer::Won(OFFER), Default::default()] {
             record(&mut cluster, offer);
             assert_eq!(ticks_until_tie(&mut cluster, restarted), None);
@@ -256,6 +271,7 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
         cluster.run(2);
         record(&mut cluster, RecordedOffer::Open(OFFER));
         let mut commit = cluster.node(id(1)).consensus.last_commit();
+        // A recorded commit that is ahead of all logs shows that they have been rolled back.
         for is_ahead in [false, true] {
             commit.index += u64::from(is_ahead);
             // This makes all voters elect a leader, if they may.

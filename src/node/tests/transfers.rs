@@ -5,6 +5,10 @@
 //! reports that. Raft's snapshot message then *installs* it. The fixtures come from `snapshots`:
 //! the follower `lagging` has caught up once it has `/missed-99`, and a transfer times out after 60
 //! ticks.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -89,6 +93,8 @@ fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_install
     let (leader, lagging) = lagging(&mut cluster);
     let delayed = Rc::new(Cell::new(None));
     let slot = delayed.clone();
+    // `delayed` keeps Raft's snapshot message. The follower's later reports of the staged snapshot
+    // are lost too.
     let mut is_delaying = false;
     // An append overtakes Raft's snapshot message, so the leader sees a rejection and offers again.
     cluster.lose = Box::new(move |frame| match &frame.body {
@@ -121,6 +127,7 @@ fn a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     cluster.start(lagging);
     cluster.run(5);
     assert!(cluster.nodes[&leader].transfers.retained_after().is_some(), "the log is kept for it");
+    // The transfer times out. The follower is stopped afterwards, so that no new transfer begins.
     cluster.run(60);
     cluster.kill(lagging);
     cluster.run(60);
@@ -138,6 +145,7 @@ fn a_finished_transfer_releases_the_log_at_once() {
     assert!(cluster.exists(lagging, "/missed-99"));
     assert_eq!(cluster.nodes[&leader].transfers.retained_after(), None);
     assert!(cluster.nodes[&leader].transfers.outgoing.is_empty());
+    // `garbage` counts the values that nodes have handed out to be dropped on another thread.
     assert!(cluster.garbage > 0, "the frozen state is dropped elsewhere");
 }
 
@@ -221,6 +229,7 @@ fn members_that_differ_from_those_that_were_staged_end_the_node_before_it_instal
         let (leader, lagging, mut message) = staged(&mut cluster);
         let meta = message.snapshot.as_mut().expect("it is one");
         let ids = if is_voter { &mut meta.voters } else { &mut meta.learners };
+        // Raft's message now lists a member that the staged snapshot does not have.
         ids.push(9);
         tell(&mut cluster, leader, lagging, Body::Raft(message));
         cluster.drain(lagging);
@@ -240,11 +249,12 @@ fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     let leader = cluster.elect();
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     fill(&mut cluster, leader, "n", 200);
+    // Advance a local snapshot until its last step, which compacts the log, is queued for the disk.
     let mono = cluster.now;
     for _ in 0..100 {
         cluster.drain(at);
         cluster.node(at).tick(Now { mono, wall_ms: 1 }).expect("drained");
-        // Queue the tick's chunks, without issuing their write.
+        // Queue the tick's chunks, of which there are at most 128, without issuing their write.
         (0..128).for_each(|_| cluster.node(at).continue_snapshot());
         if cluster.nodes[&at].disk.next.compact_to.is_some() {
             break;
@@ -266,7 +276,7 @@ fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     cluster.assert_agreement();
 }
 
-/// Otherwise the log would grow to twice its limit before the next snapshot.
+/// Without a new attempt, the log would grow to twice its limit before the next snapshot.
 #[test]
 #[ignore = "slow"]
 fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer_is_dropped() {
@@ -282,6 +292,7 @@ fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer
         cluster.run(1);
     }
     let before = cluster.nodes[&at].log.snapshot_index;
+    // Offer a snapshot that is ahead of the member, and then send an invalid chunk of it.
     let (index, term) = (cluster.nodes[&at].log.applied + 100, 2);
     tell(&mut cluster, leader, at, Body::SnapshotOffer { index, term });
     assert!(cluster.nodes[&at].transfers.local.is_none(), "it gave way");
@@ -295,6 +306,7 @@ fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer
 
 #[test]
 fn a_lost_offer_and_a_lost_answer_cost_an_election_timeout_each() {
+    // The transfer cannot time out here, so only the retries can complete it.
     let limits = Limits { transfer_ticks_max: 10_000, ..small() };
     let mut cluster = Cluster::with_limits(3, limits);
     cluster.elect();
@@ -310,6 +322,7 @@ fn a_lost_offer_and_a_lost_answer_cost_an_election_timeout_each() {
         }
     });
     cluster.start(lagging);
+    // This covers two election timeouts, and the transfer itself.
     cluster.run(35);
     assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
 }

@@ -4,6 +4,12 @@
 //! The budget has a stage for applying entries and one for the events of watches. A node that runs
 //! out of it can *pause* within an entry. A *switch* is the replacement of the state by a snapshot
 //! or by a peer's copy, which `resume_after_switch` simulates. A *bare* node has no `Host`.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
+//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
+//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
+//! write's sequence number. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::{
@@ -92,6 +98,7 @@ fn a_turn_that_completes_a_paused_entry_ends_before_the_next_one() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
     let before = cluster.node(at).status();
+    // Commit three entries of 20 commands each, without applying them.
     for _ in 0..3 {
         submit_many(&mut cluster, at, 20);
         drain_with(&mut cluster, at, NO_APPLYING);
@@ -142,6 +149,7 @@ fn a_snapshot_replaces_a_paused_entry_and_those_behind_it() {
     settle_with(&mut cluster, at, NO_APPLYING);
     cluster.lose = Box::new(|_| false);
     run_with(&mut cluster, at, NO_APPLYING, 10);
+    // Index 1 is that of the bootstrap snapshot.
     assert!(cluster.node(at).log.snapshot_index > 1, "it has installed a snapshot");
     cluster.write(leader, create("/after")).unwrap();
     assert_eq!(cluster.node(at).ended(), None);
@@ -151,6 +159,9 @@ fn a_snapshot_replaces_a_paused_entry_and_those_behind_it() {
 /// An image would apply the rest of a paused entry to a state that already includes it.
 #[test]
 fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
+    // The members compare their states after four entries. The follower's state is corrupt, so it
+    // is *quarantined* until it has copied that of a peer. The offers of such a copy are lost at
+    // first.
     let limits = Limits { compare_entries_max: 4, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
     let leader = cluster.elect();
@@ -220,6 +231,7 @@ fn a_watch_catches_up_in_steps_whether_or_not_the_history_has_its_events() {
 fn a_bare_node_applies_nothing_while_shared_events_wait_to_be_copied() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
+    // The events of a transaction are shared if it has more than eight changes.
     submit_many(&mut cluster, at, 9);
     cluster.settle();
     cluster.node(at).watch(subtree("/", None)).unwrap();
@@ -236,6 +248,8 @@ fn a_bare_node_applies_nothing_while_shared_events_wait_to_be_copied() {
 
 #[test]
 fn applying_waits_for_the_watches_that_were_current_when_the_state_was_replaced() {
+    // A watch without a position is current, and delays the write. One that replays the history
+    // does not.
     for (from, is_applied) in [(None, false), (Some(Zxid::ZERO), true)] {
         let mut cluster = Cluster::elected(1);
         let at = id(1);
@@ -267,7 +281,8 @@ fn after_the_state_was_replaced_the_replies_of_a_session_wait_for_all_watches() 
     let seq = Seq { session: closing, epoch: 1, seq: 1, acked: 0 };
     let close = cluster.submit(at, Request::CloseSession { seq });
     drain_with(&mut cluster, at, NO_EVENTS);
-    // A closed session has no cached reply from which it could be answered later.
+    // The close is answered at once, because a closed session has no cached reply from which it
+    // could be answered later.
     assert!(cluster.reply(at, close).is_ok());
 
     take_outputs(&mut cluster, at);

@@ -3,6 +3,12 @@
 //! The reads of a session are answered in order, so one that waits *blocks* the later ones. A
 //! *page* is a list or a scan, which takes long to read. The *read floor* is the position that an
 //! earlier node of the same process had reached, and below which local reads must not go.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `open_session` takes a member, the byte of which the secret
+//! consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the write's
+//! sequence number. The last argument of `attach` is the new epoch.
 
 use super::*;
 use crate::{
@@ -52,6 +58,7 @@ fn a_read_that_times_out_lets_the_next_one_of_its_session_start() {
 #[test]
 fn the_blocked_reads_of_a_session_fail_when_it_moves() {
     let (mut cluster, session) = with_session(Limits::default(), TTL);
+    // These transactions never come, so the next read stays blocked.
     read_later(&mut cluster, session, 9);
     let blocked = read_later(&mut cluster, session, 0);
     cluster.submit(AT, attach(session, Secret::from_bytes([1; 16]), 2));
@@ -70,13 +77,15 @@ fn a_session_is_closed_as_soon_as_its_earlier_reads_are_answered() {
     assert!(cluster.reply(AT, write).is_ok(), "other writes do not wait");
     assert!(cluster.answer(AT, close).is_none());
 
+    // This is the second transaction, for which the read is waiting.
     cluster.write(AT, create("/b")).unwrap();
     assert_eq!(result(&cluster, earlier), Some(Ok(ReadOutcome::Barrier)));
     assert!(cluster.reply(AT, close).is_ok());
 }
 
-/// The 30 pages may take 120 ms. That exceeds a third of the time for which requests may queue
-/// under the shorter TTL, which is an eighth of that TTL.
+/// A write waits for its session's earlier pages if reading them at once would take too long. The
+/// 30 pages may take 120 ms. Requests may queue for an eighth of the TTL, and pages may take a
+/// third of that time, which is less than 120 ms only with the TTL of 2 s.
 #[test]
 fn a_write_waits_for_fewer_pages_of_its_session_if_a_ttl_is_short() {
     for (ttl, waits) in [(TTL, false), (Duration::from_secs(2), true)] {

@@ -4,6 +4,14 @@
 //! Each test builds a `FaultRun` with its own seed, and checks one guarantee against the history of
 //! a member. A watch delivers events only while it has *credit*, which a reader returns as it
 //! consumes them.
+//!
+//! The fixture `Cluster` is in `mod.rs`. `run` counts ticks, of which 10 are an election timeout.
+//! `settle` delivers the frames in flight without a tick. `lose` selects the frames to drop. A
+//! `plain` request has no session. The number passed to `Watch::of` is the credit.
+//!
+//! The cluster is that of `snapshots`: three members whose log is so short that a partition causes
+//! a snapshot. The thresholds at the end of each test only ensure that the run has exercised the
+//! guarantee.
 
 use std::{cell::Cell, num::NonZeroU32};
 
@@ -43,6 +51,7 @@ impl Reader {
         cluster.node(at).watch(watch).expect("what it has seen is applied and retained").id
     }
 
+    /// Returns the zxid of the last received transaction or progress notification.
     fn last(&self) -> Zxid {
         Zxid::new(self.delivered.last().map_or(0, |delivered| delivered.0))
     }
@@ -64,6 +73,7 @@ impl Reader {
             })
             .collect();
         self.seen = cluster.outputs[&self.at].len();
+        // A progress notification uses one credit, like an event.
         let taken = new.iter().map(|(_, events)| events.len().max(1) as u32).sum();
         self.delivered.extend(new);
         if cluster.nodes.contains_key(&self.at) && taken > 0 {
@@ -111,6 +121,7 @@ impl FaultRun {
         let arm = |(n, filter): (u64, _)| Reader::new(&mut cluster, id(n % 3 + 1), filter);
         let mut readers: Vec<Reader> = (0..).zip(filters()).map(arm).collect();
         let mut terms = cluster.nodes[&id(1)].status().term;
+        // These count the received snapshots, and the crashes that have led to a later term.
         let (mut installs, mut leaders) = (0, 0);
         for round in 0..12 {
             match round % 4 {
@@ -247,6 +258,8 @@ impl FaultRun {
             mode: CreateMode::Persistent,
             acl: None,
         };
+        // The transactions have one or several events, inside and outside `/a`, so each filter
+        // selects others.
         let txn = match random.below(5) {
             0 => made("/a/s-"),
             1 => made("/other-"),

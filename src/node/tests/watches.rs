@@ -3,6 +3,15 @@
 //! A watch has *credit*, the number of events that it may still deliver. Without credit it *lags*,
 //! and later continues from the member's bounded *history* of changes. It is *compacted* if its
 //! position has left that history. Zxids count the transactions of each test from 1.
+//!
+//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
+//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
+//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
+//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
+//! starts at epoch 1. The last argument of `attach` is the new epoch. The number passed to
+//! `Watch::of` is the credit.
+//!
+//! The number passed to `subtree` is the credit too.
 
 use super::*;
 use crate::flow::Source;
@@ -110,6 +119,7 @@ fn a_session_that_moves_leaves_no_watch_behind() {
     let watch = cluster.node(first).watch(its(session)).expect("armed").id;
     let other = cluster.node(first).watch(subtree("/", None, 100)).expect("armed").id;
     let refused = cluster.node(second).watch(its(session)).map(|_| ());
+    // A watch names no epoch, so the error has 0.
     assert_eq!(refused, Err(SubmitError::NotAttached { session, epoch: 0 }));
     cluster.write(second, create("/before")).expect("written");
     let secret = Secret::from_bytes([5; 16]);
@@ -230,6 +240,7 @@ fn watches_that_catch_up_leave_time_for_ticks() {
         let before = cluster.outputs[&at].len();
         cluster.drain(at);
         let events = cluster.outputs[&at].len() - before;
+        // This bound is far below the 240,000 events of all watches.
         assert!(events <= 65_536, "{events} events in one drain");
         drains += 1;
         cluster.now += TICK;
@@ -285,6 +296,7 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
         kinds: kinds.to_vec(),
         ..Watch::of(filter, 100)
     };
+    // An empty list of kinds selects all of them.
     let (changed, deleted) = (EventKind::DataChanged, EventKind::Deleted);
     let data = once(Filter::Node(path("/a")), &[changed, deleted]);
     let child = once(Filter::Children(path("/a")), &[]);
@@ -314,6 +326,7 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
     let path = path("/a");
     cluster.write(at, Op::DeleteTree { path }.into()).expect("deleted");
     assert_eq!(marks(&cluster, at, child), ["8", "Fired"]);
+    // The events are the deletions of `/a/1`, `/a/2` and `/a`.
     assert_eq!(events(&cluster, at, child).len(), 3);
 }
 

@@ -14,7 +14,7 @@ use crate::{
     recipes::{Action, Failure, Input},
 };
 
-/// Returns a random id for a request.
+/// Returns a random id, which a contender puts into the name of its znode.
 pub(super) fn random_id(rng: &mut XorShift) -> [u8; 16] {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
@@ -64,7 +64,10 @@ impl Model {
 
     /// Applies a transaction of one of the shapes that the recipes submit.
     pub(super) fn apply(&mut self, session: SessionId, txn: &Txn) -> Result<Outcome, OpError> {
-        // In kazoo's layout, both branches end with the same create.
+        // This is the transaction by which a contender joins in the layout of kazoo, a ZooKeeper
+        // client. If the queue's znode is missing, the first two operations create it and the
+        // contender's znode. Otherwise the third creates only the latter. `held` is whether the
+        // guard holds.
         if let [Guard { path, check: Check::Exists(false) }] = txn.guards() {
             let held = !self.nodes.contains_key(path.as_str());
             let ops = Vec::from_iter(txn.ops().cloned());
@@ -76,6 +79,7 @@ impl Model {
             }
             return Ok(Outcome::Txn { held, results });
         }
+        // All other guards check the `czxid` of a znode.
         for (index, Guard { path, check }) in txn.guards().iter().enumerate() {
             let node = self.nodes.get(path.as_str());
             if !matches!(check, Check::Czxid(czxid) if node.is_some_and(|n| n.stat.czxid == *czxid))
@@ -116,6 +120,7 @@ impl Model {
     ) -> Result<Outcome, OpError> {
         let parent = &prefix[..prefix.rfind('/').expect("absolute")];
         let mut name = prefix.to_owned();
+        // The model has no znode for the root, which always exists.
         if !parent.is_empty() {
             let path = parent.parse().expect("a path");
             let parent = self.nodes.get_mut(parent);
@@ -143,6 +148,7 @@ impl Model {
         Ok(Outcome::Created { path, stat })
     }
 
+    /// Deletes the znodes of a session, each with its own zxid.
     pub(super) fn expire(&mut self, session: SessionId) {
         let owned = |node: &Znode| node.stat.owner == Some(session.lease());
         while let Some((path, _)) = self.nodes.iter().find(|(_, node)| owned(node)) {
@@ -153,6 +159,7 @@ impl Model {
         }
     }
 
+    /// Returns the names of the children of `parent`, in the tree as of the zxid `at`.
     pub(super) fn children(&self, at: u64, parent: &Path) -> Result<Vec<String>, OpError> {
         let nodes = &self.history[at as usize];
         if !nodes.contains_key(parent.as_str()) {
@@ -260,14 +267,15 @@ impl Client {
         self.inputs.push_back(input);
     }
 
-    /// Returns a random zxid that is at least `at_least`, and not older than this replica has
-    /// reported.
+    /// Returns a random zxid that is at least `at_least`, and not older than this client's member
+    /// has applied.
     fn stale(&self, model: &Model, rng: &mut XorShift, at_least: Zxid) -> u64 {
         let from = at_least.as_u64().max(self.events_seen as u64);
         from + rng.below(model.zxid - from + 1)
     }
 
-    /// Delivers events up to a randomly advancing point in the history.
+    /// Delivers events up to a randomly advancing point in the history. With faults, one call in 20
+    /// also ends a watch.
     pub(super) fn watch(&mut self, model: &Model, rng: &mut XorShift, faults: Faults) {
         let upto = self.events_seen + rng.below(3) as usize;
         self.events_seen = upto.min(model.events.len()).max(self.events_seen);

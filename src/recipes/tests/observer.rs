@@ -116,6 +116,7 @@ fn an_observer_finds_the_leader_whatever_changes_between_two_pages() {
     const CHANGES: [Option<&str>; 3] = [None, Some("/e/a-latch-"), Some("/e/y-latch-")];
     const STEPS: u32 = 5;
 
+    // With `has_watch`, the observer has already listed the election once, and watches it.
     for has_watch in [false, true] {
         // Each digit of `case`, in base 3, selects the change before one step.
         for case in 0..CHANGES.len().pow(STEPS) {
@@ -135,7 +136,8 @@ fn an_observer_finds_the_leader_whatever_changes_between_two_pages() {
     }
 }
 
-/// Otherwise a listing that takes longer than the interval of the checks would never finish.
+/// The host periodically reads the watched znode, in case an ACL hides its events. If each such
+/// check restarted the listing, one that takes longer than their interval would never finish.
 #[test]
 #[cfg(feature = "driver")]
 fn a_check_of_the_watched_znode_does_not_restart_a_listing() {
@@ -148,6 +150,7 @@ fn a_check_of_the_watched_znode_does_not_restart_a_listing() {
 
     let mut requests = 0;
     while election.observer.leadership().map(|leadership| leadership.token) == former {
+        // `None` reports that the former leader's znode is gone.
         election.observer.check_watched(Zxid::new(election.model.zxid), None);
         election.step();
         requests += 1;

@@ -23,7 +23,8 @@ struct Pair {
     delivered: Vec<Bytes>,
     /// Whether the second channel's frames are consumed.
     is_reading: bool,
-    /// The packets by arrival, each with its receiver.
+    /// The packets in flight, by their time of arrival and their number. Each has the index of its
+    /// receiver in `ends`.
     flying: BTreeMap<(Duration, u64), (usize, Bytes)>,
     /// The number of packets sent so far, which also keeps the keys of `flying` distinct.
     packets: u64,
@@ -31,7 +32,8 @@ struct Pair {
     loss_percent: u64,
     duplicate_percent: u64,
     jitter_us: u64,
-    /// The number of packets of one burst that the link takes.
+    /// The number of packets of one burst that the link takes. It drops the rest, as a short queue
+    /// does.
     burst_max: usize,
 }
 
@@ -74,6 +76,7 @@ impl Pair {
             assert_eq!(self.ends.iter().try_for_each(Channel::check_invariants), Ok(()));
             self.send(1, data);
             self.send(0, acks);
+            // Jump to the next arrival or the sender's next timeout.
             let arrival = self.flying.keys().next().map(|(at, _)| *at);
             let Some(next) = arrival.into_iter().chain(self.ends[0].deadline()).min() else {
                 return;
@@ -141,6 +144,7 @@ fn a_receiver_that_does_not_read_pauses_the_sender_until_it_does() {
     let sent = frames(1_000, |_| 100);
     let mut pair = Pair { is_reading: false, ..Pair::new(&sent) };
     pair.run(5_000 * MILLISECOND);
+    // Each frame is one segment, and `WINDOW` segments may be sent and not yet consumed.
     assert_eq!(pair.unsent.len(), sent.len() - WINDOW);
     pair.is_reading = true;
     // The acknowledgement that reopens the window is lost too.
@@ -161,6 +165,8 @@ fn a_frame_above_the_limit_is_refused_before_it_is_complete() {
 #[test]
 fn packets_survive_encoding_and_damaged_ones_are_ignored() {
     let segment = Segment { number: 9, bytes: "data".into(), ends_frame: true };
+    // This acknowledges all segments below the first number, and the first and the last of the 255
+    // that may follow it.
     let ack = Ack::new(u64::MAX - 300, [u64::MAX - 299, u64::MAX - 45].into_iter());
     for packet in [
         Packet::Open { nonce: 1, bytes_max: 256 },
@@ -190,6 +196,7 @@ fn broken_invariants_are_detected() {
         channel.receive(Ack::default(), Some(segment), Duration::ZERO);
         channel
     };
+    // Each pair has a part of the expected message, and a corruption of the valid channel.
     assert_detected::<Channel>(
         valid,
         Channel::check_invariants,
@@ -239,6 +246,7 @@ fn the_timeout_doubles_up_to_half_a_second() {
     let mut channel = Channel::new(7, LIMIT, 20 * MILLISECOND);
     let mut now = Duration::ZERO;
     send_one(&mut channel, now);
+    // The first timeout is the estimate of 20 ms, plus four times its initial deviation of 10 ms.
     for expected in [60, 120, 240, 480, 500, 500] {
         let deadline = channel.deadline().unwrap();
         assert_eq!(deadline - now, expected * MILLISECOND);
@@ -270,6 +278,7 @@ fn the_timeout_follows_the_round_trip_and_its_variation() {
     };
     // Without variation, the timeout is the round trip and the least margin of 25 ms.
     assert_eq!(timeout_after(&[100]), 125);
+    // The mean is 100 ms, and four times the deviation of about 80 ms is added.
     let varying = timeout_after(&[20, 180]);
     assert!((400..500).contains(&varying), "{varying}");
 }
@@ -283,6 +292,7 @@ fn heavy_loss_halves_the_segments_in_flight_and_they_then_grow_slowly() {
     acknowledge(&mut channel, 16, 80 * MILLISECOND);
     assert_eq!(burst(&mut channel, 80 * MILLISECOND), 32);
 
+    // None of the 32 segments is acknowledged before the timeout.
     let now = channel.deadline().unwrap();
     assert_eq!(burst(&mut channel, now), 16);
     acknowledge(&mut channel, 32, now);

@@ -4,6 +4,8 @@
 //! random for up to 300 ms, so 310 ms is the bound for an undisturbed move, with two steps of the
 //! test. Each dial runs alone for the *stagger* of 250 ms before the next one starts. The *given*
 //! addresses are those of the application, and the others are learned from members.
+//!
+//! The first argument of `Scene::new` and `Scene::connected` is the random seed.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -84,7 +86,8 @@ impl Scene {
         self.members.insert(address.to_owned(), behavior);
     }
 
-    /// Lets the connected member report its state.
+    /// Lets the connected member report its state, with the addresses of the other members. The
+    /// first `voters` of those are voters.
     fn report(&mut self, has_leader: bool, addresses: Vec<String>, voters: usize) {
         let state = MemberState {
             lineage: Lineage::from_bytes([1; 16]),
@@ -204,6 +207,7 @@ fn clients_spread_over_the_voters_and_dial_no_learner() {
         *chosen.entry(scene.dialed.remove(0)).or_default() += 1;
     }
     assert_eq!(Vec::from_iter(chosen.keys()), ["b", "c"]);
+    // An even spread would give each voter 100 clients.
     assert!(chosen.values().all(|clients| *clients > 70), "{chosen:?}");
 }
 
@@ -225,6 +229,8 @@ fn a_member_is_found_among_many_silent_addresses() {
         scene.set("c", Behavior::Serves(1));
         scene.stop_member();
         let time = scene.time_to_connect();
+        // The stagger shrinks to 25 ms once no dial has succeeded for 750 ms, so 32 addresses do
+        // not take 32 full staggers.
         assert!(time <= 2_500, "{time} ms");
     }
 }
@@ -252,11 +258,13 @@ fn a_newer_list_replaces_the_earlier_one_unless_its_member_has_no_leader() {
     scene.report(true, vec!["d".to_owned()], 1);
     scene.run(Duration::from_secs(1));
     scene.stop_member();
-    // This one reports no addresses.
+    // `a` comes back without a leader. Its empty list of addresses must not replace the one with
+    // `d`.
     scene.set("a", Behavior::Leaderless(0));
     scene.run(Duration::from_secs(10));
     assert!(scene.dialed.iter().all(|address| address == "a" || address == "d"));
     scene.set("d", Behavior::Serves(1));
+    // A silent dial of `d` may take its 2 s, and the backoff after it 1 s.
     assert!(scene.time_to_connect() <= 3_100);
 }
 
@@ -268,6 +276,7 @@ fn a_near_member_that_cannot_serve_does_not_keep_the_client_from_a_distant_one()
             scene.set("near", near);
             scene.set("distant", Behavior::Serves(1_200));
             let time = scene.time_to_connect();
+            // This is the distant handshake of 1,200 ms, one stagger, and a margin.
             assert!(time <= 1_600, "{near:?}: {time} ms");
         }
     }
@@ -312,6 +321,7 @@ fn overloaded_members_without_a_leader_are_dialed_one_at_a_time() {
 
 #[test]
 fn broken_invariants_are_detected() {
+    // Each pair has a part of the expected message, and a corruption of the connected scene.
     assert_detected::<Scene>(
         || Scene::connected(1, Vec::new(), 0),
         |scene| scene.dialer.check_invariants(&scene.link),
@@ -334,6 +344,7 @@ fn the_member_in_use_stays_known_although_it_does_not_list_itself() {
     scene.set("b", Behavior::Serves(1));
     scene.stop_member();
     scene.time_to_connect();
+    // The connection to `b` closes too. `b` has reported no addresses, and `a` still refuses.
     let socket = scene.current.take().unwrap();
     scene.established.remove(&socket);
     scene.dialer.failed(socket, &"closed", &mut scene.link, scene.now);
@@ -348,6 +359,7 @@ fn no_more_addresses_are_learned_beyond_a_limit_but_the_known_ones_are_updated()
     assert_eq!(candidates.len(), 1_024);
     let addresses = vec!["member-500".to_owned()];
     candidates.learn(ReportedAddresses { addresses, voters: 1, is_complete: false });
+    // That address is now known as a voter's, so it is dialed first. It has had 0 failures.
     assert_eq!(candidates.dial(Duration::ZERO, 0.0), Some(("member-500".to_owned(), 0)));
 }
 
@@ -388,8 +400,8 @@ fn the_link_gives_a_distant_member_and_the_only_member_more_time() {
             scene.link.reason_to_leave().is_some()
         })
     };
-    // The time is twice that for a ping, which is 500 ms and the dial time, or 3 s without a
-    // choice.
+    // The link waits for twice the timeout of a ping, and that timeout is 500 ms plus the dial
+    // time. If it knows only one member, it waits for 3 s.
     assert_eq!(patience(&["a", "b"], 0), Some(1_000));
     assert_eq!(patience(&["a", "b"], 400), Some(1_800));
     assert_eq!(patience(&["a"], 0), Some(3_000));

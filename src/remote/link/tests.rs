@@ -13,6 +13,10 @@
 //!   500 ms. A *probe* needs a quorum. It is sent every 3 s, and has 3 s.
 //! - The *slack* is the extra time for slow commits: 1.5 times the last measured one.
 //! - The protocol versions 1 to 5 are those of the releases 0.2 to 0.6.
+//! - A *scan* reads many znodes in *pages*. Its first page has no `snapshot`, and the *later* ones
+//!   name that of the first. A window limits the pages in flight.
+//!
+//! The argument of `send` is the size limit of a frame, which these tests never reach.
 
 mod claims;
 mod connection;
@@ -69,6 +73,8 @@ fn nothing_waits_for_a_history_that_is_gone() {
         let mut frame = BytesMut::new();
         ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
         link.receive(frame.freeze()).expect("valid");
+        // A member that is behind the client gets a probe. Its result of 60 shows that the cluster
+        // has not been rolled back.
         answer_probe(&mut link, 60);
         let op = ReadOp::Exists(path("/a"));
         let caller = Caller::world();
@@ -85,13 +91,14 @@ fn nothing_waits_for_a_history_that_is_gone() {
         read.consistency
     };
     assert_eq!(asked_after(1, 50), Consistency::Local);
-    // This member lags.
+    // This member lags, so the read must wait for the zxid that the client has seen.
     assert_eq!(asked_after(1, 40), Consistency::AtLeast(Zxid::new(50)));
+    // Lineage 2 was restored from lineage 1, so zxid 50 no longer counts.
     assert_eq!(asked_after(2, 7), Consistency::Local);
     assert_eq!(asked_after(2, 7), Consistency::AtLeast(Zxid::new(7)));
 }
 
-/// Answers the linearizable read that the link has sent, if any. Returns its other messages.
+/// Answers the pings and probes that the link has sent, at `zxid`. Returns its other messages.
 fn answer_probe(link: &mut Link, zxid: u64) -> Vec<ClientMessage> {
     let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
     let (probes, others): (Vec<_>, Vec<_>) = sent.partition(|message| {
@@ -154,7 +161,10 @@ fn a_client_accepts_only_its_own_lineage_and_its_successors() {
 #[test]
 fn a_successor_without_the_tree_is_followed_only_at_a_given_address() {
     for is_learned in [false, true] {
-        // `inherited` is the number of predecessors from which the cluster has its tree.
+        // `inherited` is the number of predecessors, counted from the newest, from which the
+        // cluster has its tree. It is `None` without automatic recovery. `has_proof` is whether the
+        // cluster has the tree of the client's lineage 1. An address is *learned* if only members
+        // have reported it, and not the application.
         for (inherited, has_proof) in [(None, true), (Some(2), true), (Some(1), false)] {
             let mut link = link();
             assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
@@ -182,6 +192,8 @@ fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
 fn the_name_of_the_cluster_is_checked_at_first_contact() {
     let mut link = link();
     link.expect_cluster(crate::ClusterId::named("orders"));
+    // A member of release 0.2 does not report its cluster's name, so it is accepted only once the
+    // client knows the lineage.
     let of_0_2 = MemberState { cluster: None, ..member("orders", 1, &[]) };
     assert!(contact(&mut link, member("billing", 2, &[])).is_err());
     assert!(contact(&mut link, of_0_2.clone()).is_err());
@@ -241,6 +253,7 @@ fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
 #[test]
 fn the_name_is_sent_once_to_each_member_that_can_decode_it() {
     let mut link = link();
+    // Each case has the member's version of the protocol, and the number of names that it gets.
     for (version, expected) in [(5, 1), (4, 0), (5, 1)] {
         link.connected();
         link.announce_name("web");
@@ -325,7 +338,8 @@ fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
 #[test]
 fn a_silent_member_is_left_early_and_the_next_ones_get_more_time() {
     let mut link = link();
-    // Each timeout doubles the 500 ms of the next ping, up to 3 s.
+    // Each time is the 200 ms of silence and the ping's timeout. That starts at 500 ms, and doubles
+    // with each member, up to 3 s.
     for expected in [700, 1_200, 2_200, 3_200] {
         waiting(&mut link, false);
         assert_eq!(time_to_leave(&mut link, false), expected);
@@ -334,6 +348,8 @@ fn a_silent_member_is_left_early_and_the_next_ones_get_more_time() {
 
 #[test]
 fn a_member_is_not_left_early_if_that_gains_nothing() {
+    // The link stays with a member that answers pings, with one that has a write without a session,
+    // which could not be resent, and with the only member that it knows.
     for (is_alive, is_write, has_choice) in
         [(true, false, true), (false, true, true), (false, false, false)]
     {
@@ -371,6 +387,7 @@ fn a_watch_that_a_stopping_member_has_armed_misses_no_events() {
     let from = Some(Zxid::new(5));
     let watch = Watch { from, ..Watch::of(Filter::Node(path("/a")), 10) };
     let WatchId(number) = link.watch(watch).expect("there is room");
+    // The pending write keeps the link with this member, which then *arms* (registers) the watch.
     tell(&mut link, 0, ServerPayload::State(stopping()));
     let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
     tell(&mut link, number, ServerPayload::Armed { zxid, lineage });
@@ -396,6 +413,7 @@ fn a_one_shot_watch_that_has_fired_is_not_resumed() {
     tell(&mut link, 0, ServerPayload::State(MemberState { zxid, ..member("orders", 1, &[]) }));
     let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
     let sent: Vec<ClientPayload> = sent.map(|message| message.what).collect();
+    // `WindowEnd` is the flow control that every connection starts with.
     assert!(matches!(sent[..], [ClientPayload::WindowEnd(_)]), "{sent:?}");
     let ended = LinkEvent::Output(Output::WatchEnded { watch, cause: WatchEnd::Fired });
     assert_eq!(std::iter::from_fn(|| link.next_event()).last(), Some(ended));
@@ -420,8 +438,10 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
     let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
     tell(&mut link, number, ServerPayload::Attached(attachment));
+    // This is 1.5 times the 2.4 s that the attach has taken.
     assert_eq!(link.liveness.slack(), Duration::from_millis(3_600));
 
+    // Here and below, the keep-alive is of epoch 1, and acknowledges no reply.
     let Ticket(number) = link.keep_alive(session, 1, 0).expect("it is attached");
     tell(&mut link, number, ServerPayload::Renewed);
     assert_eq!(link.liveness.slack(), Duration::ZERO);
@@ -439,6 +459,7 @@ fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session()
             tell(&mut link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
             assert!(link.next_event().is_some());
         }
+        // A stopping member gets at most 2 s to answer.
         assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 2_000 });
         assert_eq!(link.reason_to_leave(), Some("it is stopping"));
     }
@@ -464,6 +485,7 @@ fn a_client_without_a_session_gives_no_extra_time_for_slow_commits() {
     let session = open_session(&mut link, Duration::from_secs(60), Duration::from_millis(1_900));
     link.leave_session(session);
     waiting(&mut link, true);
+    // The probe is sent after 3 s and has 3 s, without slack for the slow opening.
     assert_eq!(time_to_leave(&mut link, true), 6_000);
 }
 
@@ -479,6 +501,7 @@ fn a_close_that_takes_the_number_of_a_refused_write_is_awaited_under_it() {
     link.submit(Request::CloseSession { seq: Seq { session, epoch: 1, seq: 1, acked: 0 } })
         .unwrap();
     assert_eq!(link.check_invariants(), Ok(()), "the handles use the freed number again");
+    // No reply may be acknowledged while the close, with sequence number 1, is awaited.
     assert_eq!(link.acked_max(session), 0);
 }
 
@@ -537,7 +560,9 @@ fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
 }
 
 /// Lets a session write at zxid 50, and moves it to a member that has applied `zxid`. That member
-/// attaches it with `last_seq`, before it answers a linearizable read at zxid 60.
+/// attaches it with `last_seq`, before it answers a linearizable read at zxid 60. Returns the
+/// link's events. A member that is behind zxid 50 is *checked* by that read, because its cluster
+/// may have been rolled back.
 fn move_after_a_write(zxid: u64, last_seq: u64) -> Vec<LinkEvent> {
     let ttl = Duration::from_secs(60);
     let mut link = link();
@@ -602,11 +627,11 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     let found = ServerPayload::Found { zxid: Zxid::ZERO, outcome };
     tell(&mut link, first[0].0, found.clone());
     assert_eq!(sent(&mut link), [later, first[4], first[5]]);
-    // The end of a longer scan does not.
+    // The last page of a longer scan frees its place, but does not widen the window.
     tell(&mut link, later.0, found);
     assert_eq!(sent(&mut link), [first[6]]);
 
-    // Those that are likely to time out make way.
+    // The first pages that have waited for most of the request timeout make way for a new one.
     link.begin_turn(Duration::from_secs(9));
     let fresh = scan(&mut link, None).expect("there is room");
     let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
@@ -615,6 +640,7 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
 
     link.connected();
     tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
+    // After a failover, the window starts with four pages again, the oldest unanswered ones.
     assert!(sent(&mut link).ends_with(&first[1..5]));
 }
 
@@ -631,6 +657,7 @@ fn long_scans_do_not_keep_another_from_beginning() {
     let later = [(); 4].map(|()| scan(&mut link, snapshot));
     let first = scan(&mut link, None);
     assert_eq!(sent(&mut link), later);
+    // A first page passes the later ones once it has waited for an eighth of the request timeout.
     link.begin_turn(Duration::from_secs(2));
     scan(&mut link, snapshot);
     let result = Err(crate::OpError::ScanExpired { zxid: Zxid::ZERO }.into());
@@ -675,6 +702,7 @@ fn the_later_pages_of_a_session_wait_for_the_window_and_its_write_passes_them() 
     let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
     let txn = Op::Get { path: path("/a") }.into();
     let write = link.submit(Request::SessionTxn { seq, txn }).expect("there is room");
+    // The window holds four pages. The first page of a session's scan bypasses it.
     assert_eq!(sent(&mut link), [&later[..4], &[first, write]].concat());
 
     let zxid = Zxid::ZERO;
@@ -701,6 +729,7 @@ fn broken_invariants_are_detected() {
         link.keep_alive(session, 1, 0).expect("it is attached");
         link
     };
+    // Each pair has a part of the expected message, and a corruption of the valid link.
     assert_detected::<Link>(
         valid,
         Link::check_invariants,

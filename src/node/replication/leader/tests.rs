@@ -1,8 +1,14 @@
 //! Tests of `Leadership`, the leader's buffer of commands, keep-alives and elapsed time.
 //!
-//! Most tests use it without a node. The arguments of `take_entry` are the size limit of the entry,
-//! the time, and whether an entry is due even without commands. A follower with 1 MiB of
-//! unacknowledged entries has a full window, so the commands of clients wait for it.
+//! The leader *holds* keep-alives until the next *renewal*, a periodic entry that has them all. To
+//! *pin* a member is to record the id of its store in the log. The *pace* delays the commands of
+//! clients, but not the leader's own, while a follower's window of unacknowledged entries is full.
+//!
+//! Most tests use `Leadership` without a node. The arguments of `take_entry` are the size limit of
+//! the entry, the time, and whether an entry is due even without commands. Those of `Entry::encode`
+//! are the microseconds by which the entry advances the replicated clock, the wall time, and the
+//! commands. `Leadership::begin(0, true)` starts a leader at tick 0 whose state has sessions or
+//! other deadlines.
 
 use testkit::log::LogCapture;
 
@@ -16,17 +22,22 @@ use crate::{
 
 const NOW: Now = Now { mono: Duration::ZERO, wall_ms: 0 };
 const TICK_US: u64 = 50_000;
+/// The default interval between two renewals.
 const RENEWAL_US: u64 = 10 * TICK_US;
 
 fn config() -> Config {
     Config::founding(ClusterId::named("test"), id(1), [id(1), id(2)]).build().unwrap()
 }
 
+/// Lets one tick pass. `committed_in_term` is whether the leader has committed an entry of its
+/// term.
 fn tick(leadership: &mut Leadership, committed_in_term: bool) {
     leadership.elapse(TICK_US, &config());
     leadership.tick(committed_in_term);
 }
 
+/// Returns a keep-alive of one fixed session. The newest has the highest `epoch`, and then the
+/// highest `number`.
 fn keep_alive(epoch: u64, number: u64) -> KeepAlive {
     let session = SessionId::new(1).unwrap();
     KeepAlive { session, lease: None, epoch, number, acked: 0, short_ttl_us: None }
@@ -59,6 +70,7 @@ fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
     let mut leadership = Leadership::default();
     let id = NodeId::new(1).unwrap();
     let config = Config::founding(ClusterId::named("test"), id, [id, slow]).build().unwrap();
+    // Entry 1 has 1 MiB, and `slow` has acknowledged only up to index 0, so its window is full.
     leadership.pace.proposed(1, 1 << 20, now.mono, &config);
     leadership.pace.update([(slow, 0)].into_iter(), now.mono, QueueTime::default());
     leadership.push(Bytes::from_static(b"a write"));
@@ -77,13 +89,17 @@ fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
 fn a_follower_that_forwards_is_awaited_except_by_the_leaders_own_commands() {
     let mut leadership = Leadership::default();
     leadership.pace.update([(id(2), 0)].into_iter(), NOW.mono, QueueTime::default());
-    // By this time the follower would no longer count as having clients, unless it forwards.
+    // The leader waits only for a follower that has clients, which means that it has forwarded a
+    // request in the last 30 s.
     let later = Now { mono: Duration::from_secs(60), wall_ms: 0 };
     leadership.forwarded(id(2), later.mono);
+    // Entry 1 has 1 MiB, and the follower has acknowledged only up to index 0, so its window is
+    // full.
     leadership.pace.proposed(1, 1 << 20, later.mono, &config());
     leadership.pace.update([(id(2), 0)].into_iter(), later.mono, QueueTime::default());
 
-    // This command is in the buffer of clients' commands, so it waits. The pin is the leader's own.
+    // `push` treats any command as that of a client, so this one waits. The pin is the leader's
+    // own.
     leadership.push(Command::AllowShortSessions.encode());
     let store = StoreId::from_bytes([3; 16]);
     leadership.pin(id(3), store);
@@ -95,6 +111,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let slow = if leader == id(1) { id(2) } else { id(1) };
+    // `slow` never gets the large write, which exceeds its window of 128 KiB.
     cluster.lose = Box::new(move |frame| frame.to == slow);
     let large = Op::Set { path: crate::Path::root(), data: vec![0; 200_000].into(), version: None };
     cluster.write(leader, large.into()).unwrap();
@@ -138,12 +155,15 @@ fn a_renewal_has_the_newest_keep_alive_whatever_the_order_of_arrival() {
     for (epoch, number) in [(1, 9), (2, 1), (2, 3), (2, 2), (1, 10)] {
         leadership.hold_keep_alive(keep_alive(epoch, number));
     }
-    // The leader may not have applied the opening of that session yet.
+    // The renewal is due although the state has no deadlines (`false`), because the leader may not
+    // have applied the opening of the session yet.
     assert!(leadership.renewal_due(RENEWAL_US, false));
     leadership.renew(Vec::new());
     assert_eq!(take_commands(&mut leadership, NOW), [Command::KeepAlives(vec![keep_alive(2, 3)])]);
 }
 
+/// After an election, members resend the keep-alives that the previous leader was holding. These
+/// have already waited, so they do not wait for the next renewal.
 #[test]
 fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first_commit() {
     let is_queued_at_once = |leadership: &mut Leadership| {
@@ -152,6 +172,7 @@ fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first
         !take_commands(leadership, NOW).is_empty()
     };
     let mut leadership = Leadership::begin(0, true);
+    // The interval does not begin before the first commit, however many ticks pass.
     for _ in 0..20 {
         tick(&mut leadership, false);
     }
@@ -159,6 +180,7 @@ fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first
     leadership.queue_resent_keep_alives(RENEWAL_US);
     assert!(is_queued_at_once(&mut leadership));
 
+    // The first commit starts the interval of 10 ticks.
     for _ in 0..10 {
         assert!(!is_queued_at_once(&mut leadership));
         tick(&mut leadership, true);
@@ -172,7 +194,9 @@ fn resent_keep_alives_are_queued_once_per_tick_until_an_interval_after_the_first
 fn each_administrative_command_is_proposed_once() {
     let mut leadership = Leadership::default();
     let store = StoreId::from_bytes([2; 16]);
-    // The second round repeats the same calls, which must add nothing.
+    // The first round proposes four commands: the pin, the two of a founding (the release, and a
+    // stand-in for the limits), and the number of voters that a restored cluster waits for. The
+    // second round repeats the calls, which must add nothing.
     for count in [4, 0] {
         leadership.pin(id(2), store);
         leadership.propose_founding(Release::OWN, &Command::AllowShortSessions);

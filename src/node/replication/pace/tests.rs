@@ -1,10 +1,14 @@
 //! Tests of `Pace`, which delays the commands of clients for a follower whose window is full.
 //!
-//! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` unacknowledged bytes. A
-//! follower is *awaited* if commands wait for it, and *close* if it lacks only entries that may
-//! still be on their way. A *backlog* is a lasting queue of commands, which a follower may hold up
-//! for 40 ticks, a fifth of the request timeout. The arguments of `proposed` are the entry's index,
-//! its size and the time.
+//! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` (128 KiB) of
+//! unacknowledged entries. A follower is *awaited* if commands wait for it, and *close* if it lacks
+//! only entries that may still be on their way. It is not awaited if it has *stopped*
+//! acknowledging, or has no clients, which means that it has forwarded nothing for
+//! `CLIENTS_TIMEOUT`.
+//!
+//! A *backlog* is a lasting queue of commands. A follower's *holdup* counts the ticks for which it
+//! has delayed one. After 40 ticks, a fifth of the request timeout of 10 s, the follower is *left
+//! behind*. The arguments of `proposed` are the entry's index, its size and the time.
 
 use super::*;
 use crate::id::ClusterId;
@@ -39,7 +43,8 @@ fn full(now: Duration) -> Pace {
 #[test]
 fn a_full_window_delays_commands_until_it_opens_or_the_least_pace_is_due() {
     let mut pace = full(MS);
-    // At the least pace of 5 Mbit/s, the last entry of 64 KiB takes about 105 ms.
+    // Even a full window lets entries pass at 5 Mbit/s, the *least pace*. At that rate, the last
+    // entry of 64 KiB takes about 105 ms.
     assert_eq!(pace.waits_for(100 * MS), Some(SLOW));
     assert_eq!(pace.waits_for(110 * MS), None);
     acknowledge(&mut pace, 11, 50 * MS);
@@ -49,6 +54,7 @@ fn a_full_window_delays_commands_until_it_opens_or_the_least_pace_is_due() {
 #[test]
 fn a_follower_that_has_stopped_or_has_no_clients_is_not_awaited() {
     let mut pace = full(MS);
+    // After a second without an acknowledgement, the follower counts as stopped.
     pace.proposed(13, 1 << 20, 1_000 * MS, &config());
     acknowledge(&mut pace, 10, 1_000 * MS);
     assert_eq!(pace.waits_for(1_000 * MS), None);
@@ -69,6 +75,8 @@ fn an_entry_of_any_size_delays_the_next_for_at_most_a_tenth_of_the_request_timeo
 
 #[test]
 fn one_large_write_beside_small_ones_is_no_backlog() {
+    // These are the sizes of the waiting batches. A backlog has at least 32 KiB besides its largest
+    // batch.
     assert!(!is_backlog([].into_iter()));
     assert!(!is_backlog([100, 1 << 20, 100].into_iter()));
     assert!(is_backlog([100_000, 100_000].into_iter()));
@@ -87,9 +95,9 @@ struct Loaded {
 }
 
 impl Loaded {
-    /// Runs `ticks`, after each of which the two followers lack these numbers of entries. From 10
-    /// on, a window is full, and from 20 on, a follower is not close. Returns the number of ticks
-    /// at which the backlog has waited.
+    /// Runs `ticks`, after each of which `SLOW` lacks `slow_lag` entries and `OTHER` lacks
+    /// `other_lag`. From a lag of 10 on, a window is full, and from 20 on, a follower is not close.
+    /// Returns the number of ticks at which the backlog has waited.
     fn run(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
         let config = config();
         let mut voters = BTreeSet::from([LEADER]);
@@ -163,6 +171,8 @@ fn the_time_does_not_count_while_no_quorum_would_take_the_backlog() {
 #[test]
 fn followers_that_fall_behind_one_after_another_share_the_time() {
     let mut leader = Loaded { are_followers_learners: true, ..Loaded::steady() };
+    // The followers are learners, so the leader alone is a quorum, and every wait counts as a
+    // holdup. `OTHER` starts to fall behind after `SLOW` has used up most of the 40 ticks.
     let mut waited = leader.lag(30, 12, 0);
     for other_lag in 0..12 {
         waited += leader.run(2, 12, other_lag);
@@ -195,6 +205,8 @@ fn the_window_grows_by_the_bytes_that_the_follower_has_acknowledged() {
 
 #[test]
 fn a_follower_on_a_long_link_may_be_silent_for_longer() {
+    // The follower is silent for 600 ms. That counts as stopped only if its round trip, which entry
+    // 11 measures, is short.
     for (round_trip, awaited) in [(MS, None), (400 * MS, Some(SLOW))] {
         let mut pace = Pace::default();
         acknowledge_ahead(&mut pace, 10, Duration::ZERO);
@@ -221,6 +233,8 @@ fn a_follower_that_acknowledges_an_entry_after_a_reconnect_is_awaited_again() {
 #[test]
 fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
     let mut pace = Pace::default();
+    // The pace forgets entry 11 once `OTHER` has acknowledged it. `SLOW` is first reported
+    // afterwards, and already has that entry.
     pace.proposed(11, 1 << 20, MS, &config());
     pace.update([(OTHER, 11)].into_iter(), MS, QueueTime::default());
     pace.retain(|_| false);
@@ -230,20 +244,22 @@ fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
 
     let mut pace = Pace::default();
     acknowledge(&mut pace, 10, MS);
+    // The follower was current, so a single entry that fills its window delays the next one.
     pace.proposed(11, WINDOW_BYTES_MIN, MS, &config());
     assert_eq!(pace.waits_for(MS), Some(SLOW));
 }
 
 #[test]
 fn a_follower_that_is_catching_up_is_awaited_only_once_it_is_close() {
-    // It lacks entries that the leader has not recorded.
+    // The follower lacks the entries 2 to 10, which are older than all that the pace has recorded.
     let mut pace = Pace::default();
     pace.proposed(11, 1 << 20, MS, &config());
     acknowledge(&mut pace, 1, MS);
     assert_eq!(pace.waits_for(MS), None);
     assert!(!pace.followers[&SLOW].is_close);
 
-    // It is moving again, but lacks entries that were sent long ago.
+    // The follower acknowledges entries again, but lacks some that were sent 2 s ago. It is close
+    // once it lacks only entry 20, which is new.
     let mut pace = Pace::default();
     pace.proposed(11, 100, Duration::ZERO, &config());
     acknowledge(&mut pace, 11, Duration::ZERO);
@@ -268,6 +284,8 @@ fn a_follower_that_lacks_an_entry_for_five_seconds_is_left_behind_and_the_entry_
     for matched in 0..=20 {
         acknowledge(&mut pace, matched.into(), matched * 250 * MS);
     }
+    // The first of the two updates below forgets the 30 entries that are older than 5 s. The second
+    // finds that the follower lacks some of them.
     let now = 5_250 * MS;
     pace.proposed(31, 1 << 20, now, &config());
     acknowledge(&mut pace, 21, now);

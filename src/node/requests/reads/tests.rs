@@ -4,6 +4,11 @@
 //! read needs none. A *flow* is one sender's requests. A read of a session is *blocked* while an
 //! earlier request of that session must be answered first. A linearizable read waits for a *round*,
 //! which confirms an index with the leader.
+//!
+//! The arguments of `next_ready` are the applied index, the applied zxid, whether there is budget,
+//! and the session whose write is about to be applied. The number passed to `pages_before` and
+//! `has_any_before` is the sequence number of a write, and the one passed to `unblock` is that of
+//! the session's last answered write.
 
 use std::{iter, time::Duration};
 
@@ -23,6 +28,7 @@ use crate::{
 };
 
 const SESSION: SessionId = SessionId::new(1).unwrap();
+/// The flow of `SESSION`. The other two are sessionless, of this process and of a remote client.
 const OWN: Flow = Flow::Session(SESSION);
 const PLAIN: Flow = Flow::Sessionless(Source::Local);
 const REMOTE: Flow = Flow::Sessionless(Source::Connection { queue: 1, number: 1 });
@@ -74,6 +80,7 @@ fn waiting_in_every_way() -> Reads {
         (OWN, page(), LATER),
         (OWN, page(), Local),
     ]);
+    // Index 9 is never applied.
     confirm(&mut reads, 9);
     push(&mut reads, 5, PLAIN, SMALL, Linearizable);
     assert!(answer(&mut reads, false).is_empty());
@@ -108,6 +115,7 @@ fn a_read_ends_with_its_node_whatever_it_waits_for() {
 #[test]
 fn the_blocked_reads_of_a_detached_session_no_longer_count() {
     let mut reads = reads([(OWN, SMALL, LATER), (OWN, page(), Local)]);
+    // Only the page is blocked. The first read has started, and remains until it is executed.
     assert_eq!(reads.drain_session(SESSION).len(), 1);
     assert_eq!((reads.len(), reads.pages_before(SESSION, 1)), (1, 0));
 }
@@ -116,6 +124,8 @@ fn the_blocked_reads_of_a_detached_session_no_longer_count() {
 fn unanswered_rounds_do_not_pile_up() {
     let mut reads = reads([]);
     let now = Now { mono: Duration::ZERO, wall_ms: 0 };
+    // No round is ever confirmed. The member begins one every 20 ticks without reads, and forgets
+    // it after 200.
     for tick in 1..=1_000 {
         reads.tick(tick, 200);
         reads.rounds.begin(&Clock { now, tick, last_index: 0, counted_until: now.mono }, false);
@@ -150,6 +160,7 @@ fn a_write_waits_only_for_the_earlier_pages_of_its_session_that_must_not_see_it(
         (OWN, SMALL, Local),
         (PLAIN, page(), Local),
     ]);
+    // The first two count. A linearizable page may see the write.
     assert_eq!(reads.pages_before(SESSION, 1), 2);
 }
 
@@ -157,6 +168,7 @@ fn a_write_waits_only_for_the_earlier_pages_of_its_session_that_must_not_see_it(
 fn a_read_that_waits_for_a_write_precedes_only_the_later_writes() {
     let mut reads = reads([]);
     let read = Read { caller: Caller::Session(SESSION), op: SMALL, consistency: Local };
+    // The read was submitted after the session's write 1, which has not been answered yet.
     let position = SessionPosition { epoch: 1, after_seq: 1, answered: 0 };
     reads.push(Ticket(1), OWN, read, position, 0);
     assert!(!reads.has_any_before(SESSION, 1) && reads.has_any_before(SESSION, 2));
@@ -182,6 +194,7 @@ fn a_paused_page_is_resumed_before_a_write_of_its_session_unless_it_is_lineariza
         let mut reads = reads([(OWN, page(), consistency)]);
         confirm(&mut reads, 0);
         let begun = reads.next_ready(0, Zxid::ZERO, true, None).unwrap();
+        // A page is *paused* if its execution has begun, and is to be continued later.
         reads.pause(begun);
         assert_eq!(reads.of_session(SESSION), 1);
         assert_eq!(reads.resume_before_write(SESSION), is_resumed);
@@ -198,6 +211,8 @@ fn deferred_pages_take_turns_by_flow_and_no_new_page_passes_them() {
 
 #[test]
 fn a_flow_whose_deferred_pages_fill_the_member_leaves_the_reserve_to_others() {
+    // The *reserve* is room beyond the limit, for flows with few pending reads. It counts the
+    // sessionless reads of each flow separately only once they are deferred.
     let limits = Limits { pending_count_max: 4_096, ..Limits::default() };
     let mut reads = reads(vec![(PLAIN, page(), Local); 4_096]);
     assert!(reads.check_room(PLAIN, &limits).is_err());

@@ -94,7 +94,7 @@ fn a_watch_that_has_missed_nothing_outlives_the_history_whatever_happens_to_it()
     for (case, (initial_credit, event, expected)) in cases.into_iter().enumerate() {
         let mut cluster = cluster();
         let id = register(&mut cluster, subtree("/quiet", initial_credit));
-        // Its first drain has no budget for catching up.
+        // The watch's first drain has no budget for catching up.
         cluster.node(AT).drain.budget.close(Stage::Events);
         write(&mut cluster, "/busy", 10);
         event(cluster.node(AT), id);
@@ -120,6 +120,8 @@ fn a_watch_without_credit_lags_only_for_an_event_that_it_would_deliver() {
     write(&mut cluster, "/b", 1);
     assert_eq!(cluster.node(AT).watches.first_without_credit(), Some(id));
     credit(&mut cluster, id, 1);
+    // The watch selects only the creations, of `/a` and `/b`. The ten writes between them are
+    // updates.
     assert_eq!(outputs(&cluster, id), ["1", "12"]);
 }
 
@@ -163,6 +165,7 @@ fn each_watch_reports_progress_one_interval_after_its_last_output_if_there_is_ne
         assert_eq!(outputs(cluster, id), expected);
     };
     write(&mut cluster, "/busy", 1);
+    // Each call runs for some ticks, and lists all outputs of the watch `id` so far.
     run(&mut cluster, 2, &[]);
     run(&mut cluster, 1, &["to 1"]);
     run(&mut cluster, 3, &["to 1"]);
@@ -180,6 +183,9 @@ fn each_watch_reports_progress_one_interval_after_its_last_output_if_there_is_ne
 fn a_watch_leaves_nothing_behind_however_it_ends() {
     let mut cluster = cluster();
     let session = cluster.open_session(AT, 1, Duration::from_secs(10)).session;
+    // `current` misses nothing. The other two lag, and the ten writes push their position out of
+    // the history. Credit then makes `compacted` end, while `lagging` is cancelled before its next
+    // drain.
     let current = register(&mut cluster, Watch { caller: Caller::Session(session), ..periodic(1) });
     let lagging = register(&mut cluster, subtree("/a", 0));
     let compacted = register(&mut cluster, subtree("/a", 0));
@@ -211,6 +217,8 @@ fn each_watch_gets_one_output_for_a_transaction_that_alternates_between_filters(
 #[test]
 fn a_write_counts_as_work_if_many_watches_select_it() {
     let mut cluster = cluster();
+    // The events of up to `FEW_WATCHES` watches count as no work. Each of more watches is charged
+    // like one change.
     let many = 2 * FEW_WATCHES;
     for _ in 0..many {
         register(&mut cluster, Watch::of(Filter::Children(path("/a")), 1));
@@ -235,7 +243,9 @@ fn only_the_events_of_a_superuser_carry_acls() {
     for who in [Identities::none(), Identities::superuser()] {
         register(&mut cluster, Watch { caller: Caller::Plain(who), ..subtree("/a/1", 10) });
     }
-    // A creation, and a change of data, which does not concern the parent.
+    // The first write is a creation, whose event has the parent's ACL (`acl_above`). The second
+    // changes the data, which does not concern the parent. Each has one event for the anonymous
+    // caller, and then one for the superuser.
     write(&mut cluster, "/a/1", 2);
     let has_parent_acl = cluster.outputs[&AT].iter().filter_map(|output| match output {
         Output::Events { events, .. } => Some(events[0].acl_above.is_some()),

@@ -2,6 +2,10 @@
 //!
 //! A *claim* is the znode by which a session holds a lock. After a failover, the link reports no
 //! renewal of the session until the new member has checked the claims that were granted.
+//!
+//! The tests play the member, and `tell` the link its messages. `move_session` and `move_to` fail
+//! over to another member, and confirm the session's attachment there. `armed(5)` registers a watch
+//! at zxid 5, as `establish` does for a new watch, and the argument of `node_watch` is the credit.
 
 use super::{fixtures::*, *};
 use crate::request::{Claim, ClaimStatus};
@@ -24,7 +28,8 @@ fn hold(link: &mut Link, session: SessionId) -> u64 {
     number
 }
 
-/// Returns the state of a member that serves claims as watches.
+/// Returns the state of a member of release 0.5. It does not know claims, so the link watches the
+/// claim's znode instead.
 fn member_of_0_5() -> MemberState {
     MemberState { version: 4, ..member_at(APPLIED) }
 }
@@ -52,6 +57,7 @@ fn a_renewal_is_reported_once_and_only_when_all_claims_are_checked() {
     let (mut link, session) = link_with_session();
     let [released, first, second] = [(); 3].map(|()| hold(&mut link, session));
     move_session(&mut link, session);
+    // The renewal is held back for the three claims. Releasing one leaves two of them unchecked.
     link.disconnected();
     link.unwatch(WatchId(released));
     assert!(!is_renewed(&mut link));
@@ -80,6 +86,7 @@ fn the_rate_limit_of_an_older_member_does_not_hold_back_renewals() {
     let number = hold(&mut link, session);
     move_to(&mut link, session, member_of_0_5());
     assert!(!is_renewed(&mut link));
+    // The member allows one request per second, and refuses the watch that stands for the claim.
     tell(&mut link, number, ServerPayload::Refused(rate_limited(session, 1, SECOND)));
     assert!(is_renewed(&mut link));
 }
@@ -89,6 +96,7 @@ fn requests_do_not_wait_for_a_claim_that_was_catching_up_on_an_older_member() {
     let (mut link, session) = link_with_session();
     let claim = hold(&mut link, session);
     move_to(&mut link, session, member_of_0_5());
+    // The write has sequence number 1, and waits for the claim's watch until the next move.
     let write = session_write(&mut link, session, 1);
     assert_eq!(numbers_of(&move_session(&mut link, session)), [claim, write]);
 }
@@ -97,6 +105,7 @@ fn requests_do_not_wait_for_a_claim_that_was_catching_up_on_an_older_member() {
 fn a_member_that_takes_a_watch_for_a_claim_is_left() {
     let mut link = connected_link();
     let number = establish(&mut link, node_watch(1));
+    // This message is invalid for an ordinary watch, which must resume on the next member.
     tell(&mut link, number, ServerPayload::ClaimRemoved);
     assert!(link.reason_to_leave().is_some());
     assert_eq!(watch_request(&connect(&mut link)).from, Some(Zxid::new(5)));

@@ -2,6 +2,16 @@
 //!
 //! A member that is behind a zxid which the client has seen may only lag, or its cluster may have
 //! been *rolled back* to older data. The link tells the two apart with a probe.
+//!
+//! The tests play the member, and `tell` the link its messages. A member first reports its *state*.
+//! A *ping* is a read that the member answers alone. It is sent after 200 ms of silence, and has
+//! 500 ms. A *probe* needs a quorum. It is sent every 3 s, and has 3 s. `time_to_leave` returns the
+//! milliseconds until the link leaves a member that answers nothing, except pings if its argument
+//! is `true`.
+//!
+//! `connect` fails over to a member at zxid 100, `member_at` takes another zxid, and `see` lets the
+//! client see one. The numbers passed to `write` and `put` are sizes, and that of `node_watch` is
+//! the credit. `establish` registers a watch at zxid 5. The session has the id 7 and the epoch 1.
 
 use super::{fixtures::*, *};
 
@@ -9,8 +19,8 @@ use super::{fixtures::*, *};
 fn a_member_gets_more_time_for_its_state_after_a_recent_timeout() {
     let mut link = link();
     link.begin_turn(100 * SECOND);
-    // Each case has a pause in seconds, and the timeout in milliseconds. That doubles up to 3 s,
-    // and starts over after 30 s.
+    // Each case has a pause in seconds, and the timeout in milliseconds. The timeout doubles up to
+    // 3 s, and starts over after 30 s.
     for (pause, expected) in [(0, 1_000), (0, 2_000), (0, 3_000), (30, 1_000)] {
         link.begin_turn(link.now + pause * SECOND);
         link.connected();
@@ -20,8 +30,8 @@ fn a_member_gets_more_time_for_its_state_after_a_recent_timeout() {
 
 #[test]
 fn a_distant_member_and_the_only_member_get_more_time_for_their_state() {
-    // The time is twice that for a ping, which is 500 ms and the dial time, or 3 s without a
-    // choice.
+    // The link waits for twice the timeout of a ping, and that timeout is 500 ms plus the dial
+    // time. If it knows only one member (no *choice*), it waits for 3 s.
     for (dial_time, has_choice, expected) in [(400, true, 1_800), (0, false, 3_000)] {
         let mut link = link();
         link.set_dial_time(dial_time * MS);
@@ -56,6 +66,7 @@ fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
 fn a_member_that_is_silent_after_a_request_to_attach_is_left_early() {
     let (mut link, _) = link_with_session();
     connect(&mut link);
+    // The ping times out.
     assert_eq!(time_to_leave(&mut link, false), 700);
 }
 
@@ -76,6 +87,7 @@ fn events_and_confirmations_excuse_a_late_response_to_a_probe() {
         for second in 1..20 {
             link.begin_turn(second * SECOND);
             if has_events {
+                // One event, with a new zxid in each second.
                 tell(&mut link, watch, changes(second.into(), 1));
             } else {
                 let Ticket(number) = link.keep_alive(session, 1, 0).unwrap();
@@ -91,7 +103,8 @@ fn events_and_confirmations_excuse_a_late_response_to_a_probe() {
 fn the_delay_before_a_reconnect_doubles_with_each_unusable_member() {
     let mut link = link();
     read(&mut link, Caller::world());
-    // The delay for waiting requests starts at 50 ms, and is at most 300 ms.
+    // While a request is waiting, the delay starts at 50 ms, and is at most 300 ms. The first
+    // member below already doubles it.
     for expected in [100, 200, 300] {
         connect_to(&mut link, MemberState { has_leader: false, ..member_at(0) });
         assert_eq!(link.reconnect_delay_max(), expected * MS);
@@ -103,6 +116,8 @@ fn the_delay_before_a_reconnect_doubles_with_each_unusable_member() {
 #[test]
 fn a_link_ticks_often_only_while_it_waits_for_something() {
     assert_eq!(connected_link().time_until_tick(), SECOND);
+    // The link waits for a member, a write, a new watch, a ping, an attachment, and the retry of a
+    // watch.
     let ways_to_wait: [fn(&mut Link); 6] = [
         |link| link.disconnected(),
         |link| _ = write(link, 1),
@@ -129,7 +144,8 @@ fn a_link_ticks_often_only_while_it_waits_for_something() {
 #[test]
 fn only_a_member_with_a_leader_knows_all_addresses() {
     let leaderless = MemberState { has_leader: false, ..member_at(0) };
-    // The last value is that of `is_complete`, if the addresses are taken at all.
+    // Each case has whether the link was already using the member, the state that the member
+    // reports, and whether its list of addresses counts as complete, if it is taken at all.
     let cases = [
         (false, member_at(0), Some(true)),
         (false, leaderless.clone(), Some(false)),
@@ -240,6 +256,8 @@ fn a_rollback_ends_the_watches_that_have_a_position_and_reloads_the_followers() 
     let mut link = connected_link();
     let established = establish(&mut link, node_watch(10));
     let follower = follow(&mut link, Filter::Node(path("/a")));
+    // The follower is registered at zxid 50, gets its empty content in one chunk, and has caught
+    // up.
     for message in [armed(50), content(50, &[], true), progress(50)] {
         tell(&mut link, follower, message);
     }
@@ -256,5 +274,6 @@ fn a_rollback_ends_the_watches_that_have_a_position_and_reloads_the_followers() 
         ClientPayload::Watch { content, .. } => Some((message.number, content)),
         _ => None,
     });
+    // Only the follower requests the content of its znodes.
     assert_eq!(Vec::from_iter(requested), [(follower, true), (fresh.0, false)]);
 }

@@ -1,7 +1,9 @@
 //! Functions that play the parts of a link's handles and of its member.
 //!
 //! A `u64` that a request returns is its number, which the member's response repeats. The usual
-//! session has the id 7 and the epoch 1, and the usual znode is `/a`.
+//! session has the id 7 and the epoch 1, and the usual znode is `/a`. `tell` delivers a message of
+//! the member with such a number, or with 0 if it answers no request. A *ping* and a *probe* are
+//! the reads by which the link tests its member.
 
 use bytes::Bytes;
 
@@ -49,12 +51,14 @@ pub(super) fn is_renewed(link: &mut Link) -> bool {
     reported(link).iter().any(|event| matches!(event, LinkEvent::Output(Output::Renewed { .. })))
 }
 
-/// Returns the state of a serving member that has applied `zxid`.
+/// Returns the state of a serving member that has applied `zxid`. It has `LINEAGE`, and no
+/// predecessors.
 pub(super) fn member_at(zxid: u64) -> MemberState {
     MemberState { zxid: Zxid::new(zxid), ..member("orders", 1, &[]) }
 }
 
-/// Connects to a member, and returns the messages that it receives, except the end of its window.
+/// Connects to a member, and returns the messages that it receives. The `WindowEnd` of flow
+/// control, which every connection starts with, is left out.
 pub(super) fn connect_to(link: &mut Link, state: MemberState) -> Vec<ClientMessage> {
     link.connected();
     tell(link, 0, ServerPayload::State(state));
@@ -80,6 +84,7 @@ pub(super) fn run_for(link: &mut Link, time: Duration) -> Vec<ClientMessage> {
     while link.now < end {
         link.begin_turn(end.min(link.now + 100 * MS));
         link.tick();
+        // This sends the requests that have waited because of a rate limit.
         link.send_throttled();
         sent.extend(answer_probe(link, APPLIED));
     }
@@ -102,6 +107,7 @@ pub(super) fn session_write(link: &mut Link, session: SessionId, seq: u64) -> u6
     link.submit(Request::SessionTxn { seq, txn: put(1) }).unwrap().0
 }
 
+/// Submits the close of `session`, which takes the sequence number `seq`.
 pub(super) fn close(link: &mut Link, session: SessionId, seq: u64) -> u64 {
     link.submit(Request::CloseSession { seq: Seq { session, epoch: 1, seq, acked: 0 } }).unwrap().0
 }
@@ -138,6 +144,8 @@ pub(super) fn rate_limited(session: SessionId, max: u64, retry_after: Duration) 
     SubmitError::RateLimited { session, what: "requests a second", max, retry_after }
 }
 
+/// Returns the response that attaches a session which has not written yet. The link computes the
+/// deadline itself, so `until` does not matter.
 pub(super) fn attached(session: SessionId, epoch: u64, ttl: Duration) -> ServerPayload {
     let until = Duration::ZERO;
     let attachment = Attachment { session, epoch, ttl, until, last_seq: 0, lineage: LINEAGE };
@@ -149,7 +157,8 @@ pub(super) fn request_session(link: &mut Link, ttl: Duration) -> u64 {
     link.submit(open).unwrap().0
 }
 
-/// Asks for the session of another holder, whose key has `epoch`.
+/// Requests to take over the session of another client, with the secret and the `epoch` of the key
+/// that this client has passed on.
 pub(super) fn take_over(link: &mut Link, session: SessionId, epoch: u64) -> u64 {
     let attach = Request::Attach { session, secret: SECRET, epoch, identities: Identities::none() };
     link.submit(attach).unwrap().0
@@ -211,6 +220,7 @@ pub(super) fn establish(link: &mut Link, watch: Watch) -> u64 {
 
 /// Requests the watch of a follower.
 pub(super) fn follow(link: &mut Link, filter: Filter) -> u64 {
+    // `true` requests the present content of the znodes too.
     let (WatchId(number), _) = Endpoint::arm(link, Watch::of(filter, u32::MAX), true).unwrap();
     number
 }
@@ -241,7 +251,8 @@ pub(super) fn entries(znodes: &[(&str, &[u8])]) -> Vec<ZnodeEntry> {
     }))
 }
 
-/// Returns a chunk of a follower's initial content, from paths and their data.
+/// Returns a chunk of a follower's initial content, from paths and their data. `last` is whether it
+/// is the final chunk.
 pub(super) fn content(zxid: u64, znodes: &[(&str, &[u8])], last: bool) -> ServerPayload {
     ServerPayload::Content { zxid: Zxid::new(zxid), nodes: entries(znodes), last }
 }
@@ -261,7 +272,7 @@ pub(super) fn change(zxid: u64, data: &[u8]) -> Event {
     }
 }
 
-/// Returns a transaction with `count` events.
+/// Returns the message with the `count` events of one transaction.
 pub(super) fn changes(zxid: u64, count: usize) -> ServerPayload {
     ServerPayload::Events { zxid: Zxid::new(zxid), events: vec![change(zxid, b""); count].into() }
 }

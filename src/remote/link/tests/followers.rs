@@ -3,6 +3,12 @@
 //! A *follower* keeps a local copy of znodes. After a failover, the new member *replays* the events
 //! that it has missed, unless they are *compacted*, which means gone from the history. An *edit* is
 //! an event that has only the changed lines of a value, relative to its *base*.
+//!
+//! The tests play the member, and `tell` the link its messages. The first number of `armed`,
+//! `content`, `progress` and `changes` is a zxid. `content` also takes znodes and whether the chunk
+//! is the last, and `changes` a count of events. `connect` fails over to a member at the zxid
+//! `APPLIED`, `see` lets the client see a zxid, and `run_for` returns the requests that the link
+//! sends meanwhile. The numbers passed to `write` and `node_watch` are a size and a credit.
 
 use super::{fixtures::*, *};
 use crate::remote::edits::{Base, EditEncoder};
@@ -10,7 +16,8 @@ use crate::remote::edits::{Base, EditEncoder};
 const COMPACTED: ServerPayload =
     ServerPayload::WatchEnded(WatchEnd::Compacted { resume_at: Zxid::new(9) });
 
-/// Returns a link with a follower that has loaded its content at zxid 5, and the number of that.
+/// Returns a link with a follower that has loaded its content at zxid 5, and the number of the
+/// follower's watch.
 fn following() -> (Link, u64) {
     let mut link = connected_link();
     let number = follow(&mut link, Filter::Children(path("/a")));
@@ -63,6 +70,7 @@ fn a_follower_times_out_only_if_its_load_stalls() {
     for count in 1..=steps.len() {
         let mut link = connected_link();
         let number = follow(&mut link, Filter::Children(path("/a")));
+        // The steps together may take longer than the request timeout of 10 s.
         for step in &steps[..count] {
             run_for(&mut link, 4 * SECOND);
             tell(&mut link, number, step.clone());
@@ -187,6 +195,7 @@ fn a_reload_requests_the_content_once() {
 fn a_follower_that_ends_during_its_reload_does_not_repeat_the_requests_in_flight() {
     let (mut link, number) = following();
     write(&mut link, 1);
+    // A write and an attach are in flight, so the reload waits for them.
     take_over(&mut link, SessionId::new(7).unwrap(), 1);
     all_sent(&mut link);
     link.reload(WatchId(number));

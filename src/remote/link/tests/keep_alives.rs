@@ -2,6 +2,12 @@
 //!
 //! A *move* attaches a session to the next member. The *short TTL* is one below the cluster's
 //! minimum, for a fast takeover, which needs version 4 of the protocol.
+//!
+//! The tests play the member, and `tell` the link its messages. `connect` fails over to the next
+//! member, and `run_for` returns the requests that the link sends meanwhile. The session has the id
+//! 7, the epoch 1 and a `TTL` of 6 s. The last number of `session_write` and `close` is a sequence
+//! number. The *slack* is the extra time that a member gets for slow commits: 1.5 times the last
+//! measured one.
 
 use super::{fixtures::*, *};
 use crate::id::LeaseId;
@@ -102,6 +108,7 @@ fn a_lease_that_the_handles_no_longer_keep_is_not_renewed_after_an_outage() {
         if is_closing {
             close(&mut link, session, 2);
         } else {
+            // The handles have not asked for a keep-alive for longer than the TTL.
             link.begin_turn(link.now + TTL + MS);
         }
         assert_eq!(renewals_after_a_move(&mut link, session), []);
@@ -122,6 +129,7 @@ fn a_refused_keep_alive_is_sent_again_unless_its_lease_has_ended() {
     let events = reported(&mut link);
     assert!(matches!(events[..], [LinkEvent::Output(Output::LeaseEnded { lease: LEASE, .. })]));
     assert_eq!(keep_lease_alive(&mut link, session), Err(no_lease));
+    // The ended lease is neither renewed again nor held against the member.
     assert_eq!(run_for(&mut link, TTL), []);
     assert_eq!(link.reason_to_leave(), None);
 }
@@ -181,7 +189,8 @@ fn a_member_that_does_not_confirm_a_keep_alive_is_left_when_a_move_can_help_most
         (6_000, 100, 3_500, 4_500),
         // The slack ends after two thirds of the lease,
         (6_000, 500, 2_000, 4_000),
-        // but not before the member has had the time for a batch and for its commits,
+        // but not before the member has had 0.6 s for the leader's next batch of renewals, and
+        // twice the time of a commit,
         (6_000, 500, 3_000, 4_600),
         // nor if a move would take too long, or the lease has already ended.
         (6_000, 1_200, 2_000, 6_600),
@@ -257,5 +266,6 @@ fn an_idle_link_ticks_sixteen_times_within_the_shortest_ttl_that_it_keeps() {
     assert_eq!(link.time_until_tick(), 2 * SECOND / 16);
     tell(&mut link, number, ServerPayload::Renewed);
     run_for(&mut link, 3 * SECOND);
+    // The lease no longer counts, because its last keep-alive is older than its TTL.
     assert_eq!(link.time_until_tick(), TTL / 16);
 }

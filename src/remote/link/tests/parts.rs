@@ -1,13 +1,17 @@
 //! Transactions whose events arrive in several messages.
 //!
 //! Each part but the last is a `FirstEvents`, and the last is an `Events`.
+//!
+//! The tests play the member, and `tell` the link its messages. `fail_over` connects to the next
+//! member. The link *leaves* a member that sends nothing for too long.
 
 use super::*;
 use crate::op::{Event, EventKind};
 
 const ZXID: Zxid = Zxid::new(9);
 
-/// Returns a link with an armed watch, and the number of that.
+/// Returns a link with a registered watch, and the watch's number, which the member's messages
+/// repeat.
 fn watching() -> (Link, u64) {
     let mut link = link();
     fail_over(&mut link);
@@ -16,6 +20,7 @@ fn watching() -> (Link, u64) {
     (link, number)
 }
 
+/// Lets the member confirm the registration of the watch.
 fn arm(link: &mut Link, number: u64) {
     let lineage = Lineage::from_bytes([1; 16]);
     tell(link, number, ServerPayload::Armed { zxid: Zxid::ZERO, lineage });
@@ -54,6 +59,8 @@ fn a_transaction_that_is_cut_off_is_delivered_once() {
 #[test]
 fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
     let (mut link, number) = watching();
+    // The member answers no request. Its parts alone keep the client there, until they stop after
+    // 30 s.
     for second in 1..60 {
         link.begin_turn(Duration::from_secs(second));
         if second < 30 {
@@ -74,6 +81,7 @@ fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
 fn a_client_leaves_a_member_that_sends_edits_to_data_that_it_does_not_have() {
     let (mut link, number) = watching();
     let event = Box::new(events("/a").remove(0));
+    // An edited event has only the changed lines of a value, and this watch has no earlier value.
     tell(&mut link, number, ServerPayload::EditedEvent { base: Zxid::ZERO, event });
     assert!(!link.is_up());
     while let Some(event) = link.next_event() {

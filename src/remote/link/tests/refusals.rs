@@ -2,6 +2,12 @@
 //!
 //! After an outage, the *backlog* of a session reaches the member in one burst, and may exceed its
 //! rate limit. The link then *pauses* the session, and sends the requests again at an even *pace*.
+//!
+//! The tests play the member, and `tell` the link its messages. `move_session` fails over to
+//! another member, and `run_for` lets time pass. Both return the requests that the link sends. The
+//! last number of `session_write` and `close` is a sequence number. `rate_limited` takes the
+//! allowed requests per second, and the delay before a retry. The session has a TTL of 6 s, and a
+//! request times out after 10 s.
 
 use super::{fixtures::*, *};
 
@@ -34,6 +40,8 @@ fn a_write_that_has_timed_out_tries_the_other_members_again_after_a_pause() {
     let (mut link, session) = link_with_session();
     let write = session_write(&mut link, session, 1);
     run_for(&mut link, REQUEST_TIMEOUT);
+    // A write that has timed out is never dropped, because it must be applied before the session's
+    // later ones. Each round tries three members.
     for _ in 0..2 {
         for _ in 0..2 {
             refuse(&mut link, write, SubmitError::DiskFull);
@@ -74,7 +82,8 @@ fn a_temporary_refusal_is_reported_unless_the_request_has_waited_in_the_link() {
     }
 }
 
-/// Returns a link whose member has refused a write, while a read is in flight behind that.
+/// Returns a link whose member has refused a write, while a later read is in flight. Also returns
+/// the session, and the numbers of both requests.
 fn paused_session() -> (Link, SessionId, [u64; 2]) {
     let (mut link, session) = link_with_session();
     let write = session_write(&mut link, session, 1);
@@ -116,8 +125,8 @@ fn the_pace_recovers_slowly_after_a_second_refusal() {
     link.disconnected();
     let writes = Vec::from_iter((1..=200).map(|seq| session_write(&mut link, session, seq)));
     let mut in_flight = move_session(&mut link, session);
-    // Each round runs for the pause of 100 ms and almost a second. The first has the named rate,
-    // and the second is an eighth slower.
+    // Each round runs for the pause of 100 ms and almost a second. The first sends at the rate that
+    // the refusal names, 80 per second, and the second is an eighth slower.
     for expected in [80, 70] {
         for number in numbers_of(&in_flight) {
             refuse(&mut link, number, rate_limited(session, 80, 100 * MS));
@@ -147,6 +156,6 @@ fn a_session_is_renewed_while_its_close_waits_behind_a_backlog() {
             }
         }
     }
-    // That is every third of the TTL, until the close has timed out.
+    // The link renews the session after every third of the TTL, until the close has timed out.
     assert_eq!(renewed_at, [2, 4, 6, 8]);
 }

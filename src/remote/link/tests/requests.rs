@@ -1,4 +1,11 @@
 //! The limits, the order and the outcomes of reads and writes.
+//!
+//! The tests play the member, and `tell` the link its messages, each with the number of the request
+//! that it answers. `connect` and `move_session` fail over to the next member. `all_sent`, `sent`
+//! and `numbers` take the link's requests, which then count as sent. The numbers passed to `write`
+//! and `put` are sizes, and the last one of `session_write` and `close` is a sequence number.
+//! `armed`, `changes`, `progress`, `content` and `see` take a zxid first, and `node_watch` a
+//! credit.
 
 use bytes::Bytes;
 
@@ -77,6 +84,7 @@ fn a_request_that_no_member_could_decode_is_refused_at_once() {
 #[test]
 fn the_requests_that_wait_for_a_member_are_bounded_in_number_and_in_size() {
     let small = put(0).bytes();
+    // Each case has the sizes of requests that exactly reach one of the limits.
     let cases =
         [vec![small; PENDING_MAX], vec![PENDING_BYTES_MAX], vec![PENDING_BYTES_MAX - small, small]];
     for sizes in cases {
@@ -145,6 +153,7 @@ fn a_write_of_a_session_that_has_timed_out_is_still_sent_but_reported_only_once(
             answer(&mut link, timed_out);
         } else {
             let cause = Detach::Expired;
+            // The move has raised the epoch to 2.
             tell(&mut link, 0, ServerPayload::Detached { session, epoch: 2, cause });
         }
         assert_eq!(results(&mut link), [(patient, Ok(()))]);
@@ -169,6 +178,8 @@ fn the_end_of_a_session_tells_which_of_its_requests_may_have_had_an_effect() {
         let unknown = Err(RequestError::Unknown(Unknown::SessionEnded));
         let ended = Err(RequestError::Op(OpError::SessionEnded { session }));
         let mut expected = vec![(sent, unknown.clone()), (read, ended.clone())];
+        // After an expiry, the unsent write is known to have failed, and the close has reached its
+        // goal.
         if cause == Some(Detach::Expired) {
             expected.extend([(unsent, ended), (close, Ok(()))]);
         } else {
@@ -230,6 +241,7 @@ fn no_read_is_older_than_a_state_that_the_client_has_seen() {
             tell(link, number, content(9, &[], true));
         },
     ];
+    // Each read must be sent with the higher of its own zxid and 9.
     let at_least = |zxid| Consistency::AtLeast(Zxid::new(zxid));
     for (index, see_zxid_9) in ways_to_see_zxid_9.into_iter().enumerate() {
         let mut link = connected_link();
@@ -272,6 +284,7 @@ fn a_link_is_waited_for_until_each_call_with_a_timeout_has_its_result() {
 fn a_flush_waits_only_for_the_requests_of_sessions_that_a_member_may_answer_in_time() {
     let (mut link, session) = link_with_session();
     write(&mut link, 1);
+    // A link is *flushed* if a process that exits has nothing to wait for.
     assert!(link.is_flushed());
     session_write(&mut link, session, 1);
     assert!(!link.is_flushed());
@@ -304,6 +317,7 @@ fn an_admin_request_starts_over_on_the_next_member_and_reports_its_error() {
 
 #[test]
 fn the_loads_are_requested_only_from_a_member_that_can_decode_the_request() {
+    // Version 4 of the protocol has added the report of the load of a member's clients.
     for (version, is_sent) in [(3, false), (4, true)] {
         let mut link = link();
         link.admin_request(AdminRequest::Loads);
@@ -319,6 +333,7 @@ fn only_the_abandoned_reads_are_forgotten_while_no_member_is_connected() {
     let abandoned_write = write(&mut link, 1);
     read(&mut link, Caller::world());
     let awaited_read = read(&mut link, Caller::world());
+    // A request is *abandoned* if its caller has left. The closure selects those.
     link.forget_abandoned_reads(|ticket| ticket != Ticket(awaited_read));
     let mut sent = numbers_of(&connect(&mut link));
     answer(&mut link, abandoned_write);

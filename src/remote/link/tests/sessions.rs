@@ -5,6 +5,12 @@
 //! that uses the session, and its lower 20 bits count that holder's attempts. A client *takes over*
 //! a session with its *key*. It first checks the key with an attach at epoch 1, which must fail
 //! with `Moved` and so reveals the current epoch.
+//!
+//! The tests play the member, and `tell` the link its messages, each with the number of the request
+//! that it answers. `connect` fails over to the next member, and returns what the link sends to it.
+//! `move_session` also confirms the attachment there. `attach_request` returns the number and the
+//! epoch of such a request. The session has the id 7, and starts at epoch 1. The number passed to
+//! `attached` is an epoch, and that of `take_over` is the epoch of the key.
 
 use super::{fixtures::*, *};
 use crate::{
@@ -38,6 +44,8 @@ fn cause_of_end(link: &mut Link) -> Option<Detach> {
 #[test]
 fn a_session_is_opened_again_only_with_a_new_secret() {
     for is_generated in [true, false] {
+        // The closure supplies the new secret. The link may use it only if the first one was
+        // generated, and not chosen by the application.
         let mut link = Link::new(LinkOptions::DEFAULT, Duration::ZERO, || Some([2; 16]));
         let ticket = Ticket(request_session(&mut link, TTL));
         if is_generated {
@@ -75,6 +83,8 @@ fn each_attempt_to_attach_a_session_has_a_higher_epoch() {
 
 #[test]
 fn a_link_that_meets_its_own_attachment_supersedes_it() {
+    // With `has_caller`, the application has requested the attachment. Otherwise a failover causes
+    // it.
     for has_caller in [false, true] {
         let (mut link, session) = link_with_session();
         if has_caller {
@@ -82,6 +92,8 @@ fn a_link_that_meets_its_own_attachment_supersedes_it() {
             take_over_with_valid_key(&mut link, session, 2);
         }
         let (number, tried) = attach_request(&connect(&mut link));
+        // This epoch has the link's own holder bits, so it is that of an attempt whose response was
+        // lost.
         answer_with_error(&mut link, number, OpError::Moved { session, epoch: tried + 5 });
         let (number, epoch) = attach_request(&all_sent(&mut link));
         assert_eq!(epoch, tried + 6);
@@ -116,6 +128,7 @@ fn a_session_that_has_expired_or_has_another_holder_is_not_taken_back() {
 fn a_link_gives_up_a_session_rather_than_use_an_epoch_of_the_next_holder() {
     let (mut link, session) = link_with_session();
     let (number, _) = attach_request(&connect(&mut link));
+    // This is the holder's last epoch.
     tell(&mut link, number, attached(session, (1 << 20) - 1, TTL));
     assert_eq!(connect(&mut link), []);
     assert_eq!(cause_of_end(&mut link), Some(Detach::Moved));
@@ -123,6 +136,8 @@ fn a_link_gives_up_a_session_rather_than_use_an_epoch_of_the_next_holder() {
 
 #[test]
 fn a_newer_key_takes_back_a_session_that_this_link_has_lost() {
+    // The link leaves the session, learns that it has moved, or fails to take it back with an old
+    // key.
     let ways_to_lose: [fn(&mut Link, SessionId); 3] = [
         |link, session| link.leave_session(session),
         |link, session| detach(link, session, 2, Detach::Moved),

@@ -4,6 +4,10 @@
 //! `node_watch`. A *progress* notice costs one too. `changes(zxid, count)` is a transaction with
 //! `count` events. After a failover, the new member *replays* the missed events, with a credit of
 //! at most 1,024 that shrinks to an eighth with each failed replay.
+//!
+//! The tests play the member, and `tell` the link its messages. `establish` registers a watch at
+//! zxid 5, and `armed`, `progress` and `see` take a zxid. `connect` fails over to a member at the
+//! zxid `APPLIED`, and returns what the link sends to it.
 
 use std::num::NonZeroU32;
 
@@ -41,6 +45,8 @@ fn a_watch_resumes_where_its_last_message_has_left_it() {
 
 #[test]
 fn requests_wait_after_a_failover_until_no_watch_can_deliver_missed_events() {
+    // A watch stops holding back requests once it has caught up, has ended, or has used its credit
+    // of 10.
     let ways_to_catch_up: [fn(&mut Link, u64); 5] = [
         |link, number| tell(link, number, progress(APPLIED)),
         |link, number| link.unwatch(WatchId(number)),
@@ -88,7 +94,8 @@ fn the_member_gets_the_credit_of_the_application_once_half_of_it_is_missing() {
     link.credit(WatchId(number), 3);
     assert_eq!(granted(&mut link), [5]);
 
-    // Of the six that are left, the member lacks three.
+    // The watch ends up with a credit of six, of which the member has three. The other three are
+    // half of it.
     tell(&mut link, number, changes(8, 3));
     link.credit(WatchId(number), 3);
     tell(&mut link, number, changes(9, 4));
@@ -110,6 +117,8 @@ fn only_the_progress_that_the_application_wants_is_reported_and_charged_to_it() 
         tell(&mut link, number, progress(zxid));
     }
     assert_eq!(reported(&mut link), [notice(8), notice(9)]);
+    // The link returns the credit of the unwanted notice itself. The application pays for the other
+    // two.
     assert_eq!(granted(&mut link), [1]);
     assert_eq!(watch_request(&connect(&mut link)).credit, 8);
 
@@ -146,6 +155,7 @@ fn only_consecutive_replays_that_have_begun_count_as_failed() {
     let mut link = connected_link();
     let number = establish(&mut link, node_watch(5_000));
     connect(&mut link);
+    // The first replay fails. The stopping member begins none, so the credit shrinks only once.
     connect_to(&mut link, stopping());
     assert_eq!(watch_request(&connect(&mut link)).credit, 128);
     tell(&mut link, number, armed(APPLIED));
@@ -205,6 +215,7 @@ fn a_refusal_fails_a_new_watch_but_ends_an_established_one_only_if_its_events_ar
     let from = Zxid::new(5);
     let behind = SubmitError::Behind { from, applied: Zxid::ZERO };
     let compacted = SubmitError::Compacted { from, resume_at: Zxid::new(9) };
+    // The session and the rate of this refusal do not matter.
     let limited = rate_limited(SessionId::new(7).unwrap(), 1, MS);
     // Each case has the refusal, the reaction for a new watch, and that for an established one.
     let cases = [

@@ -6,7 +6,9 @@
 //!
 //! A *flow* is one sender's commands. The *window* limits the bytes in flight, and a *backlog* is
 //! more than it holds when idle. A sessionless command is *in doubt* if it was sent to an earlier
-//! leader, which may still log it. `take_plain` stands for the answer to such a command.
+//! leader, which may still log it. `earlier_terms_ended(term)` reports that an entry of `term` was
+//! applied, after which no earlier leader can. `take_plain` stands for the answer to a sessionless
+//! command. The number passed to `take` and `take_retransmits` is the leader's term.
 
 use super::*;
 use crate::{
@@ -20,6 +22,8 @@ use crate::{
     time::Now,
 };
 
+/// A first resend after 10 ticks. No time of an answer has been measured, and no read round
+/// confirmed.
 const RESEND: ResendTiming = ResendTiming {
     first_ticks: 10,
     answer_ticks: 0,
@@ -48,6 +52,7 @@ fn config() -> Config {
 fn attached() -> (PendingCommands, SessionId) {
     let session = SessionId::new(1).expect("valid");
     let mut pending = PendingCommands::default();
+    // The arguments are the epoch, the TTL in microseconds, and the last applied sequence number.
     pending.attach(session, 1, 1_000_000, 0);
     (pending, session)
 }
@@ -162,6 +167,7 @@ fn a_repeat_has_each_command_once_and_one_gap_asks_for_one() {
     for seq in 4..=6 {
         push(&mut pending, session, seq);
     }
+    // A *gap* is a command that was applied before its predecessor, and so had no effect.
     pending.handle_gap(session);
     assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
     // The other commands behind the gap report it too, but the repeat is already on its way.
@@ -215,6 +221,7 @@ fn a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
     for ticket in (1..=30).filter(|&ticket| ticket != 28) {
         tick(&mut pending, 2 * ticket);
         let repeated: Vec<u64> = pending.take_retransmits(1).into_keys().collect();
+        // Frame 28 is overdue once frame 29 has been answered before it.
         assert_eq!(repeated, if ticket == 30 { vec![28] } else { Vec::new() }, "{ticket}");
         pending.take_plain(ticket);
     }
@@ -284,7 +291,8 @@ fn with_unsent_command(latency: u64, age: u64) -> PendingCommands {
 
 #[test]
 fn a_sessionless_command_is_not_sent_if_it_would_time_out_before_its_answer() {
-    // The answer gets twice the last latency, but at most half of the timeout of 200 ticks.
+    // Each case has the latency and the age in ticks, and whether the command is sent. The answer
+    // gets twice the last latency, but at most half of the timeout of 200 ticks.
     let cases = [(20, 159, true), (20, 160, false), (80, 99, true), (80, 100, false)];
     for (latency, age, is_sent) in cases {
         let mut pending = with_unsent_command(latency, age);
@@ -307,6 +315,7 @@ fn a_request_to_attach_passes_a_full_window() {
     let (mut pending, session) = attached();
     send_in_frame(&mut pending, 1, 10, LARGE);
     push_plain(&mut pending, OPENINGS, 20, SMALL);
+    // A request to attach has no sequence number, but belongs to the flow of its session.
     push_plain(&mut pending, Flow::Session(session), 30, SMALL);
     assert_eq!(sent(&mut pending), [30]);
 }
@@ -340,6 +349,8 @@ fn a_session_command_that_times_out_is_reported_once_and_still_sent() {
 /// A session pauses when the cluster's cache of its replies is full, until it acknowledges some.
 #[test]
 fn a_paused_session_resumes_with_its_newest_acknowledgement() {
+    // Returns the sequence number of each command that is sent, and the one up to which that
+    // command acknowledges replies.
     let acknowledgements = |pending: &mut PendingCommands| -> Vec<(u64, u64)> {
         let decode = |command| match Batch(command).next_command() {
             Some(Ok(Command::SessionTxn { seq, acked, .. })) => (seq, acked),
@@ -358,6 +369,7 @@ fn a_paused_session_resumes_with_its_newest_acknowledgement() {
         assert_eq!(acknowledgements(&mut pending), [(1, 0), (2, 0), (3, 0)]);
         answer(&mut pending, session, 1);
 
+        // The keep-alive, in epoch 1, acknowledges reply 1. Command 2 finds the cache full.
         if acknowledges_first {
             pending.keep_alive(session, 1, 1, Duration::ZERO).unwrap();
             pending.pause(session, 2);
@@ -383,7 +395,8 @@ fn a_paused_session_leaves_the_window_to_other_flows() {
 #[test]
 fn a_heavy_command_waits_until_earlier_work_is_applied_or_overdue() {
     let (mut pending, session) = attached();
-    // One such command uses up all the work that may be in flight.
+    // `work` is the estimated time to apply a command. One such command uses up all the work that
+    // may be in flight.
     let work = Duration::from_millis(200);
     for ticket in [10, 20, 30] {
         pending.push_plain(Ticket(ticket), LOCAL, Duration::ZERO, numbered(ticket, SMALL), work);
@@ -392,6 +405,7 @@ fn a_heavy_command_waits_until_earlier_work_is_applied_or_overdue() {
     assert_eq!(sent(&mut pending), [10, 1]);
     pending.take_plain(10);
     assert_eq!(sent(&mut pending), [20]);
+    // Without an answer, the next command is sent after the estimated work and a timeout.
     let patience = work + crate::node::requests::pending::window::IDLE_TIMEOUT;
     let overdue_tick = (0..100).find(|tick| clock(*tick).now.mono >= patience).unwrap();
     tick(&mut pending, overdue_tick - 1);
@@ -446,14 +460,17 @@ fn the_timeout_of_a_command_that_was_sent_with_an_answered_one_counts_from_that_
     sent(&mut pending);
     tick(&mut pending, 5);
     pending.take_plain(10);
+    // The first timeout of 10 ticks counts from the answer at tick 5.
     assert_eq!(first_copies(&mut pending), (15, vec![20, 1]));
 }
 
 #[test]
 fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_one_on_the_link() {
-    // Each copy takes a second on the slowest link.
+    // The 128,000 bytes beyond the window take a second, or 20 ticks, on the slowest link.
     let resent_bytes = WINDOW_BYTES_MIN as usize + 128_000;
-    // The copies were last sent at tick 5, so only a round that began at tick 6 follows them.
+    // Each case has the number of copies, the tick at which the last confirmed read round began,
+    // and the ticks for which the copies may still occupy the link. They were last sent at tick 5,
+    // so only a round that began at tick 6 follows them.
     for (resends, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
         let attempt = Attempt { first_tick: 0, tick: 5, resends, resent_bytes };
         assert_eq!(ResendTiming { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
@@ -501,7 +518,8 @@ fn no_keep_alive_is_sent_for_a_lease_that_has_ended_or_a_session_that_has_moved(
 
 #[test]
 fn the_size_of_the_pending_commands_decides_about_crowding_and_the_reserve() {
-    // A flow may use the reserve of 128 KiB while it holds up to 1 KiB.
+    // A member is *crowded* above half of its limit. The *reserve* is room beyond the limit, here
+    // 128 KiB, which a flow may use while it holds up to 1 KiB.
     let limits = Limits { pending_bytes_max: 1 << 20, ..Limits::default() };
     let mut pending = PendingCommands::default();
     push_plain(&mut pending, LOCAL, 10, 1 << 19);
