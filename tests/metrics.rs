@@ -1,4 +1,7 @@
 //! Tests the metrics that running members publish to the application's exporter.
+//!
+//! The tests share the exporter of the process, so each gives its members ids that no other uses.
+//! These are the second argument of `drivers`, which starts real members.
 
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
@@ -32,6 +35,7 @@ struct Seen {
     values: BTreeMap<Key, f64>,
 }
 
+/// The handle through which one series of an exporter is updated.
 struct Series(Exporter, Key);
 
 impl Exporter {
@@ -46,8 +50,10 @@ impl Exporter {
     }
 
     /// Returns a member's value of a series, given as `name{label=value}` without the member label.
+    /// Returns NaN if there is no such series.
     fn value(&self, member: impl Display, series: &str) -> f64 {
         let seen = self.0.lock().unwrap();
+        // Returns whether the key is this member's, and its series as `name{label=value}`.
         let of = |key: &Key| {
             let labels = key.labels().map(|it| format!("{}={}", it.key(), it.value()));
             let (own, others): (Vec<_>, Vec<_>) = labels.partition(|it| it.starts_with("member="));
@@ -103,6 +109,7 @@ impl Recorder for Exporter {
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
         let series = self.series(key);
+        // This enters the series with a count of 0.
         series.change(|count| count);
         Histogram::from_arc(series)
     }
@@ -156,11 +163,13 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
         let path = format!("/n{n}").parse().unwrap();
         client.create(&path, "data", CreateMode::Persistent).wait().unwrap();
     }
+    // This znode exists, so the write counts as refused.
     client.create(&"/n1".parse().unwrap(), "", CreateMode::Persistent).wait().unwrap_err();
     let answered = |outcome| format!("quorate_requests_total{{kind=write,outcome={outcome}}}");
     exporter.until("the writes are counted", |it| it.value(1, &answered("refused")) == 1.0);
     assert_eq!(exporter.value(1, &answered("ok")), 20.0);
     assert_eq!(exporter.value(2, &answered("ok")), 0.0, "nobody has asked that one");
+    // In contrast, the read of a missing znode counts as `ok`.
     let read = |outcome| format!("quorate_requests_total{{kind=read,outcome={outcome}}}");
     let missing = "/missing".parse().unwrap();
     client.get(&missing, quorate::Consistency::Linearizable).wait().unwrap_err();
@@ -168,6 +177,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
     assert_eq!(exporter.value(1, &read("refused")), 0.0);
     let leader = exporter.leader(1..=3);
     assert_eq!(exporter.value(leader, "quorate_has_leader"), 1.0);
+    // A histogram's value is its number of samples, here at least one for each create.
     assert!(exporter.value(leader, "quorate_commit_seconds") >= 20.0);
     for member in 1..=3 {
         let peer = format!("quorate_peer_connected{{peer={}}}", member % 3 + 1);
@@ -175,6 +185,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
         exporter.until("all are connected", |it| it.value(member, &peer) == 1.0);
         let value = |series: &str| exporter.value(member, series);
         assert!(value("quorate_fsync_seconds") > 0.0 && value("quorate_apply_seconds") > 0.0);
+        // The data of the 20 znodes alone has 80 bytes.
         assert!(value("quorate_log_bytes") > 0.0 && value("quorate_tree_bytes") > 80.0);
         assert!(value("quorate_elections_total") >= 1.0);
         assert_eq!(value("quorate_refusals_total{reason=overloaded}"), 0.0);
@@ -185,6 +196,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
     let before = exporter.value(other, "quorate_elections_total");
     members.remove(leader as usize - 1).stop();
     assert_eq!(exporter.value(leader, "quorate_role{role=leader}"), 0.0, "it was stopped");
+    // A stopped member sets this gauge to NaN, because 0 would look like a lost quorum.
     assert!(exporter.value(leader, "quorate_has_leader").is_nan(), "it triggers no alert");
     exporter.until("an election", |it| it.value(other, "quorate_elections_total") > before);
     exporter.until("its time", |it| it.value(other, "quorate_election_seconds") > 0.0);
@@ -195,6 +207,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
 #[test]
 fn a_refusal_is_counted_under_its_reason() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
+    // A session may make one operation per second, with a burst of one.
     let members = drivers(data.path(), [11], |it| it.session_rate(1, 1));
     let session = members[0].client().open_session(wait::NEVER).wait().unwrap();
     let write = || session.set(&quorate::Path::root(), "", None).wait();
@@ -212,6 +225,7 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     let builder =
         |dir| Member::builder("instances").data(data.path().join(dir)).founders([address]);
     let learner = builder("learner").listen("127.0.0.1:0").start().unwrap();
+    // An instance that has no member id yet publishes under the id `none`.
     exporter.until("it reports waiting", |it| it.value("none", "quorate_waiting") == 1.0);
     assert_eq!(exporter.value("none", "quorate_has_leader"), 0.0);
 
@@ -224,9 +238,11 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     assert!(exporter.value("none", "quorate_has_leader").is_nan());
     assert_eq!(exporter.value("none", "quorate_waiting"), 0.0);
     let voter = founder.client().status().wait().unwrap().id.to_string();
+    // All learners share the label `other`, so their changing ids add no series.
     let connected = "quorate_peer_connected{peer=other}";
     exporter.until("it is a peer", |it| it.value(&voter, connected) == 1.0);
 
+    // A removed instance rejoins under a new id.
     founder.client().remove(old).wait().unwrap();
     exporter.until("it rejoins", |_| joined_id().is_some_and(|id| id != old));
     assert_eq!(exporter.value(old, "quorate_role{role=ended}"), 0.0);
@@ -238,7 +254,8 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     let labels = seen.values.keys().filter(of_founder).flat_map(Key::labels);
     let peers: BTreeSet<_> =
         labels.filter(|it| it.key() == "peer").map(|it| it.value().to_owned()).collect();
-    // Stopping the members publishes, which needs the lock.
+    // The members publish when they stop, so the exporter's lock must be free by then, even if the
+    // assertion fails.
     drop(seen);
     assert_eq!(peers, BTreeSet::from(["other".to_owned()]));
 }
@@ -285,12 +302,14 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
         scheduler.schedule_blocking("/t", schedule, |_, _| drop(scheduler.close())).unwrap_err();
         assert_eq!(recorded("schedule_lateness_seconds", "schedule", "/t"), Some(1.0));
 
+        // Only the first 64 paths of a recipe get their own label. The other six share `other`.
         for order in 0..70 {
             service.with_lock_blocking(format!("/orders/{order}"), |_| ()).unwrap();
         }
         assert_eq!(value("wait_seconds", "lock", "/orders/63"), Some(1.0));
         assert_eq!(value("wait_seconds", "lock", "other"), Some(6.0));
     });
+    // The manual must list each metric that the recipes have described.
     let page = include_str!("../docs/observing.md");
     for (name, (kind, _)) in &exporter.0.lock().unwrap().described {
         assert!(page.contains(&format!("| `{name}` | {kind} |")), "{name}");
@@ -323,10 +342,13 @@ fn alerts_can_see_a_first_loss_and_tell_a_vacant_election_from_a_finished_one() 
     };
     let data = tempfile::tempdir().unwrap();
     let members = drivers(data.path(), [52], |config| config);
+    // A failed job is not restarted during the test, so its election stays vacant.
     let policy = FailurePolicy::restart(|_| {}).delays(wait::NEVER, wait::NEVER);
     let service = Service::with_ttl(members[0].client().clone(), wait::NEVER);
     let service = service.with_failure_policy(policy);
     metrics::with_local_recorder(&exporter, || {
+        // A counter must be published as 0 before its first event, or an alert would see no
+        // increase.
         service.write_lock("/lock").run_blocking(|_| ()).unwrap();
         assert_eq!(total("quorate_recipe_losses_total", "/lock"), Some(0.0));
 
@@ -362,7 +384,8 @@ fn the_manual_lists_every_metric() {
         }
         rows
     };
-    // Only a member with TLS has them. tests/operating checks them.
+    // Only a member with TLS publishes the two gauges of its certificates. tests/operating checks
+    // those.
     const CERTIFICATE_GAUGES: usize = 2;
     let described = || exporter.0.lock().unwrap().described.len();
     exporter.until("each has a series", |_| published().len() + CERTIFICATE_GAUGES >= described());

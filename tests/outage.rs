@@ -2,6 +2,10 @@
 //! during it (docs/design/service.md, "Cancelled calls").
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
+//!
+//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3. A *round*
+//! starts each call of `Service` twice: on new paths, and on paths that all rounds share.
+//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
 
 use std::{
     collections::VecDeque,
@@ -41,9 +45,10 @@ fn an_outage_of_300_s_costs_as_much_as_one_of_30_s() {
     {
         let [short, long] = [30, 300].map(|seconds| measure(outage, seconds));
         println!("{outage:?}: {short:?} after 30 s, and {long:?} after 300 s");
-        // For each round, the longer outage has at least 270 more calls of each kind, so neither
-        // bound has room for one kind that leaves a task or a write behind. The margin grows with
-        // the rate, because a hash table of pending calls may double once as its entries turn over.
+        // For each round per second, the longer outage has at least 270 more calls of each kind. If
+        // one kind left a task or a write behind, it would exceed the margin of 100 KiB per round
+        // or that of 100 writes. The first margin grows with the rate, because a hash table of
+        // pending calls may double once as its entries turn over.
         let margin = rounds_per_second() * (100 << 10);
         assert!(long.retained_bytes <= short.retained_bytes + margin, "{outage:?}");
         assert!(long.writes <= short.writes + 100, "{outage:?}");
@@ -59,6 +64,7 @@ fn measure(outage: Outage, seconds: u64) -> Cost {
         world.start(number);
     }
     world.await_ready();
+    // The survivor is the Raft leader.
     let [survivor, others @ ..] = world.roles();
     let client = match outage {
         Outage::RemoteClientWithoutQuorum => world.start_worker("worker"),
@@ -66,7 +72,7 @@ fn measure(outage: Outage, seconds: u64) -> Cost {
     };
     let service = Service::new(client.clone());
     world.finish(service.with_lock("/first", |_| async {})).expect("the cluster works");
-    // This service has to wait for its first session instead.
+    // The first service has a session when the outage begins. The second has to wait for one.
     let services = [service, Service::new(client)];
 
     outage.begin(&mut world, others);
@@ -80,6 +86,7 @@ fn measure(outage: Outage, seconds: u64) -> Cost {
     for service in &services {
         world.finish(service.with_lock("/shared/lock", |_| async {})).expect("the lock is free");
     }
+    // Any write that a cancelled call has left behind is applied in this time, and counted.
     world.run_for(Duration::from_secs(15));
     Cost { retained_bytes, writes: world.status(survivor).zxid.as_u64() - zxid_before }
 }
@@ -102,8 +109,9 @@ impl Outage {
     }
 }
 
-/// Sends as many writes as a session may have in flight, which cannot be taken back. A busy service
-/// does that within a second, but the low rate of this test would need minutes.
+/// Fills the windows of 1,024 writes and 1,024 lock requests that may be in flight, and that cannot
+/// be taken back. A busy service does that within a second. At the low rate of this test it would
+/// take minutes, and look like a cost that grows with the outage.
 fn fill_windows(world: &mut World, service: &Service) {
     let mut calls = Vec::new();
     for number in 0..1_100 {
@@ -115,6 +123,7 @@ fn fill_windows(world: &mut World, service: &Service) {
 
 /// Starts each call at a steady rate, on new paths and on shared ones, and checks the log.
 fn call_and_cancel(world: &mut World, services: &[Service], seconds: u64, log: &LogCapture) {
+    // Each entry has the calls that were started in one second. Dropping a task cancels its call.
     let mut handlers = VecDeque::<Vec<Task<()>>>::new();
     for second in 1..=seconds {
         let mut started = Vec::new();
@@ -124,7 +133,8 @@ fn call_and_cancel(world: &mut World, services: &[Service], seconds: u64, log: &
             started.extend(all.into_iter().map(|call| world.executor.spawn(call)));
         }
         handlers.push_back(started);
-        // Every other caller leaves after 2 s, and the rest stay long enough to cause a warning.
+        // The calls of every other second are cancelled after 2 s. The rest stay for 12 s, which is
+        // long enough to cause a warning.
         if second % 2 == 0 && handlers.len() > 2 {
             handlers.iter_mut().nth_back(2).expect("there are three").clear();
         }
@@ -133,6 +143,7 @@ fn call_and_cancel(world: &mut World, services: &[Service], seconds: u64, log: &
         }
         world.run_for(SECOND);
 
+        // However many calls wait, the log must have at most 60 warnings a minute.
         if second % 60 == 0 || second == seconds {
             let warnings = log.take_warnings();
             assert!(warnings.len() <= 60, "{} warnings: {:#?}", warnings.len(), &warnings[..60]);

@@ -29,9 +29,12 @@ use fixtures::storage::points::Stride;
 use fixtures::storage::script::Plan;
 use fixtures::storage::{damage, points, script};
 
+/// A single member with many small writes and frequent snapshots.
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };
+/// A follower in a cluster of three.
 const FOLLOWS: Plan = Plan { members: 3, payload_bytes_max: 600, ..ALONE };
+/// A single member with large files, for the tests of damage.
 const LARGE: Plan =
     Plan { members: 1, operations: 500, payload_bytes_max: 4_000, snapshot_log_bytes: 128 << 10 };
 const PARTS: [&str; 3] = ["alone", "follower", "damage"];
@@ -53,6 +56,8 @@ fn main() -> ExitCode {
     }
     if wanted("damage") {
         let script = script::record(LARGE);
+        // The log and the snapshot each get about 64 KiB, so the log has one segment or many. A
+        // `sealed` store has been reopened, after which no part of its log may be truncated.
         for segment_bytes in [68 << 10, 4096] {
             let store = || Store::of(&script, segment_bytes, 64 << 10);
             damage("at rest", &store(), stride, threads);
@@ -104,11 +109,15 @@ fn parse_part(value: &str) -> Result<&'static str, String> {
     part.ok_or_else(|| format!("invalid --only {value:?}: must be one of {}", PARTS.join(", ")))
 }
 
+/// Records `plan`, and replays it on segments of 4 KiB with a crash at every `stride`-th boundary,
+/// and at every boundary of each recovery. An *image* is the disk that a crash leaves.
 fn crash(name: &str, plan: Plan, stride: u64, threads: u64) {
     let script = script::record(plan);
     let look = |run, share, done: &AtomicU64| {
         points::crash(&script, 4096, Stride { run, recovery: 1, share }, done)
     };
+    // A pass with the largest stride only counts the boundaries. Each thread then passes all of
+    // them, and tests its share.
     let all = look(u64::MAX, (0, 1), &AtomicU64::new(0)).boundaries;
     let sum = Mutex::new(points::Report::default());
     shared(name, all * threads, threads, |share, done| {
@@ -121,6 +130,7 @@ fn crash(name: &str, plan: Plan, stride: u64, threads: u64) {
     assert!(sum.images > 0, "no crash was tested at stride {stride}");
 }
 
+/// Corrupts the files of `store`, and then the state in its snapshot, in every `stride`-th way.
 fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
     let (log, snapshot) = store.sizes();
     let name = format!("{log} bytes of log, {snapshot} of snapshot, and the manifest, {when}");
@@ -141,7 +151,8 @@ fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
     }
 }
 
-/// Splits the work across threads, and shows its progress.
+/// Splits the work across threads, and shows its progress. `work` gets its share, as the index of
+/// its thread and the number of threads, and a counter that reaches `all` at the end.
 fn shared(name: &str, all: u64, threads: u64, work: impl Fn((u64, u64), &AtomicU64) + Sync) {
     let (done, over, started) = (AtomicU64::new(0), AtomicBool::new(false), clock());
     println!("{name}");

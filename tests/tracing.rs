@@ -1,4 +1,6 @@
 //! Tests the events that a `tracing` subscriber receives from members that have no logger.
+//!
+//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3.
 
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
@@ -62,6 +64,7 @@ impl Subscriber for Lines {
 impl Lines {
     /// Returns the events since the last call that have at least this severity.
     fn take(&self, level: Level) -> Vec<String> {
+        // In `tracing`, a more severe level compares as smaller.
         let lines = std::mem::take(&mut *self.0.lock().unwrap());
         lines
             .into_iter()
@@ -79,6 +82,7 @@ fn three_members() -> World {
     let network = MemoryNetwork::new();
     for id in numbers() {
         let inbox = Inbox::new();
+        // Each member starts from an empty store with its own id, in its first boot.
         let boot = Boot { counter: 1, nonce: id.as_u64() };
         let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
         let config = Config::founding(ClusterId::named("quiet"), id, numbers()).build().unwrap();
@@ -114,6 +118,7 @@ fn a_healthy_cluster_is_quiet_and_one_without_a_quorum_logs_why() {
         world.run_for(Duration::from_secs(10));
         assert_eq!(lines.take(Level::INFO), [""; 0], "while all is well");
 
+        // This crashes the other two members.
         world.servers.retain(|id, _| *id == first);
         world.run_for(Duration::from_secs(20));
         let warned = lines.take(Level::WARN);
@@ -126,12 +131,14 @@ fn a_healthy_cluster_is_quiet_and_one_without_a_quorum_logs_why() {
 #[test]
 fn connections_are_logged_with_member_peer_and_cause() {
     let lines = Lines::default();
+    // The transports log on their own threads, which a scoped subscriber would not reach.
     tracing::subscriber::set_global_default(lines.clone()).unwrap();
     let bind = |id, cluster| {
         let (id, cluster) = (NodeId::new(id).unwrap(), ClusterId::named(cluster));
         TcpTransport::bind(id, cluster, "127.0.0.1:0", Inbox::new()).unwrap()
     };
     let mut seen = Vec::new();
+    // Waits for one event that contains all of `parts`.
     let mut until = |parts: &[&str]| {
         wait::until_ok("a log record", || {
             seen.extend(lines.take(Level::INFO));

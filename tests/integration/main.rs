@@ -3,7 +3,7 @@
 //! They share one binary, so that they are linked once and wait for their timeouts in parallel. A
 //! test that changes process-wide state needs a binary of its own.
 
-// It needs a shell.
+// These tests need a Unix shell.
 #[cfg(unix)]
 mod benchmarks;
 mod cost;
@@ -11,7 +11,7 @@ mod embedding;
 mod executor;
 mod hidden_paths;
 mod known_bugs;
-// Its cases have Unix paths.
+// The cases of these tests have Unix paths.
 #[cfg(all(unix, feature = "zookeeper"))]
 mod options;
 mod ports;
@@ -23,6 +23,6 @@ mod service;
 mod storage;
 #[cfg(feature = "zookeeper")]
 mod zookeeper_listener;
-// It stops servers with signals.
+// These tests stop servers with signals.
 #[cfg(all(unix, feature = "zookeeper"))]
 mod zookeeper_server;

@@ -9,7 +9,7 @@ mod listen;
 #[path = "../../cli/src/serve/server/values.rs"]
 mod values;
 
-/// The destination of the messages of `listen`.
+/// A stand-in for the module `console` of the programs, to which `listen.rs` logs.
 mod console {
     pub(super) fn log(message: impl std::fmt::Display) {
         eprintln!("{message}");
@@ -100,6 +100,7 @@ fn sizes_and_switches_are_taken_as_they_are_typed() {
 #[test]
 fn a_server_waits_for_its_own_name() {
     let (asked, here) = (Cell::new(0), SocketAddr::from(([127, 0, 0, 1], 7001)));
+    // The first lookup fails, the second gives the old pod's address, and the third this one's.
     let look_up = |_: &str| match asked.replace(asked.get() + 1) {
         0 => Err(io::Error::other("it is not known")),
         1 => Ok(vec![SocketAddr::from(([192, 0, 2, 1], 7001))]),
@@ -121,6 +122,7 @@ fn a_server_waits_for_its_own_name() {
     let away = |_: &[_]| Err::<(), _>(io::ErrorKind::AddrNotAvailable.into());
     let refused = listen::listen(("--peer", "192.0.2.1:1"), &stop, listen::look_up, away);
     assert!(refused.is_err_and(|it| it.starts_with("--peer 192.0.2.1:1: ")));
+    // A server that has been told to stop fails, although its address could be bound.
     let stop = AtomicBool::new(true);
     assert!(listen::listen(("--peer", "pod-1:7001"), &stop, look_up, bind).is_err());
 }
@@ -141,6 +143,7 @@ fn programs_say_what_is_wrong_and_what_helps() {
         assert_eq!(ended.status.code(), Some(1), "{options:?}");
         String::from_utf8(ended.stderr).expect("text")
     };
+    // Each case has the options, and a part of the error that they must cause.
     for (options, part) in [
         (&["--peers", "1=127.0.0.1:1, 2=127.0.0.1"][..], "--peers: `2=127.0.0.1` is no member"),
         (&["--peers", ""], "--peers: "),
@@ -155,14 +158,16 @@ fn programs_say_what_is_wrong_and_what_helps() {
         let said = says(options);
         assert!(said.starts_with("error: ") && said.contains(part), "{options:?}: {said}");
     }
-    // The same holds for an error of the library. To get one, let server 1 create its store, and
-    // then start server 2 on it.
+    // An error of the library is also printed with `Display`, and so without the name of its
+    // variant, `OtherNode`. To get one, let server 1 create its store, and then start server 2 on
+    // it.
     let serves = Command::new(&server)
         .args(["--id", "1", "--client", "127.0.0.1:0", "--data", folder])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn();
     let mut serves = serves.expect("it starts");
+    // The server prints its first line once it has created its store.
     let mut said = [0; 8];
     let read = io::Read::read_exact(serves.stdout.as_mut().expect("piped"), &mut said);
     serves.kill().expect("its own child");

@@ -7,6 +7,8 @@
 //! The members are bare `Node`s with a `Wal` each, on virtual time. A *step* is one attempt to
 //! drain a node. The power fails after a random number of steps, so it can fail between any two
 //! outputs. Each seed goes through five rounds of a start, a check, writes and a power cut.
+//!
+//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -24,13 +26,15 @@ use quorate::{
 };
 use testkit::{length, random::XorShift};
 
-/// The number of ticks after startup from which a member spreads a snapshot over time.
+/// The number of ticks after its start during which a member writes a snapshot all at once. Later,
+/// it spreads a snapshot over several ticks.
 const OPENING_TICKS: u64 = 100;
 
 struct Member {
     fs: MemoryFs,
     running: Option<(Node, Wal)>,
-    /// Pending writes, oldest first.
+    /// The writes that are not yet durable, oldest first, each with the token that reports it to
+    /// the node.
     out: VecDeque<(Write, Token)>,
 }
 
@@ -46,18 +50,22 @@ enum Disks {
 }
 
 struct Cluster {
+    /// The source of all random choices.
     draw: XorShift,
     members: BTreeMap<NodeId, Member>,
+    /// The frames in transit, each with its sender and its recipient.
     network: VecDeque<(NodeId, NodeId, Bytes)>,
     now: Duration,
     outputs: Vec<(NodeId, Output)>,
-    /// The number of steps until the power fails, in the middle of any operation.
+    /// The number of steps until the power fails. `u64::MAX` keeps it on.
     steps_left: u64,
+    /// The number of starts of any member, which gives each boot its own entropy.
     boots: u64,
     disks: Disks,
     /// The number of writes that shared an fsync with the previous write.
     shared: u64,
-    /// The number of writes with snapshot data that had further writes queued behind them.
+    /// The number of writes with snapshot data that had further writes queued behind them. It shows
+    /// that a run has covered snapshots on a slow disk.
     staged_behind: u64,
 }
 
@@ -127,6 +135,8 @@ impl Cluster {
         self.steps_left == 0
     }
 
+    /// Collects the writes, outputs and frames of a member, until it has no more or the power
+    /// fails.
     fn drain(&mut self, id: NodeId) {
         // Now and then the disk skips its turn, so that writes queue up.
         if self.disks == Disks::Behind && self.draw.below(3) > 0 {
@@ -141,6 +151,7 @@ impl Cluster {
                 return;
             };
             let Some(ready) = node.ready() else {
+                // A blocked node has further output only once its pending writes are durable.
                 if !node.is_blocked() {
                     return;
                 }
@@ -178,6 +189,7 @@ impl Cluster {
                 self.network.extend(messages.into_iter().map(|it| (id, it.to, it.bytes)));
             }
         }
+        // A chore is a maintenance task of the log, which a host would run in the background.
         while let Some(chore) = wal.chore() {
             wal.chore_done(chore.run()).expect("the disk works");
         }
@@ -215,6 +227,7 @@ impl Cluster {
         }
     }
 
+    /// Runs until a member leads, for at most 20 s, and returns that member.
     fn elect(&mut self) -> NodeId {
         for _ in 0..400 {
             self.run(1);
@@ -243,6 +256,7 @@ fn write_until_power_loss(
     let (mut acknowledged, mut seq) = (BTreeSet::new(), 0);
     if cluster.disks == Disks::Lying {
         for member in cluster.members.values() {
+            // From the next fsync on, all of them report success and persist nothing.
             member.fs.arm(&[Fault::LieSync(1)]);
         }
     }
@@ -256,11 +270,13 @@ fn write_until_power_loss(
                 acl: None,
             };
             seq += 1;
+            // The session's first attachment has epoch 1. No response is ever acknowledged.
             let place = Seq { session, epoch: 1, seq, acked: 0 };
             let request = Request::SessionTxn { seq: place, txn: Txn::new(create) };
             let ticket = cluster.node(at).submit(request).expect("taken");
             waiting.insert(ticket, seq);
         }
+        // Time passes after one batch in four, so that several batches fall between two ticks.
         if cluster.draw.below(4) == 0 {
             cluster.run(1)
         } else {
@@ -283,8 +299,8 @@ fn write_until_power_loss(
     (acknowledged, seq)
 }
 
-/// Returns the number of acknowledged writes, and how often writes were queued behind snapshot
-/// data.
+/// Runs the five rounds of one seed. Returns the number of acknowledged writes, and
+/// `Cluster::staged_behind`.
 fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
     let mut cluster = Cluster::new(seed, disks);
     let mut acknowledged = BTreeSet::new();
@@ -295,7 +311,8 @@ fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
         let leader = cluster.elect();
         check(&mut cluster, &acknowledged, submitted)?;
         if round % 2 == 1 {
-            // A member that has just started writes a snapshot in one step.
+            // Every other round waits, so that the power also fails in the middle of a snapshot
+            // that is spread over several ticks.
             cluster.run(OPENING_TICKS);
         }
         let at = ids()[cluster.draw.below(3) as usize];
@@ -370,7 +387,7 @@ fn nothing_acknowledged_is_lost_when_the_power_fails() {
                 Err(why) => panic!("{disks:?}, seed {seed}: {why}"),
             }
         }
-        // Only a run of full length is sure to stage snapshots behind pending writes.
+        // Only a run of full length is sure to queue writes behind snapshot data.
         if length::is_full() {
             assert_eq!(staged_behind > 10, disks == Disks::Behind, "{staged_behind}");
         }

@@ -4,6 +4,9 @@
 //! of the other members from it. Sessions have the TTL `wait::NEVER`, which outlasts any test, so a
 //! session that ends was lost or closed and has not expired. The later tests cover secrets,
 //! passwords and certificates.
+//!
+//! `Founders::new` takes the cluster's name and its number of founders. `length::pick` takes the
+//! value for a short run, which is the default, and that for a full one.
 
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
@@ -56,8 +59,8 @@ fn path(text: &str) -> quorate::Path {
     text.parse().unwrap()
 }
 
-/// The client starts with one address. Each member is restarted once, beginning with the connected
-/// one. The simulator checks how long the writes pause.
+/// The client starts with one address. The member that it is connected to is restarted, three
+/// times. The simulator checks how long the writes pause.
 #[test]
 fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     let mut cluster = Cluster::start(TcpOptions::default());
@@ -110,7 +113,8 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     let sessions: Vec<_> = opened.into_iter().map(|it| it.wait().unwrap()).collect();
     let count =
         |it: &Option<Member>| it.as_ref().map_or(0, |it| it.transport().status().inbound.clients);
-    // Some clients moved to another member before a leader was elected.
+    // All clients were given the first member, but some may have moved on before a leader was
+    // elected. The member with the most clients has at least a third of them.
     let most = (0..3).max_by_key(|at| count(&cluster.members[*at])).unwrap();
     assert!(count(&cluster.members[most]) >= client_count() / 3);
     cluster.members[most].take().unwrap().stop().unwrap();
@@ -120,8 +124,9 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     }
     assert!(sessions.iter().all(|it| matches!(it.state(), LeaseState::Held { .. })));
     let counts: Vec<_> = cluster.members.iter().filter(|it| it.is_some()).map(count).collect();
-    // If handshakes are slow, a client dials both members and stays with the quicker one. The tests
-    // of the dialer check that the first choice is even.
+    // An even split would be half each, but a tenth is enough: if handshakes are slow, a client
+    // dials both members and stays with the quicker one. Unit tests check that the member which a
+    // client dials first is chosen evenly.
     assert!(counts.iter().all(|count| *count > client_count() / 10), "{counts:?}");
 }
 
@@ -129,12 +134,14 @@ fn client_count() -> usize {
     length::pick(100, 400)
 }
 
-/// The tests of the dialer and the benchmark `remote` check that a short TTL is enough too.
+/// Unit tests and the benchmark `remote` check that sessions with a short TTL survive this too.
 #[test]
 #[ignore = "slow"]
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
     let data = tempfile::tempdir().unwrap();
     let founders = Founders::new("restarts", 3, data.path());
+    // The fleet has 30 clients with a session each, which connect while the first of 8 temporary
+    // learners are there. `lost` counts the sessions that have ended or lost their znode.
     let mut fleet = Fleet::start(founders, wait::NEVER, 30, 8);
     assert_eq!(fleet.restart_in_turn().lost, 0);
     assert_eq!(fleet.restart_all(Duration::from_secs(1)).lost, 0);
@@ -195,6 +202,8 @@ fn a_wrong_address_is_refused_and_a_silent_one_named() {
 
 #[test]
 fn credentials_on_the_builder_survive_transport_options() {
+    // These are the members' secret, a second one that is accepted during a rotation, and the
+    // secret of clients.
     let [own, accepted, of_clients] = [1, 2, 3].map(|it| ClusterSecret::new([it; 16]).unwrap());
     let data = tempfile::tempdir().unwrap();
     let address = ports::socket_address();
@@ -213,6 +222,7 @@ fn credentials_on_the_builder_survive_transport_options() {
     let connect = |secret| Client::connect([address]).secret(secret);
     let admin = connect(of_clients).user("admin", "pw").start().unwrap();
     admin.create(&path("/a"), "", CreateMode::Persistent).wait().unwrap();
+    // Only a superuser may take an image. `NoAuth` shows that the second client has connected.
     admin.image().wait().unwrap();
     let refused = connect(accepted).start().unwrap().image().wait().unwrap_err();
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
@@ -238,6 +248,7 @@ fn acls_apply_to_users() {
     let refused = other.get(&node, Consistency::Linearizable).wait().unwrap_err();
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
     assert_eq!(chief.get(&node, Consistency::Linearizable).wait().unwrap().0, "hers");
+    // No process has this id, and none is needed to change the membership.
     let learner = quorate::NodeId::new(99).unwrap();
     let refused = ann.add_learner(learner).wait().unwrap_err();
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
@@ -260,11 +271,13 @@ fn a_certificate_identifies_a_client_and_is_required() {
 
     let authority = Authority::new();
     let certificates = |names: &[&str], subject: &str| {
+        // 2100 is the last year in which the certificate is valid.
         let [certificate, key, authorities] = authority.write(names, subject, 2100);
         let files = Certificates::from_files(certificate, key, authorities).unwrap();
         MemberCertificates::new(files, "remote").unwrap()
     };
     let mut options = TcpOptions::default();
+    // A member's certificate must have the DNS name `member.` followed by the name of the cluster.
     options.certificates = Some(certificates(&["member.remote", "localhost"], "member"));
     let cluster = Cluster::start(options);
     let ann = Client::connect(cluster.founders.addresses())

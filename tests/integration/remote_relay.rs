@@ -67,6 +67,8 @@ impl Relayed {
     }
 }
 
+/// Waits for `delay`, and then forwards data between `client` and the address `to` in both
+/// directions, until a side closes.
 fn relay(client: TcpStream, to: &str, delay: Duration) -> io::Result<()> {
     thread::sleep(delay);
     let member = TcpStream::connect(to)?;
@@ -111,5 +113,6 @@ fn a_lease_that_expires_during_a_disconnection_is_lost() {
     wait::until("the lease expires", || relayed.member.get("/leased").wait().unwrap().is_none());
     relayed.reopen();
     wait::until("the client knows", || lease.state() == LeaseState::Lost);
+    // Only the lease has expired. The session that granted it has not ended.
     assert_eq!(session.over(), None);
 }

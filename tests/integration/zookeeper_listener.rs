@@ -28,6 +28,7 @@ fn the_member_forgets_a_connection_that_is_closed_for_its_memory() {
     let listener = Listener::spawn(cluster.member(0).client(), address, options).unwrap();
 
     let mut handshake = Vec::new();
+    // This asks for a new session with the longest possible timeout.
     ConnectRequest {
         protocol_version: 0,
         last_zxid_seen: 0,
@@ -41,6 +42,7 @@ fn the_member_forgets_a_connection_that_is_closed_for_its_memory() {
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
     socket.write_all(&u32::try_from(handshake.len()).unwrap().to_be_bytes()).unwrap();
     socket.write_all(&handshake).unwrap();
+    // The length prefix of the response is enough to show that the handshake is complete.
     socket.read_exact(&mut [0; 4]).expect("it has a session");
 
     let observer = cluster.connect().start().unwrap();
@@ -49,7 +51,8 @@ fn the_member_forgets_a_connection_that_is_closed_for_its_memory() {
         loads.clients.iter().any(|client| client.kind == ClientKind::Gateway)
     };
     assert!(is_listed());
-    // This is the start of a packet that is never completed.
+    // The packet announces 50,000 bytes. The listener must buffer the 20,000 that are sent, which
+    // is twice its budget.
     socket.write_all(&[&50_000_u32.to_be_bytes()[..], &[0; 20_000]].concat()).unwrap();
     wait::until("the member has forgotten it", || !is_listed());
 }

@@ -46,6 +46,7 @@ fn a_sigterm_lets_it_answer_what_it_has_taken() {
     }
     let server = Server::start(&executable, data.path());
     let mut found = server.children();
+    // The server creates `/zookeeper` itself.
     assert!(found.remove("zookeeper"));
     let lost: Vec<_> = acknowledged.difference(&found).collect();
     assert!(lost.is_empty(), "acknowledged, and not there: {lost:?}");
@@ -61,7 +62,8 @@ struct Server {
 }
 
 impl Server {
-    /// Starts it, and waits until it serves. It must not first listen for an existing cluster.
+    /// Starts the server, and waits until it serves. It has no address for peers, so it must not
+    /// spend time listening for an existing cluster first.
     fn start(executable: &Path, data: &Path) -> Self {
         let child = Command::new(executable)
             .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
@@ -87,7 +89,7 @@ impl Server {
         this
     }
 
-    /// Returns the response to `srvr`.
+    /// Returns the response to `srvr`, ZooKeeper's command for a status report.
     fn report(&self) -> String {
         let mut socket = TcpStream::connect(self.address).expect("it listens");
         socket.write_all(b"srvr").expect("it is open");
@@ -101,6 +103,8 @@ impl Server {
         let mut socket = TcpStream::connect(self.address).expect("it listens");
         socket.set_read_timeout(Some(wait::DEADLINE)).expect("it is open");
         let mut packet = Vec::new();
+        // Session 0 with a password of zeros asks for a new session. The timeout is in
+        // milliseconds.
         let (protocol_version, last_zxid_seen, timeout, session) = (0, 0, 30_000, 0);
         let (password, read_only) = (Some(&[0; 16][..]), None);
         ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
@@ -111,6 +115,7 @@ impl Server {
         socket
     }
 
+    /// Returns the names of the children of the root.
     fn children(&self) -> BTreeSet<String> {
         let mut socket = self.connect();
         let mut packet = Vec::new();
@@ -145,6 +150,8 @@ fn creates(client: usize, mut socket: TcpStream) -> i32 {
     let writes = thread::spawn(move || {
         for number in 1.. {
             let path = format!("/{}", name(client, number));
+            // 31 is all five permissions, and the flags 0 make a persistent znode. `number` is also
+            // the request's id, the `xid` of its response.
             let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
             let create = CreateRequest { path: &path, data: Some(&[7; 256]), acl, flags: 0 };
             let mut packet = Vec::new();

@@ -5,13 +5,16 @@
 //!
 //! | znode | effect |
 //! |---|---|
-//! | `hang-leader`, `hang-ingest` | The job blocks its thread while the value is its name. |
+//! | `hang-leader`, `hang-ingest` | The named instance's job blocks its thread. |
 //! | `fail-leader`, `fail-invoices` | The job fails, with the value as its error. |
-//! | `sweep` | The instance of this name runs a schedule that no other has. |
-//! | `digest` | It runs a schedule that misses the times that are 10 s late. |
-//! | `migrate` | It leads once, with a job that finishes. |
-//! | `bulk` | It takes 10,000 locks and as many partitions. |
-//! | `flood` | It writes as fast as it can while that is the value. |
+//! | `sweep` | The named instance runs a schedule that no other has. |
+//! | `digest` | The named instance runs a schedule that skips times that are 10 s late. |
+//! | `migrate` | The named instance leads once, with a job that finishes. |
+//! | `bulk` | The named instance takes 10,000 locks and as many partitions. |
+//! | `flood` | The named instance writes as fast as it can. |
+//!
+//! The *named instance* is the one whose `NAME` is the value of the znode. `hang-*` and `flood`
+//! apply only while the znode has that value.
 
 #![expect(clippy::disallowed_methods, reason = "its jobs block real threads")]
 #![expect(clippy::disallowed_types, reason = "it serves its metrics on a socket")]
@@ -40,6 +43,7 @@ use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Seria
 #[derive(Clone)]
 struct Switch {
     value: Followed<Option<Bytes>>,
+    /// The name of this instance. The switch is on while it is the value.
     name: String,
 }
 
@@ -63,6 +67,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     start_jobs(&member.with_failure_policy(FailurePolicy::restart(|_| {})), name)?;
     for connection in TcpListener::bind(metrics_address)?.incoming() {
         let mut connection = connection?;
+        // Reads the request up to its empty line. Every request gets the metrics.
         BufReader::new(&connection).lines().map_while(Result::ok).find(String::is_empty);
         let head = "HTTP/1.0 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\n\r\n";
         let _ = write!(connection, "{head}{}", metrics.render());
@@ -142,6 +147,8 @@ fn take_bulk(service: &Service) -> Result<(), quorate::Error> {
         .collect()
 }
 
+/// Runs a job until it has notice. It blocks its thread while `hang` is on, and fails if `fail` has
+/// a value.
 async fn work(service: &Service, term: Term, hang: &Switch, fail: Option<&Switch>) {
     while !term.is_stopping() && service.sleep(POLL_INTERVAL).await.is_ok() {
         while hang.is_on() {
@@ -159,6 +166,7 @@ fn spawn(
     thread::spawn(move || eprintln!("a call has ended: {:?}", job(service)));
 }
 
+/// Ignores a transient error, so that the loop of the caller tries again.
 fn retry(error: quorate::Error) -> Result<(), quorate::Error> {
     if error.is_transient() { Ok(()) } else { Err(error) }
 }
@@ -179,6 +187,7 @@ impl Switch {
     }
 }
 
+/// A log drain that prints the records of level info and above, as `LEVEL message key=value`.
 struct Stderr;
 
 impl Drain for Stderr {

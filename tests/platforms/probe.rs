@@ -24,12 +24,16 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Prints a hash of the events of each simulation, which must be the same on all targets.
 fn trace() -> Result<(), BoxError> {
+    // `outside` makes the applications remote clients. `harsh_world` draws random latencies, a
+    // bandwidth and a load.
     for (seed, outside, harsh_world) in [(2, true, false), (3, false, true), (13, false, true)] {
         let mut swarm = Swarm::default();
         swarm.nodes = Some(3);
         swarm.faulty = Duration::from_secs(4);
-        // An emulator runs this unoptimized.
+        // The faults are short and the requests are rare, because an emulator runs this
+        // unoptimized.
         swarm.pace = Duration::from_millis(250);
         swarm.outside = Some(outside);
         swarm.harsh_world = harsh_world;

@@ -8,6 +8,9 @@
 //! *history* has the start and the response of each such request, and a checker searches for an
 //! order that explains it. The holder of `/lock` also makes *fenced* writes to `/f`, which apply
 //! only while it holds the lock. Members are identified by their index.
+//!
+//! The commands are those of `tests/programs/member`. `retry` repeats a command until it succeeds,
+//! and `compare_states` checks that all members have the same checksum.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,6 +42,8 @@ fn histories_are_correct_while_processes_are_stopped_killed_and_partitioned() {
 #[ignore = "slow"]
 fn histories_are_correct_while_tls_members_are_stopped_killed_and_partitioned() {
     let authority = testkit::certificates::Authority::new();
+    // The arguments are the DNS names, the subject and the last valid year. A member of the cluster
+    // `member` needs this name.
     let files = authority.write(&["member.member"], "member", 2040);
     let mut trust = Vec::new();
     // Any file that the members share can serve as the secret.
@@ -76,6 +81,7 @@ fn histories_are_right(trust: Vec<String>) {
     world.run_until_covered(rounds.min(10));
     world.finish();
     world.compare_states();
+    // A register is undecided if it has too many possible orders for the checker to try.
     let undecided = world.linear.check().expect("an order that explains every answer");
     world.locks.check().expect("no write of a holder after that of a later one");
     let (answered, held) = (world.linear.answered(), world.tokens.len());
@@ -127,16 +133,20 @@ struct World {
     addresses: Vec<String>,
     /// The link from each member to each other member.
     links: Vec<Vec<Option<Link>>>,
+    /// The output of all processes. Each gets a clone of `sender`.
     lines: Receiver<Output>,
     sender: Sender<Output>,
     /// The next unused number, for request ids, written values and process starts.
     next: u64,
     /// The requests in flight by their ids, each with its member.
     asked: BTreeMap<u64, (usize, Request)>,
+    /// The responses that a caller waits for, by request id.
     answers: BTreeMap<u64, Result<String, String>>,
+    /// The history of the registers, and its checker.
     linear: Linear,
     /// The last observed version of each register.
     versions: [u64; REGISTERS],
+    /// The fenced writes, and the check that none follows a write with a higher token.
     locks: Locks,
     /// The fencing tokens of all holders so far.
     tokens: BTreeSet<u64>,
@@ -151,6 +161,7 @@ struct World {
 /// A member's process, and the state of its client.
 struct Slot {
     process: Option<Process>,
+    /// Whether the process is paused.
     stopped: bool,
     /// The time until which no requests are sent, after one was refused.
     retry_at: Instant,
@@ -174,6 +185,7 @@ enum Request {
     Fenced(u64),
     /// A fenced write by a holder that lost the lock while it was paused.
     Stale,
+    /// A request whose response is only stored in `answers`.
     Other,
 }
 
@@ -234,11 +246,12 @@ impl World {
         (slot.process, slot.lock, slot.retry_at) = (Some(process), Lock::Idle, Instant::now());
     }
 
-    /// Injects a fault into a member, and heals it after a while.
+    /// Injects a fault into a member, and heals it after a while. Returns that member.
     fn inject(&mut self, fault: Fault) -> usize {
         let member = match fault {
             Fault::StoppedHolder => self.holder(),
             Fault::StoppedLeader => self.leader(),
+            // At least half of these faults hit the leader.
             Fault::Killed | Fault::CutOff if self.draw(2) == 0 => self.leader(),
             _ => self.draw(3),
         };
@@ -296,6 +309,7 @@ impl World {
         self.stale += 1;
         let now = self.retry(member, "get /f");
         let data = now.split(' ').next().expect("data");
+        // A fenced write has its request's id as its data.
         assert_ne!(data, id.to_string(), "a stale holder has written: {now}");
     }
 
@@ -314,6 +328,7 @@ impl World {
         dead.child.wait().expect("its own child");
         loop {
             let said = self.lines.recv_timeout(DEADLINE).expect("its pipe closes");
+            // An empty line marks the end of a process's output.
             if said.member == member && said.line.is_empty() {
                 assert_eq!(said.life, dead.life, "no other process of it ended");
                 break;
@@ -380,10 +395,12 @@ impl World {
             }
             (Operation::Set { .. }, Ok(text)) => Some(Seen::Set(number(text, "version="))),
             (_, Ok(_)) => Some(Seen::Done),
+            // The write may or may not have been applied.
             (_, Err(why)) if why.starts_with("unknown") => Some(Seen::Unknown),
             (_, Err(why)) if why.contains("no node") => Some(Seen::NoNode),
             (_, Err(why)) if why.contains("is at version") => Some(Seen::BadVersion),
             (_, Err(why)) if why.contains("exists") => Some(Seen::NodeExists),
+            // Any other error is a refusal, which had no effect and shows nothing.
             (_, Err(_)) => None,
         };
         if let Some(Seen::Found(_, version) | Seen::Set(version)) = seen {
@@ -408,7 +425,8 @@ impl World {
                     self.slots[member].lock = Lock::Asked;
                     self.ask(member, "lock /lock", Request::Lock);
                 }
-                // Hold the lock for a while, so that some members are paused while they hold it.
+                // A holder acts in one step of eight, so that some members are paused while they
+                // hold the lock. It then either writes or unlocks.
                 Lock::Held(token) if moves => {
                     if self.draw(2) == 0 {
                         self.ask(member, "fenced /f {} /lock", Request::Fenced(token));
@@ -446,7 +464,7 @@ impl World {
         self.ask(member, &what, Request::Register(entry, register, operation));
     }
 
-    /// Runs until `answers` more responses have arrived.
+    /// Runs until `answers` more successful responses have arrived.
     fn progress(&mut self, answers: usize) {
         let (target, since) = (self.answered + answers, Instant::now());
         while self.answered < target {
@@ -455,7 +473,8 @@ impl World {
         }
     }
 
-    /// Runs until the history has enough responses, holders and fenced writes for `faults` faults.
+    /// Runs until the history has more than 100 responses and more than one holder for each of
+    /// `faults` faults, and at least one fenced write.
     fn run_until_covered(&mut self, faults: usize) {
         while self.linear.answered() <= 100 * faults {
             self.progress(10);

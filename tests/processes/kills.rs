@@ -4,6 +4,10 @@
 //! Each member keeps creating sequential znodes below `/w`, with the request's id as their data,
 //! and contends for `/lock`. In the end, the tree is compared with the responses, and the fencing
 //! tokens must have grown from holder to holder. Members are identified by their index.
+//!
+//! The commands are those of `tests/programs/member`. `retry` repeats a command until it succeeds,
+//! and `compare_states` checks that all members have the same checksum. `length::pick` takes the
+//! value for a short run, which is the default, and that for a full one.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +29,8 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     for round in 0..kills {
         let writes = WRITES + world.draw(200);
         world.load(writes);
-        // In some rounds, wait until the contenders of killed members expire and the lock moves on.
+        // Every other round waits for three more holders. The lock moves on only when the sessions
+        // of killed contenders have expired.
         let holders = world.tokens.len() + if round % 2 == 0 { 3 } else { 0 };
         world.drive_until_held_by(holders);
         let leader = world.leader();
@@ -60,17 +65,20 @@ struct World {
     peers: String,
     addresses: Vec<String>,
     members: Vec<Option<Member>>,
+    /// The output of all processes. Each gets a clone of `sender`.
     lines: Receiver<Output>,
     sender: Sender<Output>,
     /// The next unused number, for request ids and process starts.
     next: u64,
-    /// The requests in flight.
+    /// The requests in flight by their ids, each with its member.
     asked: BTreeMap<u64, (usize, Request)>,
     /// The outcome of each write, by the number in its data.
     writes: BTreeMap<u64, Outcome>,
+    /// The number of acknowledged writes.
     acked: usize,
     /// Fencing tokens in the order in which their holders were seen.
     tokens: Vec<u64>,
+    /// The responses to requests of the kind `Other`, by request id.
     answers: BTreeMap<u64, Result<String, String>>,
 }
 
@@ -83,6 +91,7 @@ enum Request {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Outcome {
+    /// The write has created the znode with this path.
     Acknowledged(String),
     Refused,
     Unknown,
@@ -150,6 +159,7 @@ impl World {
         loop {
             let said = self.lines.recv_timeout(DEADLINE).expect("its pipe closes");
             let Output { member: from, life, line } = said;
+            // An empty line marks the end of a process's output.
             if from == member && line.is_empty() {
                 assert_eq!(
                     life,
@@ -195,6 +205,7 @@ impl World {
             (Request::Write, Err(why)) if !why.starts_with("unknown") => {
                 self.writes.insert(id, Outcome::Refused);
             }
+            // The outcome stays unknown.
             (Request::Write, Err(_)) => {}
             (Request::Lock, Ok(text)) => {
                 let token = text.strip_prefix("token=").and_then(|it| it.parse().ok());
@@ -216,7 +227,7 @@ impl World {
         }
     }
 
-    /// Keeps writes and a lock request in flight on each member, and handles one response.
+    /// Keeps writes and a lock request in flight on each member, and handles the responses.
     fn step(&mut self) {
         let pause = self.draw(8);
         for member in 0..3 {
@@ -226,7 +237,8 @@ impl World {
             if process.retry_at > Instant::now() {
                 continue;
             }
-            // Hold the lock for a while, so that some members are killed while they hold it.
+            // A holder unlocks in one step of eight, so that some members are killed while they
+            // hold the lock.
             if pause == 0 && std::mem::take(&mut process.holds) {
                 process.locks = false;
                 self.ask(member, "unlock /lock", Request::Other);
@@ -324,10 +336,12 @@ impl World {
         (self.acked, unknown)
     }
 
-    /// Reads the znodes below `/w` from a member, after a read barrier.
+    /// Reads the znodes below `/w` linearizably from a member. Returns the response to `get` for
+    /// each path, which starts with the data.
     fn tree(&mut self, member: usize) -> BTreeMap<String, String> {
         let names = self.retry(member, "ls /w");
         let mut nodes = BTreeMap::new();
+        // The response starts with the number of names. At most 1,000 reads are in flight at once.
         for page in names.split(' ').skip(1).collect::<Vec<_>>().chunks(1_000) {
             let get = |name: &&str| (format!("/w/{name}"), format!("get /w/{name}"));
             let asked: Vec<_> = page.iter().map(get).collect();

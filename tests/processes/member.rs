@@ -16,7 +16,8 @@ use std::{
 
 use testkit::wait::DEADLINE;
 
-/// A line of output, with the member and its start count. The line is empty when the pipe closes.
+/// A line of output, with the member and the `life` of its process. The line is empty when the pipe
+/// closes.
 pub(crate) struct Output {
     pub(crate) member: usize,
     pub(crate) life: u64,
@@ -27,7 +28,8 @@ pub(crate) struct Output {
 pub(crate) struct Process {
     pub(crate) child: Child,
     stdin: ChildStdin,
-    /// The start count, which distinguishes this process's output from that of its predecessors.
+    /// A number that is unique to this start, and distinguishes this process's output from that of
+    /// earlier processes of the member.
     pub(crate) life: u64,
 }
 
@@ -37,7 +39,9 @@ pub(crate) struct Start<'a> {
     pub(crate) member: usize,
     pub(crate) life: u64,
     pub(crate) listen: &'a str,
+    /// The addresses of all members, as `1=HOST:PORT,2=..`.
     pub(crate) peers: &'a str,
+    /// The parent of the members' data directories.
     pub(crate) data: &'a Path,
     /// The command-line options for authentication between members.
     pub(crate) trust: &'a [String],
@@ -129,8 +133,9 @@ pub(crate) trait Requests {
         })
     }
 
-    /// Checks that members at the same index have the same checksum of their whole state, until all
-    /// three have reported the same index.
+    /// Asks each member for its applied log index and the checksum of its whole state, until all
+    /// three have reported a common log index. Checks that the checksums at each log index are
+    /// equal.
     fn compare_states(&mut self) {
         let since = Instant::now();
         let mut reported: BTreeMap<String, [Option<String>; 3]> = BTreeMap::new();

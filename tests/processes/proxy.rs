@@ -17,7 +17,7 @@ pub(crate) enum Wire {
     Open,
     /// Data is held back, and delivered later.
     Held,
-    /// Connections are closed, and new ones are refused.
+    /// Connections are closed, and new ones are dropped as soon as they are accepted.
     Cut,
 }
 
@@ -25,6 +25,7 @@ pub(crate) enum Wire {
 pub(crate) struct Link {
     /// The address to which the sender connects.
     pub(crate) address: String,
+    /// The current `Wire`, as its number.
     wire: Arc<AtomicU8>,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The client runs in the test's process. It reaches each member through a `Link`, a proxy that can
 //! hold back or cut its traffic. Only one member has a fault at a time, so a quorum always remains.
+//!
+//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
 
 use std::{
     path::PathBuf,
@@ -91,6 +93,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     let path = |text: &str| text.parse::<Path>().unwrap();
     session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
     let lock = session.lock(&path("/lock")).wait().unwrap();
+    // Setting this ends the writer.
     let over = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
     let writer = {
@@ -108,6 +111,7 @@ fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitione
     for round in 0..round_count() {
         let victim = random.index(3);
         let away = Duration::from_millis(500 + random.index(2_500) as u64);
+        // The rounds take turns to kill the victim, to pause it, and to hold back or cut its link.
         match round % 3 {
             0 => {
                 drop(cluster.members[victim].take());
@@ -165,6 +169,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     let path = |text: &str| text.parse::<Path>().unwrap();
     session.create(&path("/big"), "", CreateMode::Persistent).wait().unwrap();
     let reader = Client::connect([&stalled.address]).start().unwrap();
+    // Each event has the new data, and the credit of 1,024 covers all writes.
     let watch = Watch { detail: Detail::After, ..Watch::of(Filter::Node(path("/big")), 1024) };
     let watcher = reader.watch_with(watch).wait().unwrap();
     stalled.set(Wire::Held);
@@ -181,7 +186,9 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     assert!(reader.exists(&path("/big"), Consistency::Linearizable).wait().unwrap().is_some());
 }
 
-/// Creates znodes one at a time, and counts them. The simulator checks how long each may take.
+/// Creates znodes one at a time until `over` is set, and counts them. The sequence number in each
+/// name would reveal a write that was lost or applied twice. The simulator checks how long each
+/// write may take.
 fn write(session: &Session, over: &AtomicBool, written: &AtomicU64) {
     let prefix = Path::sequential_prefix("/q/n-").expect("a valid prefix");
     while !over.load(Ordering::Acquire) {
@@ -210,5 +217,6 @@ fn write_count() -> usize {
     length::pick(40, 300)
 }
 
+/// The size of each write to `/big`, in bytes.
 #[cfg(target_os = "linux")]
 const BIG: usize = 500_000;

@@ -21,7 +21,9 @@ use testkit::{certificates::Authority, example::executable, ports, wait};
 struct Servers {
     program: PathBuf,
     data: tempfile::TempDir,
+    /// Each server's address for ZooKeeper clients.
     clients: Vec<String>,
+    /// Each server's address for the other servers.
     members: Vec<String>,
     running: Vec<Option<Child>>,
 }
@@ -76,7 +78,8 @@ impl Servers {
         child.wait().expect("its own child");
     }
 
-    /// Returns the mode that a server reports to `srvr`, or `None` if it does not serve.
+    /// Returns the mode (leader or follower) that a server reports to ZooKeeper's command `srvr`,
+    /// or `None` if it does not serve.
     fn mode(&self, member: usize) -> Option<String> {
         let mut socket = TcpStream::connect(&self.clients[member]).ok()?;
         socket.write_all(b"srvr").ok()?;
@@ -85,6 +88,7 @@ impl Servers {
         Some(text.split_once("Mode: ")?.1.lines().next()?.to_owned())
     }
 
+    /// Waits until all of `members` serve. `what` names the step if that fails.
     fn wait_for(&self, members: &[usize], what: &str) {
         wait::until_ok(what, || {
             match members.iter().find(|member| self.mode(**member).is_none()) {
@@ -120,6 +124,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     // and a member's data.
     servers.kill(2);
     servers.start(2, "2", &authority.write(&["client"], "client", 2040));
+    // The server must stay out for five seconds.
     for _ in 0..50 {
         assert_eq!(servers.mode(2), None, "a client's certificate is taken for a member's");
         thread::sleep(Duration::from_millis(100));
@@ -133,6 +138,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     servers.start(2, "2", &ended);
     thread::sleep(Duration::from_secs(3));
     assert_eq!(servers.mode(2), None, "its certificate has ended");
+    // This overwrites the expired files, at the same paths.
     member(2, 2040);
     servers.wait_for(&[2], "a new certificate is taken up while it runs");
     servers.kill(0);

@@ -3,6 +3,9 @@
 //!
 //! Run it as an example of the release whose stores are wanted, in a checkout of it:
 //! `cp write.rs CHECKOUT/examples/ && cargo run --example write -- FOLDER`
+//!
+//! It wrote `tests/stores/0.1`, and uses the API of that release: a `Switchboard` is a network in
+//! memory, and *housework* is a host's background tasks.
 
 use std::{
     error::Error,
@@ -34,6 +37,8 @@ impl Cluster {
         Ok(Self { hosts: hosts.collect::<Result<_, _>>()?, now })
     }
 
+    /// Advances the time by one tick. Each host gets eight turns, so that several messages can go
+    /// back and forth in it.
     fn step(&mut self) {
         let mono = {
             let mut now = self.now.lock().expect("one thread");
@@ -70,6 +75,7 @@ fn id(n: u64) -> NodeId {
 
 fn config(n: u64) -> Result<Config, Box<dyn Error>> {
     let mut limits = Limits::default();
+    // These limits are so small that the writes cause snapshots, and overflow the history.
     limits.snapshot_log_bytes = 24 << 10;
     limits.history_count_max = 40;
     let config = Config::founding(ClusterId::named("stores"), id(n), [1, 2, 3].map(id));
@@ -85,6 +91,7 @@ fn host(
     let dir = folder.join(n.to_string());
     fs::create_dir_all(&dir)?;
     let mut options = WalOptions::default();
+    // Small segments and no spare ones keep the checked-in files small.
     options.segment_bytes = 8 << 10;
     options.spares_max = 0;
     let fs = Arc::new(OsFs);
@@ -92,6 +99,7 @@ fn host(
     let inbox = Inbox::new();
     let line = network.connect(id(n), inbox.clone());
     let host = Host::new(config(n)?, Log::Wal(Box::new(wal)), restored, line, inbox)?;
+    // Each host counts up from its own id in place of random bytes, so no two draws are equal.
     let (now, mut draws) = (Arc::clone(now), n);
     Ok(host.simulated(Clock::new(move || *now.lock().expect("one thread")), move || {
         draws += 1000;
@@ -127,6 +135,7 @@ fn fill(cluster: &mut Cluster) -> Result<(), Box<dyn Error>> {
         let (prefix, mode) = (Path::sequential_prefix("/a/n-")?, CreateMode::PersistentSequential);
         cluster.wait(session.create_sequential(prefix, "numbered", mode))?;
     }
+    // These writes cause a snapshot, so the later ones are only in the log.
     for n in 0..150 {
         cluster.wait(session.set(&path("/a/b")?, format!("version {n}").repeat(20), None))?;
     }
@@ -161,6 +170,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let mut expected = String::new();
     for host in &mut Cluster::open(&copy)?.hosts {
+        // One turn applies the committed log. No time passes, so nothing expires.
         host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
         let status = host.node().status();
         writeln!(

@@ -68,6 +68,7 @@ impl Cluster {
             let dir = dir.join(id.to_string());
             fs::create_dir_all(&dir)?;
             let mut options = WalOptions::default();
+            // Small segments and no spare ones keep the checked-in files small.
             options.segment_bytes = 8 << 10;
             options.spares_max = 0;
             let (wal, restored) =
@@ -77,6 +78,8 @@ impl Cluster {
             let host = Host::new(config, Log::Wal(Box::new(wal)), restored, transport, inbox)?;
             let now = Arc::clone(&now);
             let clock = Clock::new(move || *now.lock().expect("one thread"));
+            // Each host counts up from its own id in place of random bytes, so no two draws are
+            // equal.
             let mut random = id.as_u64();
             hosts.push(host.simulated(clock, move || {
                 random += 1000;
@@ -86,6 +89,8 @@ impl Cluster {
         Ok(Self { hosts, now })
     }
 
+    /// Advances the time by one tick. Each host gets eight turns, so that several messages can go
+    /// back and forth in it.
     fn step(&mut self) {
         let mono = {
             let mut now = self.now.lock().expect("one thread");
@@ -117,6 +122,7 @@ fn node_id(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")
 }
 
+/// Returns limits so small that the writes cause snapshots, and overflow the history.
 fn limits() -> Limits {
     let mut limits = Limits::default();
     limits.snapshot_log_bytes = 24 << 10;
@@ -136,6 +142,7 @@ fn write_founders(dir: &Dir) -> Result<()> {
     let client = owner(&cluster.hosts[0].client())?;
     let path = |text: &str| text.parse::<Path>();
     let session = cluster.wait(client.open_session(Duration::from_secs(3600)))?;
+    // Waits until the leader has activated the rules of this release.
     while cluster.hosts[0].node().status().release != (Release { major: 0, minor: 2 }) {
         cluster.step();
     }
@@ -167,6 +174,8 @@ fn write_founders(dir: &Dir) -> Result<()> {
     lowered.txn_ops_max = 5_000;
     cluster.wait(client.set_limits(lowered.clone()))?;
 
+    // These writes cause a snapshot. The first change of limits is in it, and the second in the
+    // log.
     for number in 0..150 {
         let data = format!("version {number}").repeat(20);
         cluster.wait(session.set(&path("/a/b")?, data, None))?;
@@ -190,7 +199,7 @@ fn write_founders(dir: &Dir) -> Result<()> {
     Ok(())
 }
 
-/// Opens a copy of the stores, because opening a store changes it.
+/// Writes the file `expected`. It opens a copy of the stores, because opening a store changes it.
 fn write_expected_status(dir: &Dir) -> Result<()> {
     let copy = tempfile::tempdir()?;
     for id in ["1", "2", "3"] {
@@ -202,6 +211,7 @@ fn write_expected_status(dir: &Dir) -> Result<()> {
     }
     let mut expected = String::new();
     for host in &mut Cluster::founders(copy.path())?.hosts {
+        // One turn applies the committed log. No time passes, so nothing expires.
         host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
         let status = host.node().status();
         writeln!(
@@ -233,6 +243,7 @@ fn write_expected_backup(dir: &Dir) -> Result<()> {
 }
 
 fn write_members(dir: &Dir) -> Result<()> {
+    // The listeners only find free ports, and are closed before the members start.
     let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0"));
     let addresses = listeners.into_iter().map(|listener| Ok(listener?.local_addr()?.to_string()));
     let addresses: Vec<String> = addresses.collect::<Result<_>>()?;
@@ -256,6 +267,7 @@ fn write_members(dir: &Dir) -> Result<()> {
     members[0].put("/app/config/color", "blue").wait()?;
     members[3].put("/app/config/size", "10").wait()?;
     members[1].put("/app/deleted", "x").wait()?;
+    // These writes take the log past the size for a snapshot.
     for number in 0..60 {
         members[2].put("/app/filler", format!("version {number} ").repeat(20)).wait()?;
     }
@@ -265,12 +277,13 @@ fn write_members(dir: &Dir) -> Result<()> {
         .with_lock_blocking("/locks/report", |term| term.put("/app/report", "7").wait())??;
     let registration = members[3].register("/instances", "learner").wait()?;
 
+    // The linearizable read brings the view up to date.
     members[0].get("/app/report").wait()?;
     let view = members[0].client().view().wait()?;
     fs::write(dir.join("expected"), listing(&view, &"/app".parse()?)?)?;
     fs::write(dir.join("addresses"), addresses.join("\n") + "\n")?;
 
-    // Lets every member write its `MEMBERS` file.
+    // Lets every member write its file `MEMBERS`, which lists the members and their addresses.
     thread::sleep(Duration::from_secs(3));
     drop(registration);
     for member in members.iter().rev() {

@@ -4,8 +4,9 @@
 //! - Below `/values`, the results of puts with a TTL, of the check for an unwritten container, and
 //!   of a move to another lease.
 //! - `/zookeeper`, whose creation takes no sequence number from the root.
-//! - A short session, which has the claims of the recipes.
-//! - The record of that session and a drain below `/quorate`, and the recent runs of the schedule.
+//! - A session with a TTL of 500 ms, which `fast_takeover` permits. It has the recipes' claims.
+//! - The znodes for operators: below `/quorate`, the description of that session and the markers of
+//!   drains, and below the schedule, its recent runs.
 //!
 //! Copy this file and its modules to `examples` in a checkout of release 0.5.0, and run
 //! `cargo run --example write_0_5 -- DIRECTORY` there.

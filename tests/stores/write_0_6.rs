@@ -30,14 +30,16 @@ fn main() -> Result<()> {
     anchored::write(&Dir::new(&dir).join("anchored"))
 }
 
+/// Makes the writes of one of four rounds, of which the last is only in the log.
 fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
     let service = Service::new(client.clone());
-    // This comes first, because it takes longer than some values live.
+    // The schedule is written first, because that takes longer than the shorter TTLs of `values`.
     if round == 1 {
         cluster.wait(outcomes::write(&service))?;
     }
     values::use_operations(cluster, client, round)?;
-    // A TTL now has a safety margin.
+    // This release deletes a value only after its TTL and a safety margin. The stores must have the
+    // deletion of `expired`, so wait for it.
     while cluster.wait(service.get(format!("/values/{round}/expired")))?.is_some() {
         cluster.run(Duration::from_millis(100));
     }

@@ -8,9 +8,13 @@ pub(super) fn unguarded(page: &Source, code: &[Source]) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut count = 0;
     for (at, line) in section.take_while(|(_, line)| !line.starts_with('#')) {
+        // The second column has the names of the tests, each in backticks.
         let tests = line.split('|').nth(2).unwrap_or_default();
         for name in tests.split('`').skip(1).step_by(2) {
             count += 1;
+            // An attribute such as `#[ignore]`, before or after `#[test]`, keeps this from
+            // matching. The search for the plain name only spares most files the call of
+            // `unindented`.
             let test = format!("\n\n#[test]\nfn {name}(");
             if !code.iter().any(|file| file.text.contains(name) && unindented(file).contains(&test))
             {
@@ -37,5 +41,6 @@ fn a_missing_or_ignored_test_is_found() {
     let page = Source::new("a.md", &format!("{HEADING}\n| a | `runs` |\n| b | `slow`, `gone` |"));
     let code = "\n\n#[test]\nfn runs() {}\n\n#[test]\n#[ignore = \"slow\"]\nfn slow() {}";
     let found = unguarded(&page, &[Source::new("src/a.rs", code)]);
+    // Both `slow` and `gone` are in line 3.
     assert_eq!(Vec::from_iter(found.iter().map(|finding| finding.line)), [3, 3]);
 }

@@ -1,4 +1,7 @@
 //! Forms that make production code harder to read than its alternatives.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use super::{Finding, source::Source};
 

@@ -2,6 +2,9 @@
 //!
 //! An item that has moved keeps its old path, with `#[doc(hidden)]`, so that released programs
 //! compile. A reader who copies that path from an example cannot find it in the reference.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use crate::{Finding, imports, source::Source};
 
@@ -35,6 +38,7 @@ pub(super) fn declared(file: &Source) -> Vec<Vec<String>> {
             _ => {}
         }
     }
+    // `place` returns the module path of the file.
     let module = imports::place(&file.path);
     names.into_iter().map(|name| [&module[..], &[name.to_owned()]].concat()).collect()
 }
@@ -77,6 +81,7 @@ pub(super) fn used(example: &Source, hidden: &[Vec<String>]) -> Vec<Finding> {
         }
         if example.word(at.wrapping_sub(1)) == "use" {
             let mut end = at;
+            // `tree` adds each path of the import, and `straight` reads one path without braces.
             imports::tree(example, &mut end, &[], &mut paths);
         } else {
             paths.push((imports::straight(example, at), example.line(at)));
@@ -84,6 +89,7 @@ pub(super) fn used(example: &Source, hidden: &[Vec<String>]) -> Vec<Finding> {
     }
     let mut found = Vec::new();
     for (path, line) in paths {
+        // The first segment is `quorate`.
         if hidden.iter().any(|hidden| path[1..].starts_with(hidden)) {
             let what = format!("`{}` is hidden: use the documented path", path.join("::"));
             found.push(Finding { file: example.path.clone(), line, what });

@@ -1,4 +1,7 @@
 //! Checks imports against the table of layers in ARCHITECTURE.md.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +51,7 @@ const FORBIDDEN_IMPORTS: [(&str, &[&str]); 4] = [
     ("remote", &["consensus", "wire"]),
 ];
 
-/// The parts of `client` that `client::state` may import.
+/// The parts of `client` that `client::state` may import. None of them is a handle.
 const BELOW_HANDLES: [&str; 5] = ["state", "error", "Completion", "Changes", "Error"];
 
 /// The defining module of each name at the crate root.
@@ -73,6 +76,7 @@ impl Root {
         Self(names)
     }
 
+    /// Returns the module that defines a re-exported name. Any other name is returned as it is.
     fn module<'a>(&'a self, name: &'a str) -> &'a str {
         self.0.get(name).map_or(name, String::as_str)
     }
@@ -109,6 +113,8 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
         if is_state && path.get(1).is_some_and(|name| !BELOW_HANDLES.contains(&name.as_str())) {
             finding(line, format!("shared state must not import `{}`", path.join("::")));
         }
+        // Modules of row 0 may import each other. In any other row, a module may import only itself
+        // and earlier rows.
         let strange =
             FORBIDDEN_IMPORTS.iter().any(|(who, whom)| *who == own && whom.contains(&module));
         if module != own && (strange || (their_row >= own_row && own_row > 0)) {
@@ -126,6 +132,7 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
 /// Finds rows of the table in ARCHITECTURE.md that differ from [`ROWS`], and missing modules.
 pub(super) fn table(page: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
+    // The modules that the table lists.
     let mut told = Vec::new();
     for (at, line) in page.text.lines().enumerate() {
         let mut cells = line.split('|').map(str::trim).skip(1);
@@ -152,6 +159,8 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
     if file.path.starts_with("src/consensus/") {
         return Vec::new();
     }
+    // A crate is used if its name starts a path, or stands alone after `use` or `extern crate`.
+    // After `::`, the name is taken for a segment of another path.
     let named = |at: &usize| {
         let foreign = ["raft", "raft_proto", "protobuf", "eraftpb"].contains(&file.word(*at));
         let imported =
@@ -181,7 +190,9 @@ pub(super) fn platforms(file: &Source) -> Vec<Finding> {
     let tests = file.inline_tests().map_or(usize::MAX, |(first, _)| first);
     let is_specific = |at: &usize| match file.word(*at) {
         "target_os" | "target_vendor" | "target_family" | "rustix" => true,
-        // These are also ordinary names. The attribute of a test module precedes that module.
+        // These are also ordinary names, so they count only after `cfg`, `cfg_attr` or `os` in the
+        // same attribute or statement. The line before the test module is exempt, because it has
+        // the `cfg` of that module.
         "unix" | "windows" if file.line(*at) + 1 != tests => {
             let mut statement = (0..*at).rev().map(|before| file.word(before));
             let start = statement.find(|word| ["cfg", "cfg_attr", "os", "]", ";"].contains(word));
@@ -238,6 +249,7 @@ pub(super) fn place(path: &str) -> Vec<String> {
 /// Returns every path into this crate, resolved from the crate root, with its line.
 fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
     let mut found = Vec::new();
+    // The inline modules around `at`, each with the index of its closing brace.
     let mut inside: Vec<(String, usize)> = Vec::new();
     let mut at = 0;
     while at < file.tokens.len() {
@@ -259,6 +271,7 @@ fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
             at = end;
         } else if starts && file.word(at + 1) == "::" && file.word(at.wrapping_sub(1)) != "::" {
             let (path, line) = (straight(file, at), file.line(at));
+            // Skips the segments, and the `::` between them.
             at += path.len() * 2 - 1;
             found.extend(resolve(&path, &here).map(|path| (path, line)));
         } else {
@@ -268,7 +281,8 @@ fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
     found
 }
 
-/// Collects the leaves of a `use` tree, with their lines. `at` ends behind the tree.
+/// Collects the full paths of the `use` tree that starts at `at`, with their lines. Leaves `at` at
+/// the first token after the tree.
 pub(super) fn tree(
     file: &Source,
     at: &mut usize,

@@ -1,8 +1,13 @@
 //! Checks that each stated invariant of the core names the code that checks it.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use crate::{Finding, source::Source};
 
+/// The modules of the core, to which the rule applies.
 const FOLDERS: [&str; 2] = ["src/node/", "src/remote/"];
+/// The words, in lower case, that introduce the name of the checking function.
 const PHRASES: [&str; 2] = ["checked by `", "asserted in `"];
 
 /// Finds "Invariant" comments that name no check or assertion, or one that does not exist.
@@ -22,7 +27,7 @@ pub(super) fn unchecked(file: &Source, all: &[Source]) -> Vec<Finding> {
     let mut found = Vec::new();
     for (at, line) in comments.iter().enumerate() {
         let Some(start) = line.find("Invariant") else { continue };
-        // The quoted word is the heading of a page.
+        // In quotes, the word refers to a heading of a page, and states no invariant.
         if line[..start].ends_with('"') {
             continue;
         }

@@ -29,6 +29,7 @@ struct Finding {
     what: String,
 }
 
+/// Fails the test with a list of the findings, if there are any.
 fn report(findings: Vec<Finding>) {
     let mut text = String::new();
     for Finding { file, line, what } in &findings {
@@ -54,6 +55,7 @@ fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
         for entry in entries {
             let path = entry.expect("a folder of the project can be read").path();
             let name = path.file_name().and_then(|name| name.to_str()).expect("names are ASCII");
+            // These two hold the output of builds and the inputs of the fuzzers.
             if path.is_dir() && name != "target" && name != "corpus" {
                 folders.push(path);
             } else if endings.iter().any(|ending| name.ends_with(ending)) {
@@ -93,6 +95,7 @@ fn documents() -> Vec<Source> {
     for folder in ["benches", "examples", "tests", "tools"] {
         found.extend(files(folder, &[".md"]));
     }
+    // The empty ending matches every file.
     found.extend(files(".ci", &[""]));
     found.extend(files("cli", &[".md", ".toml"]));
     found.extend(files("anchors", &[".md", ".toml"]));
@@ -132,7 +135,7 @@ fn references_lead_somewhere() {
     let root = root();
     let read = |path: &str| {
         let file = root.join(path);
-        // An image has no text.
+        // A picture cannot be read as text, but is a valid target of a link.
         fs::read_to_string(&file).ok().or_else(|| file.is_file().then(String::new))
     };
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));

@@ -1,4 +1,7 @@
 //! Checks that the documentation of every error gives its cause and its remedy.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use crate::{Finding, source::Source};
 
@@ -48,6 +51,8 @@ pub(super) fn undocumented(file: &Source) -> Vec<Finding> {
 /// Returns the variants of the enum whose body starts at `open`, with their lines. Omits
 /// transparent variants, because the wrapped error has its own documentation.
 fn variants(file: &Source, open: usize) -> Vec<(usize, &str)> {
+    // `passes_on` is set from the attribute `#[error(transparent)]` to the variant that has it. A
+    // variant is a capitalized word directly within the braces of the enum.
     let (mut depth, mut passes_on) = (0, false);
     let mut found = Vec::new();
     for at in open..file.closing(open) {

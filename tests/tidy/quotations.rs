@@ -11,6 +11,7 @@ pub(super) fn untrue(page: &Source, read: impl Fn(&str) -> Option<String>) -> Ve
     let lines: Vec<&str> = page.text.lines().map(str::trim).collect();
     let mut found = Vec::new();
     for (at, pair) in lines.windows(2).enumerate() {
+        // `pair` is a line that may name a source, and the next one, which may open a code block.
         let is_fence = pair[1].starts_with("```");
         let path = pair[0].strip_prefix("<!-- from ").and_then(|rest| rest.strip_suffix(" -->"));
         let what = match path {
@@ -31,7 +32,8 @@ pub(super) fn untrue(page: &Source, read: impl Fn(&str) -> Option<String>) -> Ve
     found
 }
 
-/// Ignores the indentation, and the comment signs of an example in a module's documentation.
+/// Returns whether `source` has the lines of `block` in a row. Ignores the indentation, and the
+/// comment signs of an example in a module's documentation.
 fn contains(source: &str, block: &[&str]) -> bool {
     let lines: Vec<_> = source.lines().map(|line| line.trim_start_matches("//!").trim()).collect();
     !block.is_empty() && lines.windows(block.len()).any(|window| window == block)

@@ -6,6 +6,7 @@ use crate::{Finding, source::Source};
 pub(super) fn links(page: &Source, read: impl Fn(&str) -> Option<String>) -> Vec<Finding> {
     let (mut found, mut is_code) = (Vec::new(), false);
     for (at, line) in page.text.lines().enumerate() {
+        // Each fence starts or ends a code block, in which nothing is a link.
         is_code ^= line.trim_start().starts_with("```");
         let targets = line.split("](").skip(1).filter_map(|it| it.split(')').next());
         for target in targets.filter(|it| !is_code && !it.contains("://")) {
@@ -37,8 +38,10 @@ pub(super) fn pages(file: &Source, read: impl Fn(&str) -> Option<String>) -> Vec
             if line[..start].ends_with("](") {
                 continue;
             }
+            // The command line has its own directory of pages, so that prefix is part of the path.
             let start = line[..start].strip_suffix("cli/").map_or(start, str::len);
             let path = &line[start..end];
+            // Other characters mean that this is prose or a pattern, and not one path.
             if !path.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it)) {
                 continue;
             }

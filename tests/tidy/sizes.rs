@@ -2,7 +2,10 @@
 
 use crate::{Finding, source::Source};
 
+/// The most lines of code in a file, without its inline tests. Comments and blank lines do not
+/// count.
 const FILE_MAX: usize = 600;
+/// The most lines of code with the inline tests. This is the only limit for a file of tests.
 const FILE_WITH_TESTS_MAX: usize = 800;
 const LINE_MAX: usize = 100;
 
@@ -47,6 +50,7 @@ mod tests {
         assert!(!size("src/a.rs", &code.repeat(600)));
         assert!(size("src/a.rs", &code.repeat(601)));
         assert!(!size("src/a.rs", &(code.repeat(590) + &"// x\n\n".repeat(500))));
+        // The test module adds two lines of its own.
         assert!(!size("src/a.rs", &(code.repeat(600) + &tests(198))));
         assert!(size("src/a.rs", &(code.repeat(600) + &tests(199))));
         assert!(size("src/a/tests.rs", &code.repeat(801)));

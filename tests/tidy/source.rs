@@ -52,7 +52,8 @@ impl Source {
         self.tokens.len()
     }
 
-    /// Counts the lines from `first` to `last` that contain code.
+    /// Counts the lines from `first` to `last` that contain code. Both are included, and start at
+    /// 1.
     pub(super) fn code_lines(&self, first: usize, last: usize) -> usize {
         let lines = self.code.lines().skip(first - 1).take(last + 1 - first);
         lines.filter(|line| !line.trim().is_empty()).count()
@@ -111,6 +112,7 @@ fn blank(text: &str) -> String {
 /// Returns the end of the comment or literal that starts at `at`, or `at` if there is none.
 fn literal_end(text: &[char], at: usize) -> usize {
     let is = |place: usize, c: char| text.get(place) == Some(&c);
+    // `b`, `c` and `r` are the prefix of a literal only at the start of a word.
     let in_word = at > 0 && (text[at - 1].is_ascii_alphanumeric() || text[at - 1] == '_');
     match text[at] {
         '/' if is(at + 1, '/') => {
@@ -147,6 +149,7 @@ fn block_comment_end(text: &[char], start: usize) -> usize {
     text.len()
 }
 
+/// Returns the index after the closing quote. `at` is the index after the opening one.
 fn string_end(text: &[char], mut at: usize) -> usize {
     while at < text.len() {
         match text[at] {
@@ -158,6 +161,8 @@ fn string_end(text: &[char], mut at: usize) -> usize {
     text.len()
 }
 
+/// Returns the end of the raw string at `start`, or `start` if there is none. `hashes` is the index
+/// after its `r`, where any `#` signs begin.
 fn raw_string_end(text: &[char], start: usize, hashes: usize) -> usize {
     let count = text[hashes..].iter().take_while(|c| **c == '#').count();
     if text.get(hashes + count) != Some(&'"') {
@@ -177,6 +182,7 @@ fn raw_string_end(text: &[char], start: usize, hashes: usize) -> usize {
 /// Returns the end of a character literal. Lifetimes are not literals, and are kept.
 fn character_end(text: &[char], start: usize) -> usize {
     if text.get(start + 1) == Some(&'\\') {
+        // The search starts after the escaped character, which may itself be a quote.
         let close = (start + 3..text.len()).find(|at| text[*at] == '\'');
         return close.map_or(text.len(), |at| at + 1);
     }
@@ -192,6 +198,7 @@ mod tests {
 
     #[test]
     fn blanks_comments_and_literals() {
+        // Each row has a text, and the words that remain of it.
         let rows = [
             ("a // use crate::x\nb", "a b"),
             ("a /* x /* y */ z */ b", "a b"),

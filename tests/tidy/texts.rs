@@ -1,4 +1,7 @@
 //! Checks for forbidden and required text.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line.
 
 use crate::{Finding, source::Source};
 
@@ -16,6 +19,7 @@ pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
         }
         if word == "[" && file.word(at.wrapping_sub(1)) == "#" && file.word(at + 1) == "ignore" {
             let line = file.text.lines().nth(file.line(at) - 1).unwrap_or_default();
+            // The reason is a literal, and so only in the text, not in the tokens.
             if line.matches("#[ignore").count() > line.matches("#[ignore = \"slow\"]").count() {
                 let what = "a test may be ignored only as \"slow\": repair or delete it";
                 finding(file.line(at), what.to_owned());
@@ -71,8 +75,10 @@ fn goes_on(file: &Source, from: usize) -> bool {
         match file.word(at) {
             "(" | "[" => depth += 1,
             ")" | "]" => depth -= 1,
+            // This brace opens the body. Any other one belongs to a pattern or a nested expression.
             "{" if depth == 0 && !in_pattern => return false,
             "{" => at = file.closing(at),
+            // The pattern ends at the first `=` that is not part of a range, `..=`.
             "=" if depth == 0 && file.word(at - 1) != "." => in_pattern = false,
             "&" if depth == 0 && !in_pattern && file.word(at + 1) == "&" => {
                 // After a value, `&&` is the logical operator. Otherwise it is a double reference.
@@ -104,6 +110,7 @@ pub(super) fn ascii(file: &Source) -> Vec<Finding> {
 
 /// Finds machine-specific paths in documents and doc comments.
 pub(super) fn machine_paths(file: &Source) -> Vec<Finding> {
+    // The sources of the checks contain the paths that they search for.
     if file.path.starts_with("tests/tidy/") {
         return Vec::new();
     }
@@ -133,6 +140,7 @@ pub(super) fn dependencies(file: &Source) -> Vec<Finding> {
         let trimmed = line.trim();
         if trimmed.starts_with('[') {
             inside = trimmed.trim_end_matches(']').ends_with("dependencies");
+            // A table such as `dependencies.name` spreads one dependency over several lines.
             if trimmed.contains("dependencies.") {
                 found.push(Finding {
                     file: file.path.clone(),
@@ -142,6 +150,7 @@ pub(super) fn dependencies(file: &Source) -> Vec<Finding> {
             }
             continue;
         }
+        // A comment of ten characters or fewer is too short to be a reason.
         let reason = trimmed.rsplit_once('#').is_some_and(|(_, why)| why.trim().len() > 10);
         if inside && trimmed.contains('=') && !trimmed.starts_with('#') && !reason {
             found.push(Finding {
@@ -166,6 +175,7 @@ mod tests {
     fn leftovers_are_found() {
         let text =
             "f();\ntodo!();\n// FIXME later\n#[ignore]\nunimplemented!(\"x\");\nlet todo = 1;";
+        // The markers in comments are reported last.
         assert_eq!(lines(leftovers(&Source::new("src/a.rs", text))), [2, 4, 5, 3]);
         assert!(leftovers(&Source::new("src/a.rs", "// \"todo!\" is banned")).is_empty());
         let reasons = "#[ignore = \"slow\"]\n#[ignore = \"flaky\"]";

@@ -1,4 +1,8 @@
 //! Tests whose result depends on the machine or on the build profile.
+//!
+//! A `Source` is a file as tokens, without comments and literals. `word(at)` is the token at an
+//! index, or is empty beyond the ends, and `line(at)` is its line. `DEADLINE` is the one generous
+//! timeout of `testkit::wait`, which only a failing test reaches.
 
 use crate::{Finding, source::Source};
 
@@ -77,6 +81,7 @@ fn test_tokens(file: &Source) -> impl Iterator<Item = usize> {
 
 /// Returns whether the call of `elapsed` at `at` cannot make a slow machine fail the test.
 fn is_harmless_measurement(file: &Source, at: usize) -> bool {
+    // The tokens are `RECEIVER . elapsed ( )`. `is_after` tests the words before the receiver.
     let after = at + 3;
     let receiver = at.saturating_sub(2);
     let is_after = |words: &[&str]| follows(file, receiver.saturating_sub(words.len()), words);
@@ -84,14 +89,16 @@ fn is_harmless_measurement(file: &Source, at: usize) -> bool {
     let is_deadline = follows(file, after, &["<", "DEADLINE", ","])
         || follows(file, after, &["<", "DEADLINE", ")"])
         || is_after(&["DEADLINE", ".", "saturating_sub", "("]);
-    // A fixture that keeps up a load or a fault for its parameter `time`. In a test itself, such a
-    // loop usually counts what happens within a time.
+    // `while start.elapsed() < time` is allowed for a fixture that keeps up a load or a fault for
+    // its parameter `time`. Other such loops usually count what happens within a time, which
+    // depends on the machine.
     let is_pacing = is_after(&["while"]) && follows(file, after, &["<", "time", "{"]);
     is_minimum || is_deadline || is_pacing || enclosing_call(file, at) == Some("println")
 }
 
 /// Returns whether `at` begins an `Instant::now()` that is asserted on, or measures a time.
 fn is_compared_instant(file: &Source, at: usize) -> bool {
+    // This is the first token after `Instant :: now ( )`.
     let after = at + 5;
     follows(file, at, &["Instant", "::", "now", "(", ")"])
         && (["<", ">", "-"].contains(&file.word(after))
@@ -105,24 +112,29 @@ fn must_not_expire(file: &Source, at: usize) -> bool {
         return false;
     }
     let arguments = arguments(file, at + 1);
+    // Skips the name, the arguments and the two parentheses.
     let mut after = at + arguments.len() + 3;
     if follows(file, after, &[".", "await"]) {
         after += 2;
     }
     let is_unwrapped =
         file.word(after) == "." && ["unwrap", "expect"].contains(&file.word(after + 1));
-    // The fixtures pass on their caller's timeout.
+    // A timeout of zero does not wait, and `timeout` is the parameter by which a fixture passes on
+    // its caller's choice.
     let is_shared = |word: &&str| ["DEADLINE", "ZERO", "timeout"].contains(word);
     let is_shortened = arguments.windows(2).any(|pair| pair == ["DEADLINE", "/"]);
     is_unwrapped && (is_shortened || !arguments.iter().any(is_shared))
 }
 
+/// Returns whether the call at `at` gives a socket a timeout of its own that is not meant to
+/// expire. One in milliseconds, or a `POLL_INTERVAL`, is taken as meant to expire.
 fn is_private_timeout(file: &Source, at: usize) -> bool {
     let is_allowed =
         |word: &&str| ["DEADLINE", "None", "from_millis", "POLL_INTERVAL"].contains(word);
     !arguments(file, at + 1).iter().any(is_allowed)
 }
 
+/// Returns whether the tokens from `at` on are `words`.
 fn follows(file: &Source, at: usize, words: &[&str]) -> bool {
     words.iter().zip(at..).all(|(word, at)| file.word(at) == *word)
 }

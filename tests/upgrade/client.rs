@@ -117,6 +117,7 @@ fn check_locks(client: &Client, root: &str) -> Result<()> {
     let next = waiting.wait()?;
     assert!(next.token() > token);
     let set = Txn::new(Op::Set { path: root.parse()?, data: "fenced".into(), version: None });
+    // `fence` is a guard on the znode of the first holder, which its release has deleted.
     let stale = first.txn(set.clone().guard(fence)).wait().expect_err("the fence is stale");
     assert!(matches!(stale.op(), Some(OpError::GuardFailed { .. })), "{stale}");
     next.txn(set).wait()?;
@@ -132,6 +133,7 @@ fn hold(service: &Service, root: &str) -> Result<()> {
     let lock = session.lock(&format!("{root}/lock").parse()?).wait()?;
     let mut watcher = service.client().watch(Filter::Node(path.clone()), None).wait()?;
     let mut value = service.follow(&path).wait()?;
+    // The script replaces the members after this line, and then closes standard input.
     println!("holding");
 
     io::copy(&mut io::stdin(), &mut io::sink())?;

@@ -30,7 +30,8 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     };
     thread::scope(|scope| {
         scope.spawn(|| {
-            // An error ends the input too. If the session cannot be closed, it expires.
+            // A read error counts as the end of the input. If the session cannot be closed, it
+            // expires.
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
             let _ = service.close().wait();
         });

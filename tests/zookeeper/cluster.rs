@@ -19,6 +19,7 @@ use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
 
 /// A running cluster. The entry of a killed member is `None` until it is restarted.
 pub(crate) struct Cluster {
+    /// The network between the members.
     board: MemoryNetwork,
     data: TempDir,
     members: Vec<Option<Member>>,
@@ -41,7 +42,7 @@ impl Cluster {
             let member = cluster.open(at);
             cluster.members.push(Some(member));
         }
-        // There is a leader from here on.
+        // A linearizable read completes only once there is a leader.
         let exists = cluster.handle(0).exists(&Path::root(), Consistency::Linearizable);
         exists.wait().expect("read");
         cluster
@@ -55,6 +56,7 @@ impl Cluster {
         limits.request_ticks_max = 1_200;
         let config = Config::founding(cluster, id, (0..MEMBERS).map(self::id)).limits(limits);
         let inbox = Inbox::new();
+        // This is the member's transport.
         let line = self.board.connect(id, inbox.clone());
         let folder: &Directory = self.data.path();
         let config = config
@@ -136,7 +138,7 @@ fn id(at: usize) -> NodeId {
 }
 
 pub(crate) const MEMBERS: usize = 3;
-/// Twice the default. Each test waits for it once.
+/// The election timeout: twice the default, but no more, because each test waits for it once.
 const ELECTION_TICKS: u32 = 20;
 /// The shortest session timeout that the cluster grants.
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(2);

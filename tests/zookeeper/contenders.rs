@@ -25,6 +25,7 @@ impl Protected {
     /// sequence number exceeds all earlier ones. The very first number may be 0.
     pub(crate) fn enter(&self, name: &str) {
         assert!(!self.held.swap(true, Ordering::AcqRel), "two holders at once");
+        // ZooKeeper's sequence numbers have ten digits.
         let number: u64 = name[name.len() - 10..].parse().expect("a number at its end");
         let before = self.newest.swap(number, Ordering::AcqRel);
         assert!(before < number + u64::from(number == 0), "{number} holds after {before}");

@@ -1,5 +1,10 @@
 //! ZooKeeper clients and handles (this crate's own clients) contend for the same lock and the same
 //! election, in Curator's layout.
+//!
+//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
+//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
+//! member's own client. Each contender for the lock increments `/count` `ROUNDS` times, and
+//! `Protected` checks that no two hold it at once.
 
 use std::sync::Arc;
 
@@ -33,6 +38,7 @@ fn one_lock_serves_clients_and_handles_in_turn() {
         }
         zk.sync("/").await.expect("synced");
         let (count, _) = zk.get_data("/count").await.expect("read");
+        // Each member has one client and one handle.
         let expected = (2 * MEMBERS * ROUNDS).to_string();
         assert_eq!(String::from_utf8_lossy(&count), expected, "no step was lost or done twice");
         assert_eq!(zk.list_children("/locks/one").await.expect("listed"), [""; 0]);
@@ -62,6 +68,8 @@ fn one_election_elects_clients_and_handles_in_turn() {
         let one = client(&cluster.all()).await;
         one.create("/app", b"", &PERSISTENT).await.expect("created");
         one.create("/app/leader", b"", &PERSISTENT).await.expect("created");
+        // An election is a lock whose znodes are named as by Curator's `LeaderLatch`. Their data is
+        // the candidate's proposal.
         let prefix = || LockPrefix::new_curator("/app/leader", "latch-").expect("valid");
         let leads = one.lock(prefix(), b"client 1", anyone()).await.expect("it leads");
         // The Raft leader will be killed, so the other candidates connect to the other two members.
@@ -77,6 +85,7 @@ fn one_election_elects_clients_and_handles_in_turn() {
             let leads = two.lock(prefix(), b"client 2", anyone()).await.expect("it leads");
             leads.into_owned()
         });
+        // Waits until all three candidates are in the queue.
         while one.list_children("/app/leader").await.expect("listed").len() < 3 {
             tokio::task::yield_now().await;
         }
@@ -95,7 +104,7 @@ fn one_election_elects_clients_and_handles_in_turn() {
         }
         assert_eq!(leadership.token, guard.token());
         assert!(!third.is_finished(), "one at a time");
-        // Its session ends, and with it its leadership.
+        // The handle's session ends, and with it its leadership.
         session.close().await.expect("closed");
         let last = (&mut third).await.expect("it leads");
         let (data, stat) = last.client().get_data(last.lock_path()).await.expect("read");

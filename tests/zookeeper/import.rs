@@ -1,7 +1,7 @@
 //! `tools/import` on files of a ZooKeeper 3.8, which `tests/interop/files.sh` has written.
 //!
-//! That script also shows how each znode that `check` expects came about. A test copies some of the
-//! files, and imports them into a running cluster through its ZooKeeper listener.
+//! `tests/interop/files.py` makes the writes whose results `check` expects. A test copies some of
+//! the files, and imports them into a running cluster through the ZooKeeper listener of a member.
 
 use std::{
     fs,
@@ -48,12 +48,15 @@ fn check(client: &Client) {
         let (found, Stat { version: has, lifetime: lives, .. }) = node(at);
         assert_eq!((&found[..], has, lives), (data, version, lifetime), "{at}");
     }
+    // Two were deleted, `/never` is from a failed transaction, and `/theirs` was ephemeral.
     for gone in ["/gone", "/container/child", "/never", "/theirs"] {
         let found = client.exists(&path(gone), Consistency::Linearizable).wait();
         assert!(found.expect("read").is_none(), "{gone}");
     }
+    // The script has added the user `ann` to this ACL.
     let acl = client.get_acl(&path("/plain"), Consistency::Linearizable).wait().expect("read");
     assert_ne!(acl.0, Acl::open(), "ann has a line of her own");
+    // The script has created the numbers 0 to 5 here, and has deleted two of them.
     let prefix = quorate::Path::sequential_prefix("/busy/n-").expect("valid");
     let next = client.create_sequential(prefix, "", quorate::CreateMode::PersistentSequential);
     let next = next.wait().expect("made");
@@ -83,12 +86,14 @@ fn files_that_are_missing_or_damaged_are_told() {
     );
     let names = names(&all);
     let logs: Vec<_> = names.iter().filter(|it| it.starts_with("log.")).collect();
+    // Without the second of the three logs, there is a gap in the transactions.
     let middle = logs[1];
     refused(
         files(|name| name == "snapshot.0" || name != middle && name.starts_with("log")).path(),
         &[],
         "are missing before",
     );
+    // Without the later snapshots, the import must read the first log, in which one bit is flipped.
     let cut = files(|name| !name.ends_with("snappy") && !name.ends_with("gz"));
     let log = cut.path().join(logs[0]);
     let mut bytes = fs::read(&log).expect("it is there");

@@ -4,6 +4,10 @@
 //!
 //! A *handle* is this crate's own client. The other library runs in a child process, whose
 //! arguments are the connect string and a command; see `tests/interop/contend.py`.
+//!
+//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
+//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
+//! member's own client.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 #[expect(dead_code, reason = "`clients.rs` uses the rest")]
@@ -21,6 +25,8 @@ use crate::{
     contenders::{Protected, ROUNDS, lock_as_handle, session},
 };
 
+/// One handle uses Curator's layout, which kazoo's lock respects because `contend.py` gives it
+/// `extra_lock_patterns`.
 #[test]
 fn kazoo_and_handles_serve_in_turn() {
     serve_in_turn("kazoo", [Layout::Kazoo, Layout::Curator, Layout::Kazoo], &kazoo());
@@ -58,6 +64,7 @@ fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
             zk.create(node, data.as_bytes(), &PERSISTENT).await.expect("created");
         }
         let rounds = ROUNDS.to_string();
+        // Each process and each handle increments `/count` under the lock, `ROUNDS` times.
         let mut others = [(); 2].map(|()| spawn(&["lock", "/locks/one", "/count", &rounds]));
         let mut contenders = JoinSet::new();
         for (at, layout) in layouts.into_iter().enumerate() {

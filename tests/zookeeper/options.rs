@@ -66,6 +66,7 @@ fn hard_quotas_only_warn_if_the_cluster_was_founded_so() {
         for path in ["/q", "/zookeeper/quota/q"] {
             client.create(path, b"", &OPEN).await.expect("made");
         }
+        // -1 turns the soft limits off. `/q` itself already reaches the hard limit.
         let bounds = b"count=-1,bytes=-1;countHardLimit=1";
         let limits = "/zookeeper/quota/q/zookeeper_limits";
         client.create(limits, bounds, &OPEN).await.expect("made");
@@ -94,6 +95,7 @@ fn short_ticks_make_short_sessions() {
 fn a_server_alone_that_says_where_it_is_gets_others() {
     let [first, second, unused] = ports::addresses();
     let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
+    // The first server then does not listen for an existing cluster before it founds one.
     let at_once = ["--found-at-once", "yes"];
     let alone = ["--id", "1", "--peer", &first, "--super-digest", digest];
     let alone = Server::start(&[&alone[..], &at_once].concat());
@@ -103,6 +105,9 @@ fn a_server_alone_that_says_where_it_is_gets_others() {
         let client = alone.connect().await;
         client.auth("digest", b"super:test").await.expect("super");
         client.create("/before", b"", &OPEN).await.expect("made");
+        // A line of the configuration is
+        // `server.ID=HOST:PEER_PORT:ELECTION_PORT:ROLE;CLIENT_ADDRESS`. The server enters its own
+        // line soon after its start, with 0 as the election port.
         let own = format!("server.1={first}:0:participant\n");
         while !client.get_config().await.expect("it is there").0.starts_with(own.as_bytes()) {
             sleep(PAUSE).await;
@@ -165,6 +170,7 @@ fn a_founder_that_has_moved_takes_part_again() {
         let data = servers.remove(2).stop();
         let peers = peers.replace(&third, &moved);
         servers.push(Server::founder(3, &moved, &peers, data));
+        // The line of a server needs an election port, for which the old port is as good as any.
         let (_, port) = third.rsplit_once(':').expect("a port");
         let line = format!("server.3={moved}:{port}:participant;{}", servers[2].address);
         let (joinings, leavings) = (Some(&*line).into_iter(), None.into_iter());
@@ -193,6 +199,7 @@ fn founders_that_have_all_moved_find_each_other() {
     run(async {
         let client = before[0].connect().await;
         client.create("/before", b"", &OPEN).await.expect("made");
+        // Waits until the cluster has stored the addresses.
         while !client.get_config().await.expect("it is there").0.starts_with(b"server.1=") {
             sleep(PAUSE).await;
         }
@@ -213,7 +220,7 @@ struct Server {
 }
 
 impl Server {
-    /// Starts it with a free port for clients, and new data.
+    /// Starts a server with a free port for clients, and a new data directory.
     fn start(arguments: &[&str]) -> Self {
         Self::start_with(arguments, tempfile::tempdir().expect("a folder"))
     }
@@ -276,6 +283,8 @@ fn granted(address: &str, timeout: i32) -> i32 {
     packet[3] = packet.len() as u8 - 4;
     let mut socket = TcpStream::connect(address).expect("it listens");
     socket.write_all(&packet).expect("it is open");
+    // The response has its length, the version (4 bytes), the timeout (4), the session (8) and the
+    // password (4 + 16).
     let mut answer = [0; 4 + 36];
     socket.read_exact(&mut answer).expect("it is answered");
     ConnectResponse::decode(&answer[4..]).expect("valid").timeout

@@ -3,6 +3,10 @@
 //!
 //! `cluster.all()` and `cluster.one(at)` are connect strings. A *detached* client does not close
 //! its session when it is dropped.
+//!
+//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
+//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
+//! member's own client. `TIMEOUT_MIN` is the shortest session timeout that it grants.
 
 use std::{
     collections::BTreeMap,
@@ -102,6 +106,7 @@ impl Writes {
     /// otherwise only writes with an unknown outcome.
     async fn check(&self, cluster: &Cluster, at: usize) {
         let handle = cluster.handle(at);
+        // The linearizable read brings the view up to date.
         handle.exists(&path("/log"), Consistency::Linearizable).await.expect("read");
         let view = handle.view().await.expect("a view");
         let (mut found, mut list) = (BTreeMap::new(), quorate::List::of(path("/log")));
@@ -146,6 +151,7 @@ fn a_session_moves_to_another_member_by_its_password() {
         assert_eq!((&*data, stat.ephemeral_owner), (&b"1"[..], session.id().0));
         assert_eq!(two.list_ephemerals("/").await.expect("listed"), ["/mine"]);
         two.set_data("/mine", b"2", Some(0)).await.expect("set");
+        // This client is not detached, so dropping it closes the session.
         drop(two);
         let other = client(&cluster.one(2)).await;
         while other.check_stat("/mine").await.expect("read").is_some() {
@@ -156,7 +162,7 @@ fn a_session_moves_to_another_member_by_its_password() {
     });
 }
 
-/// The unit tests of a connection check in virtual time that it is not late either.
+/// The unit tests of a connection check in virtual time that a session does not end late either.
 #[test]
 fn the_end_of_a_session_is_seen_by_others_and_never_early() {
     let cluster = Cluster::start();
@@ -166,6 +172,7 @@ fn the_end_of_a_session_is_seen_by_others_and_never_early() {
         let connector = Client::connector().with_session_timeout(TIMEOUT_MIN).with_detached();
         let silent = connector.connect(&cluster.one(0)).await.expect("a session");
         assert_eq!(silent.session_timeout(), TIMEOUT_MIN);
+        // The timeout counts from the last request, which is sent after this instant.
         let heard = Instant::now();
         silent.create("/mine", b"", &EPHEMERAL).await.expect("created");
         // This drops the connection without closing the session, which then has to expire.

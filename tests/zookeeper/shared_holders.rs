@@ -61,7 +61,8 @@ enum Claim {
     /// The lock that is not part of a read-write lock.
     Plain,
     Leader,
-    /// A reader with the number of its own writer; see `Contend.java`.
+    /// A reader whose znode has the sequence number of the same client's write lock, and so keeps
+    /// its place ahead of later writers. Newer releases of Curator downgrade in this way.
     Downgraded,
 }
 
@@ -95,6 +96,7 @@ impl Contenders {
     /// Each recipe of docs/sharing.md works after a quiet period, whichever library has created its
     /// znodes, and whichever is the first to return.
     fn check_quiet_period(&self) {
+        // `creator` and `returner` are indexes into this array.
         let sides: [&dyn Contender; 2] = [&self.own[0], &self.foreign[0]];
         let mut cases = Vec::new();
         for claim in [Claim::Plain, Claim::Leader, Claim::Permit, Claim::Read, Claim::Write] {
@@ -114,6 +116,7 @@ impl Contenders {
         control.client().set_limits(limits).wait().expect("set");
         wait::until("the deletion", || control.get("/control").wait().expect("read").is_none());
 
+        // Permits and read locks admit a second holder, and the other claims exclude it.
         for (claim, at, returner) in &cases {
             let second = sides[1 - returner];
             sides[*returner].hold(*claim, at, &|| match claim {
@@ -172,7 +175,8 @@ impl Contenders {
         }
     }
 
-    /// The other library's waiter is served between ours, in order of arrival.
+    /// The other library's waiter is served between ours, in order of arrival. Waiters for a permit
+    /// queue at a lock, the *mutex*, whose path depends on the layout.
     fn check_mutex_is_respected(&self) {
         let at = "/respected";
         let mutex =
@@ -197,6 +201,7 @@ impl Contenders {
     /// Curator's `LeaderSelector` is a plain lock, and not an election.
     fn check_leader_selector(&self) {
         let at = "/selector";
+        // The selector prints a line when it leads, and leads until `/selected` exists.
         let program = curator();
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).args([&self.cluster.all(), "select", at, "/selected"]);
@@ -244,7 +249,8 @@ impl Contenders {
         own.hold(Claim::Write, at, &|| {});
     }
 
-    /// The same holds for contenders that already wait, if the reader keeps the writer's number.
+    /// A downgrade also admits a reader and excludes a writer that are already waiting, if the new
+    /// reader keeps the sequence number of its write lock.
     fn check_downgrade_with_waiters(&self) {
         let (curator, at) = (&self.foreign[0], "/downgrade/waiters");
         let has_written = AtomicBool::new(false);

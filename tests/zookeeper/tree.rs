@@ -2,6 +2,10 @@
 //! clients and handles (this crate's own clients) must see.
 //!
 //! A ZooKeeper read may be stale, so a client calls `sync` before it reads another member's write.
+//!
+//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
+//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
+//! member's own client.
 
 use quorate::node::Consistency;
 use zookeeper_client::{
@@ -39,6 +43,7 @@ fn what_one_makes_all_see() {
         names.sort();
         let numbered = ["n-0000000000", "n-0000000001", "n-0000000002", "n-0000000003"];
         assert_eq!((names[0].as_str(), &names[1..]), ("e", &numbered.map(String::from)[..]));
+        // `cversion` counts the creations and deletions of children.
         assert_eq!((stat.num_children, stat.cversion), (5, 5));
         assert_eq!(one.count_descendants_number("/a").await.expect("counted"), 5);
         let stale = two.set_data("/a", b"x", Some(9)).await;
@@ -63,6 +68,8 @@ fn a_multi_is_all_or_nothing_and_says_what_failed() {
         writer.add_set_data("/m", b"1", Some(0)).expect("valid");
         writer.add_check_version("/m", 1).expect("valid");
         assert_eq!(writer.commit().await.expect("done").len(), 4);
+        // The set raises the version to 2, so the check, with the index 2, fails and undoes the
+        // rest.
         writer.add_set_data("/m", b"2", None).expect("valid");
         writer.add_delete("/m/n-0000000000", None).expect("valid");
         writer.add_check_version("/m", 1).expect("valid");
@@ -107,6 +114,7 @@ fn rights_are_those_of_whoever_has_proved_who_he_is() {
         assert_eq!(bob.get_data("/hers").await.expect("read").0, b"1");
         let users = bob.list_auth_users().await.expect("listed");
         assert!(users.iter().any(|it| (it.scheme(), it.user()) == ("digest", "alice")));
+        // After this change, everyone may only read, including the creator.
         let read = [Acl::new(Permission::READ, AuthId::new("world", "anyone"))];
         bob.set_acl("/hers", &read, Some(0)).await.expect("he is alice, too");
         assert_eq!(alice.set_data("/hers", b"", None).await.expect_err("gone"), Error::NoAuth);

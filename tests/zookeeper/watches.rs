@@ -3,6 +3,10 @@
 //!
 //! The client watches on member 0, and most changes come from a handle (this crate's own client) on
 //! member 1.
+//!
+//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
+//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
+//! member's own client.
 
 use std::time::Duration;
 
@@ -66,8 +70,10 @@ fn watches_that_stay_tell_all_in_order() {
         for (at, expected) in expected.into_iter().enumerate() {
             let event = next(all.changed()).await;
             assert_eq!((event.event_type, &*event.path), expected);
+            // Only the zxids of the three creations were recorded.
             assert!(zxids.get(at).is_none_or(|zxid| *zxid == event.zxid), "{event:?}");
         }
+        // The watch on `/p` alone sees its two new children and its data, but no grandchild.
         let expected = [
             EventType::NodeChildrenChanged,
             EventType::NodeChildrenChanged,

@@ -2,6 +2,9 @@
 //!
 //! The tests run in a `Sim` of three voters, whose machines `local` and `peer` each have a client.
 //! `sim.wait` runs the cluster until a call completes.
+//!
+//! `sim.read` reads a value linearizably on the Raft leader's machine. `on_member_and_remote` runs
+//! a test on two `Sim`s: with clients inside the members, and with remote clients.
 
 use quorate::{Consistency::Linearizable, Filter, Identities, Quota, Secret, recipes::Layout};
 
@@ -18,12 +21,14 @@ fn a_quota_counts_and_limits_a_subtree() {
     let quota = Quota { nodes_hard: Some(2), ..Quota::default() };
     sim.wait(admin.set_quota(&root, Some(quota))).unwrap();
     let (stored, usage) = sim.wait(admin.quota(&root, Linearizable)).unwrap().unwrap();
+    // The usage counts `/app` itself and its child, which has 3 bytes of data.
     assert_eq!((stored, usage.nodes, usage.bytes), (quota, 2, 3));
     let error = sim.wait(service.put("/app/b", "")).unwrap_err();
     assert!(error.to_string().contains("quota"), "{error}");
 
     sim.wait(admin.set_quota(&root, None)).unwrap();
     sim.wait(service.put("/app/b", "")).unwrap();
+    // The flag says whether there were too many descendants to count.
     assert_eq!(sim.wait(admin.descendants(&root, Linearizable)), Ok((2, false)));
 }
 
@@ -34,10 +39,13 @@ fn the_past_has_earlier_values_and_an_idle_watch_reports_progress() {
     let root = path("/");
     let mut watcher = sim.wait(client.watch(Filter::Node(path("/idle")), None)).unwrap();
     let [old, new] = ["old", "new"].map(|data| sim.wait(client.set(&root, data, None)).unwrap());
+    // `past` gives views of the tree at earlier zxids that are still in the history.
     let past = sim.wait(client.past()).unwrap();
     assert_eq!(past.at(old.zxid).unwrap().read(&root).unwrap().0, "old");
     assert_eq!(past.at(new.zxid).unwrap().read(&root).unwrap().0, "new");
 
+    // `/idle` never changes, so the answer is an empty batch with the zxid that the watch has
+    // reached.
     watcher.ask_progress();
     let progress = sim.wait(watcher.next_async()).unwrap().unwrap();
     assert!(progress.events.is_empty() && progress.zxid >= new.zxid);
@@ -99,6 +107,7 @@ fn a_superuser_changes_the_voters_and_the_limits() {
     assert_eq!(voters(&mut sim), 4);
     sim.wait(admin.demote(joiner)).unwrap();
     assert_eq!(voters(&mut sim), 3);
+    // Unlike `promote_when_ready`, `promote` does not wait for the learner to catch up.
     sim.run_for(SECOND);
     sim.wait(admin.promote(joiner)).unwrap();
     assert_eq!(voters(&mut sim), 4);

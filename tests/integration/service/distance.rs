@@ -5,6 +5,11 @@
 //! leader, and one across an election. The tests hold a lock with exactly these TTLs in the
 //! simulator. `Latency::of_ms` takes the round trip between members and the time of a commit to
 //! disk, and `start` takes the simulator's seed.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `sim.hold` acquires a lock, and returns its term with the task that
+//! holds it. `length::pick` takes the value for a short run, which is the default, and that for a
+//! full one.
 
 use std::{
     future::ready,
@@ -41,12 +46,14 @@ impl Latency {
             let builder = builder.seed(seed).disk_thread(true).commit_latency(self.commit);
             builder.round_trips(move |_, _| self.round_trip)
         });
+        // The members make ten writes per second in the background.
         sim.cluster.set_load(10);
         sim
     }
 }
 
-/// Holds a lock on a follower while `disturb` runs, and asserts that it is never suspended.
+/// Holds a lock on a Raft follower while `disturb` runs and for more than a TTL afterwards. Asserts
+/// that the job still runs then, which it would not if its lease had lapsed.
 fn assert_held(mut sim: Sim, ttl: Duration, disturb: impl FnOnce(&mut Sim)) {
     let service = sim.service_with_ttl(sim.local, ttl);
     let (term, job) = sim.hold(&service, "/lock");
@@ -59,6 +66,7 @@ fn assert_held(mut sim: Sim, ttl: Duration, disturb: impl FnOnce(&mut Sim)) {
 fn the_shortest_ttl_for_a_steady_leader_keeps_its_job() {
     concurrently(length::pick(vec![WORST], LATENCIES.to_vec()), |latency| {
         let ttl = SECOND + 4 * latency.round_trip + 6 * latency.commit;
+        // 2 s is the shortest TTL that a cluster grants.
         assert_held(latency.start(1), ttl.max(2 * SECOND), |sim| sim.run_for(10 * SECOND));
     });
 }
@@ -67,6 +75,7 @@ fn the_shortest_ttl_for_a_steady_leader_keeps_its_job() {
 fn the_shortest_ttl_for_an_election_keeps_its_job() {
     concurrently(length::pick(vec![WORST], LATENCIES.to_vec()), |latency| {
         let ttl = 27 * SECOND / 10 + 10 * latency.round_trip + 11 * latency.commit;
+        // The default TTL must be enough even for the worst latencies.
         assert!(ttl < quorate::Service::TTL);
         // The leader falls silent at different points between two keep-alives.
         for phase in 0..PHASES {
@@ -82,7 +91,8 @@ fn the_shortest_ttl_for_an_election_keeps_its_job() {
 #[test]
 #[ignore = "slow"]
 fn a_schedule_skips_no_run_because_recording_it_is_slow() {
-    // The first leader may take office at any moment before a due time.
+    // The schedule's first leader may start at any moment before a due time. Six delays in steps of
+    // half a second cover the interval of 3 s.
     for phase in 0..6 {
         expect_consecutive_runs(phase * SECOND / 2);
     }
@@ -95,6 +105,8 @@ fn expect_consecutive_runs(delay: Duration) {
     let service = sim.service(sim.local);
     let runs = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&runs);
+    // An at-most-once run is recorded before it starts, which takes a slow write. That time must
+    // not count as lateness, of which this schedule allows none.
     let schedule = Schedule::every(3 * SECOND).at_most_once().max_delay(Duration::ZERO);
     let _task = sim.spawn(service.schedule("/schedule", schedule, move |due, _| {
         recorded.lock().unwrap().push(due);
@@ -109,6 +121,7 @@ fn expect_consecutive_runs(delay: Duration) {
 fn a_free_lock_is_acquired_without_a_wait_however_many_writes_that_takes() {
     let mut sim = WORST.start(1);
     let service = sim.service(sim.local);
+    // All parents must be created first, and a timeout of zero must not cut that short.
     for lock in [service.lock("/a/b/c/d/lock"), service.semaphore("/e/f/g/semaphore", 2)] {
         sim.wait(lock.timeout(Duration::ZERO).run(|_| ready(()))).unwrap();
     }

@@ -3,6 +3,9 @@
 //! The tests cover three ways in which a holder could miss the end of its lease: a loop whose clock
 //! has another origin than the host's, a sans-IO recipe that is reused in a new session, and a
 //! process that is paused in the middle of its job.
+//!
+//! `sim.wait` runs a simulated cluster until a call completes. `concurrently` runs each case on its
+//! own thread.
 
 use std::{
     future::poll_fn,
@@ -87,10 +90,12 @@ enum Outage {
 #[test]
 #[ignore = "slow"]
 fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
+    // The loop is 20 s or 30 days ahead. Either is more than the TTL of 3 s.
     let offsets = [20 * SECOND, 30 * 86_400 * SECOND];
     let cases = offsets.map(|offset| [(offset, Outage::Partition), (offset, Outage::NoTurns)]);
     concurrently(cases.concat(), |(offset, outage)| {
         let mut cluster = TurnedHosts::new(offset);
+        // The holder is on host 0, and its successor on host 1.
         let next_session = cluster.open_session(1, testkit::wait::NEVER);
         let session = cluster.open_session(0, 3 * SECOND);
         let mut acquiring = session.lock(&path("/lock"));
@@ -125,6 +130,7 @@ enum Recipe {
 }
 
 impl Recipe {
+    /// Joins the queue. `id` makes the name of the znode unique to this attempt.
     fn contend(&mut self, id: [u8; 16]) {
         match self {
             Self::Lock(lock) => lock.acquire(id, "".into()),
@@ -170,6 +176,7 @@ impl Recipe {
                 Action::List { path, .. } => {
                     let page = sim.wait(session.list(List::of(path), Consistency::Linearizable));
                     let names = page.unwrap().children.into_iter().map(|child| child.name);
+                    // `false` says that no further page follows.
                     self.handle(Input::Listed { zxid, result: Ok((names.collect(), false)) });
                 }
                 _ => assert!(!action.has_answer(), "{action:?}"),
@@ -193,6 +200,8 @@ fn a_reused_recipe_forgets_the_deadline_of_its_previous_session() {
         recipe.drain(&mut sim, &long);
         assert!(recipe.is_held(client.now()));
         sim.wait(long.close()).unwrap();
+        // The session has ended, and has not moved to another member. Its deadline is still almost
+        // ten minutes away.
         recipe.handle(Input::SessionOver { moved: false });
 
         let short = sim.wait(client.open_session(3 * SECOND)).unwrap();
@@ -209,8 +218,11 @@ fn a_reused_recipe_forgets_the_deadline_of_its_previous_session() {
 /// in the middle of a step.
 #[derive(Clone, Default)]
 struct Process {
+    /// Whether the process is paused.
     stopped: Arc<AtomicBool>,
+    /// Whether the test is over, so that the threads of the process must return.
     ends: Arc<AtomicBool>,
+    /// The number of times that its job has been polled.
     polls: Arc<AtomicU64>,
     /// The token of its newest term.
     token: Arc<AtomicU64>,
@@ -224,6 +236,7 @@ impl Process {
         }
     }
 
+    /// Runs the loop of the host until the test is over, and sleeps whenever the host is idle.
     fn turn(&self, mut host: Host) {
         let clock = host.client();
         while !self.ends.load(Ordering::SeqCst) {
@@ -282,6 +295,7 @@ fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
             scope.spawn(|| process.lead(client));
         }
         let _ending = Ending(&processes);
+        // Only the leader's job is polled.
         let leads = |it: &&Process| it.polls.load(Ordering::SeqCst) > 10;
         wait_until(|| processes.iter().any(|it| leads(&it)));
         let old = processes.iter().find(leads).unwrap();

@@ -3,6 +3,9 @@
 //! A *term* is one tenure of a lock, and its *fence* is the holder's znode. `sim.hold` acquires a
 //! lock, and returns its term with the task that holds it. The tests run in a `Sim`, with the
 //! holder on `sim.local`.
+//!
+//! `sim.read` reads a value linearizably on the Raft leader's machine. `on_member_and_remote` runs
+//! a test on two `Sim`s: with clients inside the members, and with remote clients.
 
 use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use quorate::{
@@ -40,6 +43,7 @@ fn prepare(sim: &mut Sim, service: &Service) {
     }
     sim.wait(service.set_semaphore_limit("/slots", 1)).unwrap();
     let owner = service.clone();
+    // The call creates the group of one partition, which stays after the task is dropped.
     let _group = sim.spawn(async move {
         owner.partitions("/group", Partitioning::new(1), |_, _| std::future::pending::<()>()).await
     });
@@ -68,7 +72,8 @@ fn no_write_of_a_term_is_applied_once_its_lock_is_gone() {
         for (at, write) in WRITES {
             let before = sim.read(at);
             let (term, _job) = sim.hold(&service, "/lock");
-            // The holder cannot know of this yet, so only the cluster can refuse the write.
+            // The deletion of the fence is queued just ahead of the write. The holder cannot know
+            // of it yet, so only the cluster can refuse the write.
             drop(service.delete(term.fence().path));
             let result = sim.wait(write(&term));
             assert!(matches!(result, Err(Error::TermLost { .. })), "{at}: {result:?}");
@@ -89,6 +94,7 @@ fn a_deletion_of_a_deposed_holder_stops_before_its_successor_writes() {
         sim.wait(old.txn(Txn::all((0..400).map(put)))).unwrap();
         let (term, _job) = sim.hold(&old, "/lock");
         let deletion = term.delete_tree("/staging");
+        // This is enough for some of the 200 writes, but not for all.
         sim.run_for(SECOND / 50);
         assert!(!deletion.is_done());
         // The pause is longer than the holder's TTL.
@@ -98,6 +104,7 @@ fn a_deletion_of_a_deposed_holder_stops_before_its_successor_writes() {
         let (successor, _job) = sim.hold(&new, "/lock");
         sim.wait(successor.put("/staging/result", "new")).unwrap();
         assert!(matches!(sim.wait(deletion), Err(Error::TermLost { .. })));
+        // A deletion that went on would remove the successor's value in this time.
         sim.run_for(5 * SECOND);
         assert_eq!(sim.read("/staging/result"), value("new"));
     }

@@ -4,6 +4,11 @@
 //! once: `follow`, `follow_tree` and `living`. A `Publisher` writes the same text to what each of
 //! them follows. `get` marks a value as seen, `latest` does not, and `changed` waits for an unseen
 //! one. In a `Sim`, the followers are on `sim.local`.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `Members::single` starts a real founder, and
+//! `builder` configures a learner for it.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc, thread, time::Duration};
 
@@ -76,6 +81,7 @@ impl Publisher {
         self.registration.update(text).await.unwrap();
     }
 
+    /// Sets the ACL of the value and of the one registered worker.
     async fn set_acl(&self, acl: Acl) {
         let client = self.service.client();
         let workers = client.list(List::of(path("/workers")), Consistency::Linearizable);
@@ -97,7 +103,7 @@ fn the_first_value_on_a_joining_member_waits_for_the_tree() {
     let joiner = sim.add_machine();
     let starting = Followers::start(&sim.service(joiner));
     let first = sim.spawn(async { starting.await.unwrap().get() });
-    // Longer than the request timeout.
+    // The machine stays outside the cluster for longer than the request timeout of 10 s.
     sim.run_for(15 * SECOND);
     sim.wait(publisher.service.client().add_learner(joiner)).unwrap();
     assert_eq!(sim.join(first), all("1"));
@@ -121,6 +127,7 @@ fn the_last_value_stays_during_a_partition() {
         let followers = sim.wait(Followers::start(&sim.service(sim.local))).unwrap();
         sim.run_until(|| followers.get() == all("1"));
         sim.lose_quorum();
+        // The outage lasts for 15 s, which is longer than the request timeout.
         for _ in 0..150 {
             sim.run_for(SECOND / 10);
             assert_eq!(followers.get(), all("1"));
@@ -194,6 +201,7 @@ fn latest_does_not_hide_a_change_from_a_later_changed() {
         let publisher = Publisher::on_peer(&mut sim, "1");
         let followers = sim.wait(Followers::start(&sim.service(sim.local))).unwrap();
         for text in ["2", "3"] {
+            // Marks the previous value as seen.
             followers.get();
             sim.wait(publisher.publish(text));
             sim.run_until(|| followers.latest() == all(text));
@@ -284,8 +292,10 @@ fn an_unread_follower_shows_its_own_write_after_many_changes() {
             sim.wait(put).unwrap();
             let tree = followers.tree.get();
             assert_eq!(tree["/config/limit"], text);
+            // The 2 are `/config` and `/config/limit`.
             assert_eq!(tree.len(), 2 + 1_100 * (round + 1));
         }
+        // The buffer overflows again, this time with many changes of one znode.
         for _ in 0..1_100 {
             drop(service.put("/config/limit", "old"));
         }
@@ -297,6 +307,7 @@ fn an_unread_follower_shows_its_own_write_after_many_changes() {
 #[test]
 fn a_view_after_an_event_has_it() {
     let data = tempfile::tempdir().unwrap();
+    // This is a real cluster of one member.
     let members = drivers(data.path(), 1);
     let client = members[0].client();
     client.create(&"/a".parse().unwrap(), "", CreateMode::Persistent).wait().unwrap();

@@ -15,7 +15,8 @@ use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::fixture::{DEADLINE, LONG_TTL, Members};
 
-/// Gives each member of a test cluster timeouts that a busy machine does not reach.
+/// Gives each member of a test cluster timeouts that a busy machine does not reach. The first
+/// parameter is the index of the member.
 fn patient(_: usize, builder: quorate::member::Builder) -> quorate::member::Builder {
     builder.session_ttl(LONG_TTL).configure(fixtures::cluster::patient)
 }
@@ -38,12 +39,15 @@ async fn shutdown_lets_jobs_on_the_same_thread_end_and_hands_over() {
     let member = cluster.member(0);
     let job = hold_lock(member.service()).await;
     let shutdown = member.shutdown();
+    // The member still serves while the job has its notice.
     assert_eq!(member.put("/during-the-notice", "").await, Ok(()));
     shutdown.await.unwrap();
     assert!(member.put("/late", "").await.is_err());
     assert!(job.is_finished());
-    // If the job had not been polled, the session would be left to expire.
+    // The lock is free, although the TTL outlasts the test. If the shutdown had kept the job from
+    // being polled, it would have left the session to expire.
     timeout(DEADLINE, hold_lock(cluster.member(1).service())).await.unwrap();
+    // A second shutdown succeeds too.
     member.shutdown().await.unwrap();
 }
 
@@ -61,6 +65,7 @@ fn shutdown_can_be_waited_for_and_is_not_cancelled_by_a_drop() {
 #[test]
 fn a_standalone_member_keeps_its_data_only_in_a_directory() {
     let data = tempfile::tempdir().unwrap();
+    // Each case has the data directory, if any, and the value that a restart finds.
     for (directory, expected) in [(None, None), (Some(data.path()), Some("12".into()))] {
         let start = || {
             let since = Instant::now();
@@ -75,6 +80,7 @@ fn a_standalone_member_keeps_its_data_only_in_a_directory() {
         let (member, value) = start();
         assert_eq!(value, None);
         member.put("/price", "12").wait().unwrap();
+        // A standalone member has no socket.
         assert_eq!(member.transport().local_addr().port(), 0);
         drop(member);
         assert_eq!(start().1, expected);
@@ -97,6 +103,7 @@ fn a_standalone_member_refuses_addresses_and_the_data_of_a_cluster() {
 
     let (cluster, _founder) = Members::single();
     let data = tempfile::tempdir().unwrap();
+    // A learner of another cluster leaves its store in `data`.
     let learner = cluster.builder("").data(data.path()).start().unwrap();
     learner.put("/price", "12").wait().unwrap();
     drop(learner);

@@ -3,6 +3,10 @@
 //! A lease is *suspended* when its deadline has passed without a renewal. The session may still be
 //! alive, and a later renewal restores the lease. A job that has seen the suspension may have cut
 //! its work short, so its call must not report a success.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. Its jobs run the simulator themselves, inside one poll, so `wait_unborrowed`
+//! polls a call without borrowing the `Sim`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,7 +32,8 @@ const CHECKS: [fn(&Term) -> bool; 4] = [
     |term| term.states().next_timeout(Duration::ZERO) == Some(LeaseState::Suspended),
 ];
 
-/// Blocks the job through an outage that suspends its lease, and until the lease is renewed.
+/// Blocks the job through an outage that suspends its lease, and until the lease is renewed. Calls
+/// `during` while the lease is suspended.
 fn block_through_outage(sim: &RefCell<Sim>, term: &Term, during: impl FnOnce()) {
     let mut sim = sim.borrow_mut();
     sim.lose_quorum();
@@ -50,6 +55,7 @@ fn a_job_that_was_told_to_stop_is_interrupted_even_if_its_lease_returns() {
             let work = service.semaphore("/permits", 2).run(job);
             assert_eq!(wait_unborrowed(sim, work), Err(Error::LockLost));
         }
+        // `lead` does not fail, but runs the job again, and returns the output of that second run.
         let runs = &Cell::new(0);
         let job = |term| async move {
             if runs.replace(runs.get() + 1) == 0 {
@@ -59,6 +65,7 @@ fn a_job_that_was_told_to_stop_is_interrupted_even_if_its_lease_returns() {
         };
         assert_eq!(wait_unborrowed(sim, service.lead("/leader", job)), Ok(2));
 
+        // A job that has never looked at its lease cannot have cut its work short.
         let unaware =
             service.with_lock("/lock", async |term| block_through_outage(sim, &term, || ()));
         assert_eq!(wait_unborrowed(sim, unaware), Ok(()), "it has done all its work");
@@ -93,13 +100,14 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
                 Box::new(|| written.wait().unwrap_err())
             }
         };
-        // The member applies calls in order, so the write has been submitted after a few of these.
+        // The member takes calls in order, so the write has been submitted after a few of these.
         for _ in 0..5 {
             service.client().status().wait().unwrap();
         }
         drop(members);
         let error = failure();
         assert!(error.outcome_unknown(), "{call}: {error:?}");
+        // A call after the stop was never submitted, so its outcome is known.
         let late = service.create("/late", "").wait().unwrap_err();
         assert!(!late.outcome_unknown(), "{late:?}");
     });

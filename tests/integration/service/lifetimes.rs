@@ -4,6 +4,11 @@
 //! when the lease ends. A *container* is a znode that is deleted once it has no children, such as a
 //! parent that a lock has created. The tests run in a `Sim`. Data of `2 << 20` bytes is above the
 //! size limit, so its write is refused.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `sim.read` reads a value linearizably on the Raft
+//! leader's machine.
 
 use std::time::Duration;
 
@@ -18,6 +23,8 @@ fn a_value_with_a_ttl_outlives_its_writer_and_is_renewed_by_the_next_put() {
         let lease = sim.wait(writer.grant_lease(10 * SECOND)).unwrap();
         sim.wait(writer.put("/keys/persistent", "old")).unwrap();
         sim.wait(lease.create(&path("/keys/leased"), "old")).unwrap();
+        // The TTL is put on a persistent znode, on a leased one, and on a new one with a new
+        // parent.
         let keys = ["/keys/persistent", "/keys/leased", "/keys/deep/new"];
         for key in keys {
             sim.wait(writer.put_with_ttl(key, "first", 4 * SECOND)).unwrap();
@@ -29,8 +36,10 @@ fn a_value_with_a_ttl_outlives_its_writer_and_is_renewed_by_the_next_put() {
         let next = sim.service(sim.peer);
         sim.wait(next.put_with_ttl(keys[0], "second", 8 * SECOND)).unwrap();
         sim.run_for(7 * SECOND);
+        // At 10 s, the first TTL of 4 s has ended. The renewed value lasts until 11 s.
         assert_eq!(keys.map(|key| sim.read(key)), [value("second"), None, None]);
         sim.run_for(4 * SECOND);
+        // The parent that a put has created has no TTL.
         assert_eq!(sim.wait(next.list("/keys")).unwrap(), ["deep"]);
     });
 }
@@ -41,7 +50,8 @@ fn a_value_lasts_for_its_ttl_from_the_call_at_any_phase_of_a_tick() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
         sim.wait(service.put("/values", "")).unwrap();
-        // The writes are spread over more than one renewal interval.
+        // The writes are 17 ms apart, so they fall at many points of the tick of 50 ms. Together
+        // they span more than one interval in which the leader renews leases.
         let tasks = Vec::from_iter((0..40).map(|round| {
             let service = service.clone();
             sim.spawn(async move {
@@ -67,6 +77,7 @@ fn a_ttl_is_refused_if_it_is_zero_or_would_delete_a_reserved_znode() {
         let service = sim.service(sim.local);
         // Half a millisecond is rounded down to zero.
         let zero = sim.wait(service.put_with_ttl("/key", "", SECOND / 2_000));
+        // The longest TTL is 2^40 - 1 milliseconds.
         let limit = LimitName::NodeTtl;
         assert_eq!(zero, Err(SubmitError::Limit { limit, value: 0, max: (1 << 40) - 1 }.into()));
         for reserved in ["/quorate", "/zookeeper/config"] {
@@ -89,6 +100,7 @@ fn one_of_several_services_claims_a_version_under_its_lease() {
             let unchanged = Guard { path: path("/shard"), check: Check::Version(0) };
             service.txn(Txn::new(claim).guard(unchanged))
         });
+        // Collecting the calls submits all of them before the first is awaited.
         let claims = Vec::from_iter(claims).into_iter().map(|claim| sim.wait(claim));
         assert_eq!(claims.filter(Result::is_ok).count(), 1);
     });
@@ -113,6 +125,7 @@ fn a_refused_write_under_a_lease_fails_no_other() {
         others.into_iter().for_each(|write| drop(sim.wait(write).unwrap()));
         sim.wait(granted).unwrap();
         oversized.into_iter().for_each(|write| drop(sim.wait(write).unwrap_err()));
+        // The revocation came after the puts, and has deleted their znodes.
         assert_eq!(sim.read("/1"), None);
     });
 }
@@ -135,13 +148,16 @@ fn one_caller_creates_a_value_on_the_parent_of_a_lock() {
         let (_, job) = sim.hold(&service, "/orders/9/lock");
         let rival = sim.service(sim.peer);
         let calls = [service.create("/orders/9", ""), rival.create("/orders/9", "")];
+        // The lock has made `/orders/9` a container, which counts as having no value.
         let created = calls.map(|call| sim.wait(call).unwrap());
         assert_eq!(created.into_iter().filter(|has_created| *has_created).count(), 1);
 
+        // The znode has a value, so it must stay after its last child is gone.
         drop(job);
         sim.run_for(10 * SECOND);
         let stat = sim.wait(service.client().exists(&path("/orders/9"), Consistency::Linearizable));
         assert_eq!(stat.unwrap().map(|stat| stat.children), Some(0));
+        // A parent that a put has created is persistent, so `create` finds it taken.
         sim.wait(service.put("/parent/child", "")).unwrap();
         assert!(!sim.wait(service.create("/parent", "value")).unwrap());
     });

@@ -3,6 +3,11 @@
 //! The tests of permissions use a real member, and the others a `Sim`. A job that must block past
 //! its lease runs the simulator itself, inside one poll. It shares the `Sim` with the test through
 //! a `RefCell`.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `JobKind` lists the four calls that run a job:
+//! `with_lock`, `lead` and their blocking forms.
 
 use std::{
     cell::{Cell, RefCell},
@@ -139,6 +144,7 @@ fn a_leader_that_overruns_its_lease_in_its_last_poll_runs_again() {
             }
             runs.get()
         });
+        // The output is that of the second run.
         assert_eq!(wait_unborrowed(sim, job), Ok(2));
     });
 }
@@ -166,7 +172,7 @@ fn every_call_ends_in_time_without_a_majority() {
         ("Client::set", taken(client.set(&path, "", None))),
         ("Client::open_session", taken(client.open_session(ttl))),
     ];
-    // The request timeout, plus a tenth.
+    // This is the request timeout of 10 s, plus a tenth.
     sim.run_for(11 * SECOND);
     let late = calls.iter_mut().filter_map(|(name, done)| (!done()).then_some(*name));
     assert_eq!(late.collect::<Vec<_>>(), [""; 0], "these have no response");

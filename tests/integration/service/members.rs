@@ -4,6 +4,9 @@
 //! memory, through which instances without fixed addresses find each other. A *rescue* continues a
 //! cluster that has lost its quorum from the data of a survivor. The tests run in real time, on
 //! loopback.
+//!
+//! `Founders::new` takes the cluster's name and its number of founders. `patient` sets timeouts
+//! that a busy machine does not reach.
 
 use std::{
     io,
@@ -42,6 +45,8 @@ impl Anchor for MemoryAnchor {
 
 /// Returns the builder of an instance that uses `anchor` and the directory `name` in `data`.
 fn anchored(anchor: &MemoryAnchor, data: &TempDir, name: &str) -> Builder {
+    // `found_at_once` skips the time for which a founder listens for an existing cluster. The
+    // closure of `anchor` runs the future that makes the calls to the anchor.
     Member::builder("anchored")
         .data(data.path().join(name))
         .listen("127.0.0.1:0")
@@ -76,7 +81,8 @@ fn instances_find_each_other_through_an_anchor() {
 fn the_only_replica_is_replaced_without_a_rescue_and_its_first_call_waits_for_that() {
     let data = tempfile::tempdir().unwrap();
     let anchor = MemoryAnchor::default();
-    // The first member is dropped, and the second starts on an empty directory.
+    // The first member is dropped, and the second starts on an empty directory. Its `get` waits
+    // until it has replaced the cluster, whose tokens its own must exceed.
     let tokens = ["killed", "replacement"].map(|name| {
         let member = anchored(&anchor, &data, name).recover_after(20 * SECOND).start().unwrap();
         assert_eq!(member.get("/lock").wait(), Ok(None));
@@ -115,6 +121,7 @@ fn an_instance_that_must_not_found_waits_until_an_empty_tree_is_allowed() {
     let data = tempfile::tempdir().unwrap();
     let builder = anchored(&MemoryAnchor::default(), &data, "only");
     let member = builder.never_found(true).start().unwrap();
+    // The reason names the operator's remedy, a rescue with `--allow-empty`.
     wait_until(|| member.waiting().is_some_and(|why| why.contains("allow-empty")));
     assert!(member.health().ready.is_err());
     member.rescue_allowing_empty().unwrap();
@@ -125,7 +132,7 @@ fn an_instance_that_must_not_found_waits_until_an_empty_tree_is_allowed() {
 fn a_survivor_rescues_the_data_of_a_cluster_that_has_lost_its_quorum() {
     let data = tempfile::tempdir().unwrap();
     let founders = Founders::new("rescued", 2, data.path());
-    // A rescue waits for the TTL.
+    // A rescue waits until the sessions of the old cluster have expired, so their TTL is short.
     let mut members = founders.start(|builder| builder.session_ttl(5 * SECOND));
     let survivor = members.remove(0);
     await_ready(&survivor);
@@ -169,6 +176,7 @@ fn a_cluster_that_migrates_to_a_secret_admits_a_member_without_one() {
     let data = tempfile::tempdir().unwrap();
     let founders = Founders::new("migrating", 1, data.path());
     let secret = ClusterSecret::new([7; 32]).unwrap();
+    // `accept_unproven` admits peers that do not prove that they have the secret.
     let _founder = founders.founder(0).secret(secret).accept_unproven(true).start().unwrap();
     await_ready(&founders.learner("learner").start().unwrap());
 }
@@ -179,6 +187,8 @@ fn members_with_certificates_share_a_tree() {
     use quorate::tls::{Certificates, MemberCertificates};
 
     let authority = testkit::certificates::Authority::new();
+    // The arguments are the DNS names, the subject and the last valid year. A member needs the name
+    // `member.` followed by the name that `MemberCertificates` is given.
     let [certificate, key, authorities] = authority.write(&["member.tests"], "member", 2090);
     let start = |builder: Builder| {
         let certificates = Certificates::from_files(&certificate, &key, &authorities).unwrap();

@@ -43,6 +43,7 @@ fn an_unread_follower_keeps_only_the_newest_value() {
         drop((value, tree));
         sim.run_for(SECOND / 10);
         let retained = before.saturating_sub(ALLOCATOR.current_usage());
+        // The followers have been sent 200 values.
         assert!(retained < 20 * VALUE_BYTES, "{access:?}: {retained} bytes");
     }
 }
@@ -60,6 +61,8 @@ fn a_watch_without_its_view_keeps_no_tree() {
         sim.wait(service.put("/blob", vec![0; VALUE_BYTES])).unwrap();
         sim.wait(service.client().watch(Filter::Node(path("/quiet")), None)).unwrap()
     };
+    // A new watch has a view of the tree at its start, here with a value of its own each time.
+    // `without_view` and `into_stream` must both drop that view, or 80 values would be kept.
     let watches = [(); 40].map(|()| (watch().without_view(), watch().into_stream()));
     let before = ALLOCATOR.current_usage();
     drop(watches);

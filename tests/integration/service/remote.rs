@@ -72,6 +72,7 @@ fn one_connection_serves_any_number_of_status_calls() {
         }
     }
     Service::new(client).put("/a", "1").wait().unwrap();
+    // The client logs this message for each connection that it makes, so it has never reconnected.
     assert_eq!(log.levels_of("connected to").len(), 1);
 }
 
@@ -92,7 +93,8 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
     let worker = example::executable("returning_worker");
     let (_cluster, member) = Members::single();
     let address = member.transport().local_addr().to_string();
-    // A client that does not wait at exit wins the race now and then, so this is repeated.
+    // A client that did not wait at its exit would still close its session in time now and then, so
+    // each style is tried five times.
     concurrently(["guard", "task", "blocking"], |style| {
         for round in 0..5 {
             let parent = format!("/{style}-{round}");
@@ -110,7 +112,7 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
             BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
             assert_eq!(line, "holding\n");
             assert_eq!(ephemerals(), 1);
-            // Closes the worker's standard input, which makes it return.
+            // `wait` closes the worker's standard input, which makes it return.
             assert!(child.wait().unwrap().success());
             wait_until(|| ephemerals() == 0);
         }

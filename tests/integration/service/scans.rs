@@ -4,6 +4,10 @@
 //! snapshot until the scan has been idle for a minute. The *history* is the member's bounded record
 //! of recent changes. A deletion *in steps* uses several transactions, each of at most
 //! `subtree_nodes_max` znodes. The tests keep their znodes below `/kv`, and most run in a `Sim`.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. `length::pick` takes the value for a short run, which is the default, and that
+//! for a full one.
 
 use quorate::{
     Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,
@@ -40,6 +44,7 @@ fn finish(sim: &mut Sim, mut scan: Scan) -> Result<Vec<(String, Option<Bytes>)>,
     Ok(found)
 }
 
+/// Returns a cluster whose history has only the last four changes.
 fn with_short_history(access: Access) -> Sim {
     let mut limits = Limits::default();
     limits.history_count_max = 4;
@@ -55,6 +60,8 @@ fn a_scan_is_one_snapshot_in_tree_order_and_a_watch_continues_it() {
         let zxid = scan.zxid();
         let deleted = sim.wait(service.delete_tree("/kv/b")).unwrap();
         sim.wait(service.txn(put_all(["a-b", "new"], "new"))).unwrap();
+        // In tree order, a subtree precedes the next sibling, although `-` sorts before `/`. The
+        // parents that a put creates have no data.
         let old = [("a", ""), ("a/z", "old"), ("a-b", "old"), ("b", ""), ("b/c", "")];
         let old = old.into_iter().chain([("b/c/d", "old")]);
         let old: Vec<_> = old.map(|(name, data)| (name.to_owned(), value(data))).collect();
@@ -63,6 +70,7 @@ fn a_scan_is_one_snapshot_in_tree_order_and_a_watch_continues_it() {
         let watch = service.client().watch(Filter::Subtree(path("/kv")), Some(zxid));
         let mut watcher = sim.wait(watch).unwrap();
         let first = sim.wait(watcher.next_async()).unwrap().unwrap();
+        // The first change after the snapshot has deleted `b`, `b/c` and `b/c/d`.
         assert_eq!((first.zxid, first.events.len()), (deleted.zxid, 3));
     });
 }
@@ -102,8 +110,10 @@ fn a_scan_hides_what_the_caller_could_not_read_then_or_cannot_read_now() {
         sim.wait(client.set_acl(&path("/kv/now"), hidden.unwrap(), None)).unwrap();
         sim.wait(client.set_acl(&path("/kv/then"), Acl::open(), None)).unwrap();
         let found = finish(&mut sim, scan).unwrap();
+        // `a` and `b` come first. The two hidden znodes are listed without their data and children.
         assert_eq!(found[2..], [("now".to_owned(), None), ("then".to_owned(), None)]);
 
+        // A scan that starts within the hidden subtree must not reveal `now/x` either.
         let inside = sim.wait(service.scan(subtree().after("now/a").end("o"))).unwrap();
         assert_eq!(finish(&mut sim, inside), Ok(Vec::new()));
     });
@@ -121,6 +131,7 @@ fn a_list_has_bounds_and_a_count_and_a_missing_znode_has_no_children() {
         let range = List::of(path("/kv")).start("0099").end("1001").limit(2).with_count();
         let page = sim.wait(service.client().list(range.clone(), Consistency::Local)).unwrap();
         let names: Vec<_> = page.children.iter().map(|child| child.name.as_str()).collect();
+        // The count covers the whole range, from 99 to 1000, and not only the page.
         assert_eq!((names, page.count), (vec!["0099", "0100"], Some(902)));
         assert_eq!(sim.wait(service.scan(range)).unwrap().total(), Some(902));
     });
@@ -135,6 +146,7 @@ fn a_range_above_the_limit_is_refused_whole_or_deleted_in_steps() {
         let service = sim.service(sim.local);
         let client = service.client();
         sim.wait(service.txn(put_all(numbered(20).chain(["x/y/z".into()]), ""))).unwrap();
+        // The range has ten znodes. The error reports 5, because counting stops above the limit.
         let range = ChildRange::of(path("/kv")).prefix("000");
         let error = sim.wait(client.delete_range(range.clone())).unwrap_err();
         let limit = LimitName::SubtreeNodes;
@@ -144,6 +156,7 @@ fn a_range_above_the_limit_is_refused_whole_or_deleted_in_steps() {
         assert_eq!((small.nodes, small.steps), (3, 1));
         let large = sim.wait(client.delete_in_steps(range)).unwrap();
         assert_eq!((large.nodes, large.steps), (7, 2));
+        // Ten numbered znodes are left, with `x`, `x/y`, `x/y/z` and `/kv` itself.
         let tree = sim.wait(service.delete_tree("/kv")).unwrap();
         assert_eq!((tree.nodes, tree.steps), (14, 5));
         assert_eq!(sim.wait(service.delete_tree("/kv")).unwrap().nodes, 0);
@@ -170,7 +183,8 @@ fn the_limit_of_a_deletion_in_steps_is_a_total_and_dropping_it_stops_it() {
         drop(service.delete_in_steps(range.clone().limit(50)));
         drop(client.delete_in_steps(range.clone().limit(50)));
         sim.run_for(SECOND);
-        // The loop has deleted 26 znodes, and each dropped deletion only its first step of 4.
+        // The loop has deleted 2 * (0 + 3 + 10) znodes, and each dropped deletion only its first
+        // step of 4. That leaves 66.
         assert_eq!(sim.wait(service.list("/kv")).unwrap().len(), 100 - 26 - 2 * 4);
 
         #[expect(deprecated, reason = "it has been released")]
@@ -187,6 +201,7 @@ fn a_scan_ends_at_its_limit_and_its_znodes_have_paths() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
         sim.wait(service.txn(put_all(["a/z", "b", "c", "d"], ""))).unwrap();
+        // The subtree has five znodes, counting `a`.
         for (limit, count) in [(0, 0), (1, 1), (2, 2), (3, 3), (9, 5)] {
             let scan = sim.wait(service.scan(subtree().scan_limit(limit))).unwrap();
             assert_eq!(finish(&mut sim, scan).unwrap().len(), count);
@@ -206,7 +221,9 @@ fn scans_that_have_ended_early_do_not_evict_one_that_is_in_use() {
         sim.wait(service.txn(put_all(numbered(5), "old"))).unwrap();
         let slow = sim.wait(service.scan(subtree())).unwrap();
         let mut finished = Vec::new();
-        // Each kind alone would exceed the member's 1,024 snapshots.
+        // Each round leaves one scan that was dropped, and one that has reached its limit. If
+        // either kind kept its snapshot, it would exceed the 1,024 that a member keeps, and evict
+        // that of `slow`. The write gives each scan a snapshot of its own.
         let client = service.client();
         let scan = |sim: &mut Sim, list| {
             sim.wait(service.txn(put_all(["0000"], "new"))).unwrap();
@@ -240,6 +257,7 @@ fn reserved_znodes_are_neither_deleted_as_a_range_nor_leased() {
         let error = sim.wait(service.txn(op.into())).unwrap_err();
         assert!(matches!(error, Error::Submit(SubmitError::Reserved { .. })), "{error}");
     }
+    // This range ends before the reserved names `quorate` and `zookeeper`.
     sim.wait(service.client().delete_range(ChildRange::of(path("/")).end("q"))).unwrap();
 }
 
@@ -247,6 +265,8 @@ fn reserved_znodes_are_neither_deleted_as_a_range_nor_leased() {
 fn a_transaction_has_128_optional_guards_and_an_optional_read() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
+        // The guards hold unless `/kv/a` has the value that the transaction puts, so only its first
+        // application succeeds. 128 is the most guards that a transaction may have.
         let different = Check::Value { is: Relation::NotEqual, to: "v".into() };
         let guard = Guard { path: path("/kv/a"), check: Check::AbsentOr(Box::new(different)) };
         let txn = put_all(["a"], "v").or_else([Op::GetIfPresent { path: path("/none") }]);
@@ -276,6 +296,7 @@ fn a_remote_scan_keeps_its_snapshot_while_every_member_restarts() {
 fn a_remote_client_refuses_a_bound_that_no_member_can_decode() {
     let mut sim = Sim::new(Access::Remote);
     let service = sim.service(sim.local);
+    // The start of the range is longer than any path.
     let error = sim.wait(service.scan(subtree().start("x".repeat(70_000)))).unwrap_err();
     assert!(matches!(error, Error::Submit(SubmitError::Limit { .. })), "{error}");
 }
@@ -290,6 +311,7 @@ fn a_move_does_not_undo_a_revoked_permission_for_a_scan() {
     let scan = sim.wait(service.scan(subtree())).unwrap();
     sim.wait(client.set_acl(&path("/kv/c"), acl_without(Rights::READ), None)).unwrap();
     let lease = Some(session.id().lease());
+    // The put moves the znode to a lease. The scan must still hide its old data.
     let moved = Op::PutLeased { path: path("/kv/c"), data: "secret".into(), lease };
     sim.wait(session.txn(moved.into())).unwrap();
     assert_eq!(finish(&mut sim, scan).unwrap()[2], ("c".to_owned(), None));
@@ -319,6 +341,8 @@ fn a_watch_from_a_compacted_zxid_fails_transiently() {
         sim.wait(service.txn(put_all(numbered(6), ""))).unwrap();
     }
     let watch = service.client().watch(Filter::Subtree(path("/kv")), Some(zxid));
+    // The writes have pushed `zxid` out of the history. The same watch cannot succeed later, but a
+    // new scan and a watch from its zxid can.
     let error = sim.wait(watch).unwrap_err();
     assert!(matches!(error, Error::Submit(SubmitError::Compacted { .. })), "{error}");
     assert!(error.is_transient() && !error.is_retryable());

@@ -4,6 +4,11 @@
 //! and the `staying` one waits for its locks. Sessions have a TTL that outlasts the test, so a
 //! handover proves a release. A shutdown first gives each job *notice* (`Term::is_stopping`), and
 //! waits a limited time for it to return.
+//!
+//! `Members::found` starts that many founders, and `builder` configures a learner for them.
+//! `JobKind` lists the four calls that run a job: `with_lock`, `lead` and their blocking forms. A
+//! `Driver` is a host with its own threads. `on_member_and_remote` runs a test on two `Sim`s: with
+//! clients inside the members, and with remote clients.
 
 use std::{
     fmt::Debug,
@@ -39,6 +44,7 @@ enum Shutdown {
     StopMember,
     /// Stops a member, while the job uses a service that the application created on it.
     StopMemberUnderOtherService,
+    /// Stops a learner that is configured to leave the cluster when it stops.
     LeaveOnStop,
     LeaveAsLearner,
     LeaveAsVoter,
@@ -97,6 +103,7 @@ impl Shutdown {
         let leaving = Service::with_ttl(driver.client().clone(), LONG_TTL);
         let staying = Service::with_ttl(drivers[0].client().clone(), LONG_TTL);
         let shut_down = Box::new(move || match self {
+            // `stop` returns a cause only if the member has ended by itself.
             Self::StopDriver => assert!(driver.stop().is_none()),
             _ => drop(driver),
         });
@@ -177,7 +184,7 @@ fn children(service: &Service, parent: &str) -> Vec<String> {
         let page = service.client().list(List::of(path(parent)), Consistency::Linearizable).wait();
         names = match page {
             Ok(page) => Some(page.children.into_iter().map(|child| child.name).collect()),
-            // The path of a lock goes with its last holder.
+            // The lock's znode is a container, which is deleted after its last holder.
             Err(error) if matches!(error.op(), Some(quorate::OpError::NoNode { .. })) => {
                 Some(Vec::new())
             }
@@ -302,7 +309,8 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
 #[test]
 fn stop_waits_while_queued_writes_keep_completing() {
     let (cluster, _founder) = Members::single();
-    // At ten writes per second, the queue outlasts the second that a stop waits without progress.
+    // The rate is ten writes per second, with a burst of one. The 25 writes then outlast the one
+    // second for which a stop waits without progress.
     let builder = cluster
         .builder("slow")
         .configure(|config| fixtures::cluster::patient(config).session_rate(10, 1));
@@ -349,6 +357,7 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
     for leads_raft in [true, false] {
         let data = tempfile::tempdir().unwrap();
         let mut members = drivers(data.path(), 3);
+        // Returns the index of the Raft leader in `members`, which is its id minus one.
         let leader = || {
             let leader = members[0].client().status().wait().unwrap().leader;
             leader.map(|id| usize::try_from(id.as_u64()).unwrap() - 1)
@@ -360,8 +369,8 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
         });
         let election = "/app/leader".parse().unwrap();
         let next = {
-            // The standby is on member 0, so `3 - leader` is the one that is neither it nor Raft's
-            // leader.
+            // The first leader of the election runs on the Raft leader or on the third member. The
+            // standby has index 0, so the third member has the index `3 - leader`.
             let member = members.remove(if leads_raft { leader } else { 3 - leader });
             let session = member.client().open_session(LONG_TTL).wait().unwrap();
             let _leader = session.campaign(&election, "first").wait().unwrap();

@@ -20,6 +20,7 @@ fn a_view_shows_permissions_and_leases_and_a_backup_has_its_lineage() {
 
     let view = member.client().view().wait().unwrap();
     let (acl, _): (Acl, _) = view.acl(&path).unwrap();
+    // The default ACL has one grant, of all rights to everyone.
     assert_eq!(acl.grants().len(), 1);
     assert!(view.allows(&path, Rights::WRITE));
     assert!(view.leases(None).is_err(), "only a superuser may list them");
@@ -61,6 +62,7 @@ fn a_session_above_its_rate_learns_when_to_retry() {
 fn modes_and_rights_convert_as_in_zookeeper() {
     let mode = CreateMode::Ephemeral.sequential();
     assert!(mode.is_ephemeral() && mode.is_sequential());
+    // These are ZooKeeper's permission bits. It has five, so 32 is none of them.
     assert_eq!([Rights::READ.bits(), Rights::ADMIN.bits()], [1, 16]);
     assert_eq!([2, 32].map(Rights::from_bits), [Some(Rights::WRITE), None]);
 }

@@ -3,6 +3,9 @@
 //! A watch that starts in the past or has run out of *credit* (the room in its buffer) reads from
 //! the member's *history* of recent changes. The tests shorten that to 100 changes, and delete 300
 //! znodes in one transaction. The member must keep such a transaction long enough for its watches.
+//!
+//! A `Sim` is three voters on virtual time, and `Access` says whether its clients are inside the
+//! members or remote.
 
 use quorate::{
     Detail, Error, Filter, Limits, List, Op, Service, Txn,
@@ -32,6 +35,7 @@ fn a_watch_starts_from_before_a_transaction_that_exceeds_the_history() {
         let mut sim = with_short_history(access);
         let service = sim.service(sim.local);
         let elsewhere = fill(&mut sim, &service, "/elsewhere", 300);
+        // The scan only provides a zxid from before the two writes.
         let scan = sim.wait(service.scan(List::of(path("/config")))).unwrap();
         sim.wait(service.put("/config/before", "")).unwrap();
         sim.wait(service.delete_in_steps(elsewhere)).unwrap();
@@ -40,7 +44,7 @@ fn a_watch_starts_from_before_a_transaction_that_exceeds_the_history() {
         let changes = sim.wait(watcher.next_async()).unwrap().unwrap();
         assert_eq!(changes.events[0].path, path("/config/before"));
 
-        // The memory is not kept for longer than a request may take.
+        // The member keeps the large transaction only for the request timeout of 10 s.
         sim.run_for(11 * SECOND);
         assert!(matches!(sim.wait(watch()), Err(Error::Submit(SubmitError::Compacted { .. }))));
     }
@@ -72,7 +76,8 @@ fn remote_watches_get_a_transaction_that_exceeds_a_frame_and_the_backlog() {
     for key in 0..40 {
         member.put(format!("/blobs/{key}"), vec![key; 1_000_000]).wait().unwrap();
     }
-    // The events have the old data, so the one deletion sends 40 MB to each watch.
+    // The events have the old data, so the one deletion sends 40 MB to each watch. That is more
+    // than fits into one frame, or into the backlog, the member's queue for a connection.
     let remote = connect(&member);
     let watch = Watch {
         detail: Detail::BeforeAndAfter,
@@ -84,6 +89,7 @@ fn remote_watches_get_a_transaction_that_exceeds_a_frame_and_the_backlog() {
         let events = watcher.next_timeout(DEADLINE).unwrap().unwrap().events;
         assert_eq!(events.len(), 40);
         for event in events {
+            // Each byte of a value is its key, so the last one shows that the value is complete.
             assert_eq!(event.before.unwrap().data[999_999].to_string(), event.path.name());
         }
     }

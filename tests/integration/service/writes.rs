@@ -7,6 +7,9 @@
 //! The tests run in a `Sim`, with the writer on `sim.local`. `sim.peer` is the Raft leader, and
 //! `sim.read` reads there. Outages of over 20 s are twice the request timeout, but within the
 //! holder's TTL of 45 s.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients.
 
 use std::future::ready;
 
@@ -14,8 +17,8 @@ use quorate::{CreateMode, List, Op, Rights, Txn, client::Error, node::Consistenc
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
-/// Empties a container, and runs until it has been reaped. By then, so have all other empty
-/// containers.
+/// Empties a container, and runs until it has been reaped. Any container that became empty earlier
+/// would have been reaped by then too.
 fn await_reaping(sim: &mut Sim) {
     let service = sim.service(sim.peer);
     sim.wait(service.client().create(&path("/control"), "", CreateMode::Container)).unwrap();
@@ -120,6 +123,7 @@ fn writes_stay_in_order_across_a_leader_failure() {
             writes.push(service.put(format!("/items/{item}/data"), "x"));
             writes.push(service.delete(format!("/items/{item}/data")));
             writes.push(service.delete(format!("/items/{item}")));
+            // Half a millisecond passes, so that writes are in flight when the leader crashes.
             sim.run_for(SECOND / 2_000);
         }
         // Fails unless all children are gone.
@@ -225,10 +229,11 @@ fn a_term_write_whose_response_is_delayed_is_applied_once() {
     let put = term.put("/owner", "first");
     sim.run_for(SECOND);
     assert_eq!(log_length(&mut sim), 1);
-    // A second application of the put would undo this one.
+    // If the fenced put were applied a second time, it would overwrite this value.
     sim.wait(sim.service(sim.peer).put("/owner", "second")).unwrap();
     sim.run_for(22 * SECOND);
     sim.cluster.heal();
+    // The response still has the path of the created znode.
     assert!(sim.wait(txn).unwrap().path().is_some());
     sim.wait(put).unwrap();
     assert_eq!(log_length(&mut sim), 1);
@@ -278,6 +283,7 @@ fn a_write_that_the_fence_refuses_reports_the_lost_term() {
         let operator = sim.cluster.client(sim.peer).unwrap();
         sim.wait(operator.delete_tree(&path("/jobs"))).unwrap();
         let put = term.put("/a", "1");
+        // With an else branch, a failed guard is normally not an error. A failed fence must be one.
         let txn = term.txn(append().or_else([]));
         sim.cluster.heal();
         for error in [sim.wait(put).unwrap_err(), sim.wait(txn).unwrap_err()] {
@@ -297,6 +303,7 @@ fn an_outage_is_transient_and_a_refusal_is_permanent() {
         sim.wait(service.put("/parent/child", "")).unwrap();
         let acl = acl_without(Rights::WRITE);
         sim.wait(service.client().set_acl(&path("/parent"), acl, None)).unwrap();
+        // These have an invalid path, lack the permission twice, and delete a znode with children.
         let refusals = [
             service.put("no-slash", ""),
             service.put("/parent", "denied"),

@@ -4,6 +4,12 @@
 //! cluster; that module has a table of them. Each test starts this build on a copy of a stage. It
 //! must either continue the same cluster or found a *successor*, a cluster with a new lineage and
 //! higher tokens, and must either keep the tree or start empty.
+//!
+//! Each line of a record is a key and its values. `lineages` lists the cluster and its
+//! predecessors, newest first, and `generations` says of how many of them it has the data.
+//! `renewal` changes with each renewal. `wait` is the number of seconds for which the record must
+//! stay unchanged before the cluster may be replaced. `active` is the time at which jobs could last
+//! run.
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 
@@ -137,6 +143,7 @@ fn the_successor_of_a_cluster_that_0_7_closed_knows_the_downtime() {
 
 /// Restarts both voters of a stage, each at a new address.
 pub(crate) fn check_two_voters(stage: &Stage) -> [Instance; 2] {
+    // The file `MEMBERS` has a line for each member, which starts with its id.
     let known = fs::read_to_string(stage.stored.join("data/MEMBERS")).expect("the members");
     let started = ["data", "other-data"].map(|name| stage.start(Some(name)));
     let instances = started.map(|started| stage.await_running(started));
@@ -149,6 +156,7 @@ pub(crate) fn check_two_voters(stage: &Stage) -> [Instance; 2] {
         assert!(status.members.values().all(|member| member.voter));
     }
     instances[0].check_data();
+    // `check_data` has raised the counter to 42.
     assert_eq!(instances[1].member.counter("/recipes/counter").add(1).wait(), Ok(43));
     instances
 }
@@ -169,7 +177,8 @@ impl Stage {
         let stored = stores(release).join(stage);
         let mut addresses = BTreeMap::new();
         let text = fs::read_to_string(stored.join("record")).expect("the record");
-        // The simulator checks the wait for old leases, which would take real time here.
+        // A stored wait of 30 s lets the leases of the old cluster end. It would take real time
+        // here, so it is left to the simulator.
         let old_record = replace_addresses(&text, &mut addresses).replace("wait 30", "wait 0");
         let record = Arc::new(Mutex::new(old_record.clone()));
         Self { stored, addresses: addresses.into(), old_record, record, recover_after: None }
@@ -192,6 +201,7 @@ impl Stage {
             fs::write(members, text).expect("a writable copy");
         }
 
+        // The runtime makes the calls to the anchor, on a thread of its own.
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut builder = Member::builder("anchored")
             .data(data.path())
@@ -206,6 +216,7 @@ impl Stage {
         (builder.start().expect("a later release opens the directory"), data)
     }
 
+    /// Waits until the member is ready, and has written the record as that of a running cluster.
     fn await_running(&self, (member, data): (Member, TempDir)) -> Instance {
         let old_record = self.old_record.clone();
         wait::until_ok("a ready member", || member.health().ready);
@@ -218,6 +229,7 @@ impl Stage {
     }
 }
 
+/// A running instance that was started on a copy of a stage.
 pub(crate) struct Instance {
     member: Member,
     /// The record of the earlier release, and one that this instance has written in its place.
@@ -247,11 +259,13 @@ impl Instance {
         assert!(self.token() > self.old_zxid() + (1 << 40));
     }
 
+    /// Checks that the tree is new. Every saved tree has `/app/id`.
     pub(crate) fn check_empty(&self) {
         assert_eq!(self.member.get("/app/id").wait(), Ok(None));
     }
 
-    /// Checks that the tree has survived. The writer left the counter at 41.
+    /// Checks that the tree has survived. The writer left the counter at 41, and stored the last id
+    /// that it took in `/app/id`.
     pub(crate) fn check_data(&self) {
         let member = &self.member;
         assert_eq!(member.counter("/recipes/counter").add(1).wait(), Ok(42));
@@ -259,27 +273,31 @@ impl Instance {
         let old_id: u64 = String::from_utf8_lossy(&old_id).parse().expect("a number");
         assert!(member.ids("/app/ids", 1).next().wait().expect("an id") > old_id);
 
-        // The state still says that the cluster has an anchor, which limits its TTLs.
+        // The state must still say that the cluster has an anchor. Such a cluster limits TTLs to 30
+        // s, even when it is given the default limits.
         let admin = member.client().with_identities(Identities::superuser());
         admin.set_limits(Limits::default()).wait().expect("a write");
         let limits = admin.status().wait().expect("a status").limits;
         assert_eq!(limits.session_ttl_max, Duration::from_secs(30));
     }
 
-    /// Checks that the new, empty tree dates the downtime from the old record's `active`.
+    /// Checks the *downtime*, the period between the old cluster and the new one. Its znode has the
+    /// start and the end, and the start must be the old record's `active`.
     pub(crate) fn check_downtime(&self) {
         let downtime = self.member.get("/quorate/founded/downtime").wait().expect("a read");
         let downtime = String::from_utf8(downtime.expect("the downtime").into()).expect("text");
         assert_eq!(downtime.split(' ').next(), Some(field(&self.old_record, "active")[0]));
     }
 
-    /// Checks that the cluster has this setting, and that its record has it as the wait.
+    /// Checks that the cluster has `wait` as its `recover_after`, and its record as the line
+    /// `wait`.
     pub(crate) fn check_setting(&self, wait: Option<Duration>) {
         assert_eq!(self.member.client().status().wait().expect("a status").recover_after, wait);
         let text = wait.map_or("endless".to_owned(), |wait| wait.as_secs().to_string());
         assert_eq!(field(&self.new_record, "wait"), [text]);
     }
 
+    /// Returns the fencing token of a new holder of a lock.
     fn token(&self) -> u64 {
         let token = self.member.with_lock_blocking("/recipes/lock", |term| term.token());
         token.expect("the lock").as_u64()
@@ -290,6 +308,7 @@ impl Instance {
     }
 }
 
+/// An anchor whose record the test can read.
 struct InMemory(Arc<Mutex<String>>);
 
 impl Anchor for InMemory {
@@ -313,7 +332,8 @@ fn field<'a>(record: &'a str, key: &str) -> Vec<&'a str> {
     line.split(' ').skip(1).collect()
 }
 
-/// Replaces each address by an unused one, because its port may belong to another process now.
+/// Replaces each address by an unused one, because its port may belong to another process.
+/// `replacements` keeps the choices, so that all files of a stage agree.
 fn replace_addresses(text: &str, replacements: &mut BTreeMap<String, String>) -> String {
     let mut replaced = String::new();
     for piece in text.split_inclusive([' ', '\n']) {

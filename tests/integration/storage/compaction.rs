@@ -3,6 +3,8 @@
 //! A `Store` may limit the size of a commit, so one write of the log can take several. Each of
 //! three members crashes after a random number of commits, and restarts on the same records. Every
 //! acknowledged znode must survive, and the stores must not accumulate obsolete records.
+//!
+//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -54,7 +56,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts or restarts a member, with limits so small that it compacts its log often.
+    /// Starts or restarts a member, with limits so small that it compacts its log often. Its store
+    /// crashes after 10 to 159 commits.
     fn start(&mut self, id: NodeId) {
         let mut limits = Limits::default();
         limits.payload_bytes_max = 30_000;
@@ -108,6 +111,8 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
         // The run proves something only if most writes have succeeded, and members have crashed.
         assert!(written.len() > 300 && cluster.crashes > 8, "seed {seed}");
         for id in numbers() {
+            // The linearizable read makes the member catch up before its view is taken. A crash can
+            // fail either call, so they are retried.
             let view = loop {
                 let client = cluster.world.client(id);
                 let read = client.exists(&Path::root(), Consistency::Linearizable);
@@ -117,6 +122,8 @@ fn acknowledged_writes_survive_crashes_between_the_commits_of_a_store() {
                 }
             };
             assert!(written.iter().all(|path| view.stat(path).unwrap().is_some()), "seed {seed}");
+            // Without the removal of obsolete records, the 400 creates would have left more than
+            // this.
             let records = cluster.world.stores[&id].clone().load().unwrap().len();
             assert!(records < 200, "seed {seed}: {records} records");
         }

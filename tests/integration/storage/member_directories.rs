@@ -66,6 +66,7 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
     let members = start(&stored, data.path());
     wait::until_ok("ready members", || members.iter().try_for_each(|member| member.health().ready));
 
+    // The file `MEMBERS` has a line for each member, which starts with its id and has its address.
     let known = fs::read_to_string(stored.join("1/MEMBERS")).expect("the list of members");
     let stored_ids: BTreeSet<&str> =
         known.lines().filter_map(|line| line.split(' ').next()).collect();
@@ -78,6 +79,7 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
         assert_eq!(status.members[&status.id].voter, index < VOTERS);
         assert_eq!(status.release, release, "the stored rules are still in force");
 
+        // This is the writer's last value. The linearizable read also brings the view up to date.
         let report = member.get("/app/report").wait().expect("a read");
         assert_eq!(report, Some("7".into()));
         let view = member.client().view().wait().expect("a view");
@@ -85,6 +87,7 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
     }
 
     for (index, member) in members.iter().enumerate() {
+        // Each member writes an old znode and a new one, and the next member reads them.
         let reader = &members[(index + 1) % MEMBERS];
         let value = index.to_string();
         for path in ["/app/config/color", &format!("/new/{index}/value")] {

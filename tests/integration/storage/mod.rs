@@ -8,6 +8,11 @@
 //!
 //! Except for `compaction` and `scanner`, the modules check that this build continues from what
 //! earlier releases have stored in `tests/stores`.
+//!
+//! A crash report counts all `boundaries`, the disk `images` that the crashes have left, those that
+//! second crashes have left (`again`), and the `nodes` that were opened on them. A damage report
+//! counts its `cases`, and those that were `refused` with an error. `length::pick` takes the value
+//! for a short run, which is the default, and that for a full one.
 
 mod anchored;
 mod compaction;
@@ -52,7 +57,9 @@ fn expected(count: u64) -> u64 {
 }
 
 /// Replays `script` on segments of 4 KiB, with a crash at every `run`-th boundary and at every
-/// fifth of each recovery. `share` is the shard to test, and the number of shards.
+/// fifth boundary of each reopening. The cases are split into shards: `share` is the shard to test,
+/// and the number of shards. The last argument of the fixture is a progress counter, which no test
+/// reads.
 fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
     let stride = Stride { run: run * stride_factor(), recovery: 5, share };
     points::crash(script, 4096, stride, &AtomicU64::new(0))
@@ -77,6 +84,8 @@ fn a_crash_at_any_boundary_loses_nothing_acknowledged() {
 #[test]
 fn a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
     let script = script::record(FOLLOWS);
+    // First check that the script has both events: a snapshot that resets the log, and entries that
+    // overwrite earlier ones.
     let (mut resets, mut replaced, mut last) = (0, 0, 0);
     for step in &script.steps {
         let Step::Write { write, .. } = step else { continue };
@@ -97,15 +106,19 @@ fn a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
 fn damage_is_refused_or_reported() {
     let script = script::record(LARGE);
     let (mut files, mut states) = (damage::Report::default(), damage::Report::default());
+    // The script is replayed until the log and the snapshot each have about 64 KiB.
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
     let (one, many) = (store(68 << 10), store(4096));
-    // A reopened log, of which nothing may be truncated, a log of one segment, and one of many. The
-    // strides are primes, so that they do not keep hitting the same offset of a record.
+    // The stores are a reopened (`sealed`) log, of which nothing may be truncated, a log of one
+    // segment, and one of many. The strides are primes, so that they do not keep hitting the same
+    // offset of a record.
     for (store, stride) in [(store(68 << 10).sealed(), 307), (one, 97), (many, 197)] {
         let stride = stride * stride_factor();
         let (log, snapshot) = store.sizes();
         assert!(log >= 60 << 10 && snapshot >= 64 << 10, "{log} and {snapshot} bytes");
         assert!(store.cases() > 1_000_000, "{}", store.cases());
+        // `damage` corrupts the files. `damage_state` corrupts the state in the snapshot before its
+        // checksum is computed. `(0, 1)` selects the only shard.
         files.add(&store.damage(stride, (0, 1), &AtomicU64::new(0)));
         states.add(&store.damage_state(4 * stride, (0, 1), &AtomicU64::new(0)));
     }

@@ -41,7 +41,8 @@ pub(crate) async fn check(service: &Service, is_restored: bool) -> Result<(), Er
     };
     assert_eq!(entry.times, requested..=requested);
     if is_restored {
-        // The run may have been made after the backup.
+        // The original cluster may have made the run after the backup, so an at-most-once schedule
+        // must not make it again.
         assert_eq!(entry.outcome, ScheduleOutcome::Unknown);
     } else {
         assert_eq!(entry.outcome, ScheduleOutcome::Done);

@@ -13,6 +13,7 @@ pub(crate) fn check(view: &View) {
         let root = format!("/ranges/{round}");
         let page = view.list(&List::of(path(&root)).recursive()).expect("a readable znode");
         let names: Vec<&str> = page.children.iter().map(|child| child.name.as_str()).collect();
+        // The writer's range deletions have removed `b`, `c`, `e1` and `f`.
         let kept = ["a", "d", "d/child", "e2", "moved", "parent", "parent/created", "released"];
         assert_eq!(names, kept, "{root}");
 
@@ -21,6 +22,8 @@ pub(crate) fn check(view: &View) {
             assert_eq!(data, "leased", "{root}/{name}");
             stat.owner
         };
+        // `released` was put under a lease and then under none. `parent/created` has the session's
+        // own lease, and `moved` another one of that session.
         assert_eq!(owner("released"), None, "{root}");
         let session = owner("parent/created").expect("the lease of the session");
         let additional = owner("moved").expect("an additional lease");

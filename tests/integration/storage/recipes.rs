@@ -15,21 +15,25 @@ use quorate::{
 };
 use tokio::{select, sync::mpsc, try_join};
 
-/// Uses each recipe whose state outlives its users. Stored claims must expire first.
+/// Uses each recipe whose state outlives its users. Where the store still has the writer's claims,
+/// the calls wait until those have expired.
 pub(crate) async fn check_persistent_state(service: &Service) -> Result<(), Error> {
     assert_eq!(service.counter("/recipes/counter").add(1).await?, 42);
     assert_eq!(service.ids("/recipes/ids", 100).next().await?, 101);
 
+    // The writer has stored the fencing token with which it held the lock.
     let old_token = service.get("/recipes/token").await?.expect("the stored token");
     let old_token: u64 = String::from_utf8_lossy(&old_token).parse().expect("a number");
     let token = |term: Term| async move { term.token().as_u64() };
     assert!(service.with_lock("/recipes/lock", token).await? > old_token);
 
-    // The limit that was set overrides the one that the callers name.
+    // The stored limit of 3 overrides the 1 that the callers name, so three nested permits are
+    // granted.
     let permit = || service.semaphore("/recipes/semaphore", 1);
     let innermost = |_| permit().run(|_| async {});
     permit().run(|_| permit().run(innermost)).await???;
 
+    // A barrier returns the number of its round.
     let arrive = || service.barrier("/recipes/barrier", 2);
     assert_eq!(try_join!(arrive(), arrive())?, (2, 2));
     let resized = service.barrier("/recipes/barrier", 3).await;
@@ -59,6 +63,8 @@ pub(crate) async fn check_takeover(service: &Service) -> Result<(), Error> {
     assert_eq!(leader.await??, Some("new".into()));
     service.write_lock("/recipes/shared").run(|_| async {}).await?;
 
+    // `last` has the last due time, in big-endian milliseconds. With the writer's interval, the
+    // first run must be the one that follows it.
     let last = service.get("/recipes/schedule/last").await?.expect("the time of the last run");
     let last_ms = u64::from_be_bytes(last[..].try_into().expect("8 bytes"));
     let interval = Duration::from_secs(2);

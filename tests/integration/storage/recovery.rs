@@ -20,6 +20,7 @@ use super::{
 /// A bare node has no option and no anchor, so it can have the setting only from its store.
 #[test]
 fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
+    // `check_recovered` compares the status, with the digest of the state, to the file `expected`.
     for (stage, setting, predecessors) in [
         ("running", Some(FIRST_WAIT), 0),
         ("changed", Some(LATER_WAIT), 0),
@@ -30,11 +31,13 @@ fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
     ] {
         let stored = stores(V0_7).join("recovery").join(stage);
         let expected = fs::read_to_string(stored.join("expected")).expect("the status");
+        // That file starts with the member's id.
         let number = expected.split(' ').next().and_then(|word| word.parse().ok());
         let id = number.and_then(NodeId::new).expect("the id of the member");
         let data = tempfile::tempdir().expect("a directory");
         copy(&stored.join("data"), data.path());
         let name = ClusterId::named("anchored");
+        // In this stage, the saved store is that of the second voter, which is not a founder.
         let has_joined = stage == "two-voters";
         let config =
             if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
@@ -96,6 +99,7 @@ fn a_cluster_that_0_7_recovered_without_a_tree_continues_with_and_without_its_se
 
 #[test]
 fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_downtime() {
+    // `None` starts the instance on an empty directory.
     let instance = load("running", Some(FIRST_WAIT)).resume(None);
     instance.check_successor();
     instance.check_empty();
@@ -111,6 +115,7 @@ fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
     let config = config.found_at_once(true).build().expect("a valid backup");
     let mut cluster = open([config], |_| data.path().into());
     let service = Service::new(cluster.client(id));
+    // The writer left the counter at 41.
     assert_eq!(cluster.finish(service.counter("/recipes/counter").add(1)), Ok(42));
     assert_eq!(cluster.status(id).recover_after, None);
 }

@@ -6,6 +6,10 @@
 //! `records` has such a cluster in the records of a `Store`, `backup` is a backup, and `restored`
 //! is a cluster that the release restored from one. A file `expected` has what that release itself
 //! read. The tests work on copies, on virtual time.
+//!
+//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3. Each writer
+//! has added contents to those of the release before it, so some checks apply only from a certain
+//! release on. A restored cluster has the original as its one predecessor, which is its *ancestry*.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
@@ -181,6 +185,7 @@ fn check_backup(release: Release) {
     let config = config.found_at_once(true).build().expect("a valid backup");
     let mut cluster = open([config], |_| data.path().into());
 
+    // The writer gave `/secret` an ACL that admits only this identity.
     let owner = Identity::Digest(DigestId::new("ann", "hash").expect("valid"));
     let anonymous = first_host(&cluster).client();
     let client = anonymous.with_identities(Identities::new([owner]).expect("one identity"));
@@ -217,7 +222,8 @@ fn check_records(release: Release) {
 fn founders() -> [Config; 3] {
     let ids = numbers();
     ids.map(|id| {
-        // The limits of the stored cluster apply, not those of this configuration.
+        // The limits of the stored cluster must apply. If those of this configuration did, the tree
+        // would be too large for any new znode.
         let mut limits = Limits::default();
         limits.nodes_max = 5;
         let config = Config::founding(ClusterId::named("stores"), id, ids).limits(limits);
@@ -242,7 +248,7 @@ fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
         ranges::check(&cluster.finish(client.view()).expect("a view"));
     }
 
-    // After the upgrade delay, the newest rules are in force.
+    // The upgrade delay is 5 s, after which the leader activates the newest rules.
     cluster.run_for(Duration::from_secs(12));
     for Server { host, .. } in cluster.servers.values() {
         assert_eq!(host.node().status().release, NEWEST_RULES);
@@ -314,7 +320,8 @@ fn first_host(cluster: &World) -> &Host {
     &cluster.servers[&numbers()[0]].host
 }
 
-/// Checks that the state is the one that the earlier release recovered from the same stores.
+/// Checks that the state is the one that the earlier release recovered from the same stores. The
+/// file `expected` has one line for each member, in the format below.
 pub(crate) fn check_recovered(cluster: &mut World, release: Release, stored: &Dir) {
     let mut recovered = String::new();
     for Server { host, .. } in cluster.servers.values_mut() {
@@ -340,8 +347,8 @@ fn check_recipes(cluster: &mut World, release: Release) {
     let service = Service::new(first_host(cluster).client());
     cluster.finish(recipes::check_persistent_state(&service)).expect("the recipes work");
     if release >= V0_6 {
-        // The writer's schedules have run for almost this long. A leader would not trust a
-        // clock that is behind their records.
+        // The writer's virtual clock had reached almost 50 s, and this one has started again at 0.
+        // A schedule's leader would not trust a clock that is behind the stored due times.
         cluster.run_for(Duration::from_secs(50).saturating_sub(service.now()));
     }
     cluster.finish(recipes::check_takeover(&service)).expect("the recipes work");

@@ -31,6 +31,7 @@ fn every_operation_waits_for_a_scanner() {
         ("replace", |held, other| OsFs.rename(other, held)),
         ("recreate", |held, _| OsFs.remove(held).and_then(|()| OsFs.create(held)).map(drop)),
     ];
+    // With the mode 0, the scanner shares nothing.
     for sharing in [0, SHARE_READ, SHARE_READ | SHARE_WRITE, SHARE_ALL] {
         for (name, operation) in operations {
             let dir = tempfile::tempdir().unwrap();
@@ -95,7 +96,9 @@ fn has_snapshot(dir: &Path) -> bool {
     OsFs.list(dir).expect("it exists").iter().any(|name| name.ends_with(".snap"))
 }
 
+/// The time for which the scanner holds a file.
 const SCAN_TIME: Duration = Duration::from_millis(60);
+/// Windows' `FILE_SHARE_READ`. `FILE_SHARE_WRITE` is 2, and `FILE_SHARE_DELETE` is 4.
 const SHARE_READ: u32 = 1;
 const SHARE_WRITE: u32 = 2;
 const SHARE_ALL: u32 = 7;

@@ -25,7 +25,8 @@ fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
     let id = NodeId::new(1).expect("not 0");
     let config = Config::founding(ClusterId::named("schedules"), id, [id]).build();
     let mut cluster = open([config.expect("in range")], |_| data.path().into());
-    // The writer's node had the same clock as its services.
+    // `open` fixes the wall time. The writer's wall time was its virtual time, which `None`
+    // selects.
     cluster.wall_ms = None;
     check_recovered(&mut cluster, V0_7, &stored);
     cluster.run_for(START);
@@ -37,7 +38,9 @@ fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
     assert_eq!(cluster.finish(lines).expect("the schedules work"), expected);
 }
 
-/// Runs the schedule that the `expected` line names, and formats its line as the writer does.
+/// Runs the schedule that the `expected` line names, and formats its line as the writer does: the
+/// path, the interval, the due times that have run, and each recorded range of due times with its
+/// outcome. All numbers are seconds.
 async fn resume(service: &Service, expected: &str) -> Result<String, Error> {
     let mut words = expected.split(' ');
     let path = words.next().expect("a path");

@@ -22,6 +22,7 @@ pub(crate) fn check_recovered(view: &View, release: Release) {
         assert!(view.read(&marker).is_ok(), "{marker} is missing");
     }
 
+    // The holder of the lock has the writer's short session, whose TTL is 500 ms.
     let claims = view.list(&List::of(path("/recipes/lock"))).expect("the lock").children;
     let claim = path(&format!("/recipes/lock/{}", claims[0].name));
     let owner = view.read(&claim).expect("a claim").1.owner.expect("an ephemeral znode");
@@ -40,6 +41,8 @@ pub(crate) fn check_recovered(view: &View, release: Release) {
     assert!(!runs.is_empty() && runs.iter().all(|run| run.outcome == RunOutcome::Ok), "{runs:?}");
 }
 
+/// Checks the values of one round. A name such as `was-ephemeral` says what the znode was before
+/// the writer put it with a TTL of a day.
 fn check_values(view: &View, root: &str) {
     let stat = |name: &str| view.stat(&path(&format!("{root}/{name}"))).expect("a readable znode");
     let day = Lifetime::Ttl(Duration::from_secs(86_400));
@@ -47,6 +50,7 @@ fn check_values(view: &View, root: &str) {
         let stat = stat(name).expect("a value with a TTL");
         assert_eq!((stat.lifetime, stat.owner), (day, None), "{root}/{name}");
     }
+    // `moved` was put once more, under a lease. The last two had TTLs of 15 s and 100 ms.
     assert_eq!(stat("moved").expect("a leased value").version, 1, "{root}");
     assert!(stat("expires-later").is_some(), "{root}");
     assert_eq!(stat("expired"), None, "{root}");
@@ -62,5 +66,5 @@ pub(crate) fn check_expired(view: &View) {
     assert!(records.unwrap_or_default().is_empty(), "the short session has not expired");
 }
 
-/// The TTL of the values that are meant to expire after the stores were opened, and a margin.
+/// The TTL of `expires-later`, which is 15 s, and a margin.
 pub(crate) const EXPIRY: Duration = Duration::from_secs(16);

@@ -6,6 +6,8 @@ use quorate::tcp::{ClusterSecret, TcpOptions};
 
 use crate::Failure;
 
+/// Returns the transport options with the secret and the certificates that the command line names.
+/// `given` has the value of each option by its name.
 pub(crate) fn options(given: &BTreeMap<&str, &str>) -> Result<TcpOptions, Failure> {
     let mut options = TcpOptions::default();
     options.secret = given.get("--secret-file").map(ClusterSecret::from_file).transpose()?;
@@ -16,6 +18,8 @@ pub(crate) fn options(given: &BTreeMap<&str, &str>) -> Result<TcpOptions, Failur
             [None, None, None] => None,
             [Some(certificate), Some(key), Some(authorities)] => {
                 let own = quorate::tls::Certificates::from_files(certificate, key, authorities)?;
+                // `member` is the name of the cluster, so members need the DNS name
+                // `member.member`.
                 Some(quorate::tls::MemberCertificates::new(own, "member")?)
             }
             _ => return Err("--certificate, --key and --authorities must be given together".into()),

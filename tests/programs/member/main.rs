@@ -41,6 +41,8 @@ fn main() -> ExitCode {
 fn run() -> Result<(), Failure> {
     let driver = start()?;
     let mut console = Console::new(driver.client().clone());
+    // Nothing is sent on this channel. It is closed when the console ends, and until then `typing`
+    // waits for one interval and returns `true`.
     let (done, quit) = mpsc::channel::<()>();
     Builder::new().spawn(move || {
         let mut lines = io::stdin().lines().map_while(Result::ok);
@@ -78,10 +80,13 @@ fn start() -> Result<Driver, Failure> {
     Ok(Driver::spawn(host)?)
 }
 
+/// The state of the commands on standard input.
 struct Console {
     client: Client,
+    /// The request for a session, while it is in flight.
     opening: Option<Completion<Session>>,
     session: Option<Session>,
+    /// The locks that are held, by their paths.
     locks: Arc<Mutex<BTreeMap<String, LockGuard>>>,
     workers: WorkerPool,
 }
@@ -101,12 +106,15 @@ impl Console {
         let wait = match words[..] {
             [] => return true,
             ["quit"] => return false,
+            // A command that cannot be submitted is answered in the same way as one that fails
+            // later.
             _ => self.submit(&id, &words).unwrap_or_else(|why| Box::new(|| Err(why))),
         };
         self.workers.run(Box::new(move || answer(&id, wait())))
     }
 
-    /// Returns the console's session, and opens a new one if the previous one has ended.
+    /// Returns the console's session, and opens a new one if the previous one has ended. While that
+    /// is in flight, it fails with `OPENING` rather than block the console.
     pub(crate) fn session(&mut self) -> Result<&Session, Failure> {
         self.session.take_if(|it| it.over().is_some());
         if self.session.is_none() {
@@ -121,7 +129,9 @@ impl Console {
     }
 }
 
-/// Prints a result as exactly one line.
+/// Prints a result as exactly one line. `id` is the request's tag and a space, or is empty. An
+/// error is `unknown` if the request may have been applied, `retryable` if it can be repeated, and
+/// otherwise `final`.
 fn answer(id: &str, result: Result<String, Failure>) {
     let line = match result {
         Ok(text) => format!("{id}ok {text}\n"),

@@ -18,8 +18,10 @@ use crate::{Console, Failure};
 pub(crate) type Wait = Box<dyn FnOnce() -> Result<String, Failure> + Send>;
 
 impl Console {
-    /// Submits a request, and returns a closure that waits for its response.
+    /// Submits a request, and returns a closure that waits for its response. `id` is the request's
+    /// tag, with which a watch starts the lines of its events.
     pub(crate) fn submit(&mut self, id: &str, words: &[&str]) -> Result<Wait, Failure> {
+        // The commands that have data have it as their third word.
         let data = words.get(2).copied().unwrap_or_default().to_owned();
         Ok(match *words {
             ["create", path, _] => {
@@ -79,7 +81,7 @@ impl Console {
                     (status.role, status.term, status.applied, status.zxid);
                 format!("{role:?} leader={leader} term={term} applied={applied} zxid={zxid}")
             }),
-            // Equal on all members that have applied the same entry.
+            // The checksum is equal on all members that have applied the log up to the same index.
             ["checksum"] => answered(self.client.image(), |image| {
                 format!("{} {:08x}", image.index(), image.checksum())
             }),
@@ -88,6 +90,7 @@ impl Console {
     }
 }
 
+/// Returns a closure that waits for `answer`, and formats its value with `tell`.
 fn answered<T: Send + 'static>(
     answer: Completion<T>,
     tell: impl FnOnce(T) -> String + Send + 'static,
@@ -95,6 +98,7 @@ fn answered<T: Send + 'static>(
     Box::new(move || Ok(tell(answer.wait()?)))
 }
 
+/// Like `answered`, for a write. The text starts with the created path, or else with `done`.
 fn written(answer: Completion<Written>) -> Wait {
     answered(answer, |answer| {
         let path = answer.path().map_or("done", |it| it.as_str());
@@ -103,6 +107,7 @@ fn written(answer: Completion<Written>) -> Wait {
     })
 }
 
+/// Lists all pages. The text has the number of names, and then the names.
 fn list(session: Session, list: List) -> Wait {
     let (mut names, mut next) = (Vec::new(), session.list(list.clone(), Linearizable));
     Box::new(move || {

@@ -11,7 +11,9 @@ use quorate::{
 pub(crate) struct WaitReporter {
     client: Client,
     pending: Option<Completion<Status>>,
+    /// The time of the next status request, on the client's clock.
     next: Duration,
+    /// The reason in the last status, or `None` if the member was not waiting.
     reported: Option<String>,
 }
 

@@ -15,6 +15,7 @@ pub(crate) struct WorkerPool {
 
 impl WorkerPool {
     pub(crate) fn new() -> Self {
+        // Without a buffer, `try_send` succeeds only if an idle thread is waiting for a job.
         let (jobs, next) = bounded(0);
         Self { jobs, next }
     }

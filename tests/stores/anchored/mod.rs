@@ -1,17 +1,19 @@
 //! Saves the stages in the life of a cluster with an anchor. Each has the anchor's `record`, and in
-//! `data` the files of one instance, without the stores that it has set aside.
+//! `data` the files of one instance, without the subdirectories to which it has moved obsolete
+//! stores. The file `FOUNDING` has the lineage that the instance tries to found, and `SURVIVOR` the
+//! state of a cluster that has ended.
 //!
 //! | stage | state of the record | the instance |
 //! |---|---|---|
-//! | `blank` | the same | has tried to found a cluster, without effect |
-//! | `founding` | the same | has the file `FOUNDING`, and has not started its node |
-//! | `running` | the same | is the only voter, and has used the recipes |
+//! | `blank` | `blank` | has tried to found a cluster, without effect |
+//! | `founding` | `founding` | has the file `FOUNDING`, and has not started its node |
+//! | `running` | `running` | is the only voter, and has used the recipes |
 //! | `two-voters`, from 0.7 on | `running` | is one of two voters; `other-data` has the other |
-//! | `rescuing` | the same | is one of two voters, of which the other is lost |
+//! | `rescuing` | `rescuing` | is one of two voters, of which the other is lost |
 //! | `survivor` | `founding` | has won that rescue, and has only `SURVIVOR` and `FOUNDING` |
-//! | `rescuing-or-empty` | the same | is empty, and all others are lost |
+//! | `rescuing-or-empty` | `rescuing-or-empty` | is empty, and all others are lost |
 //! | `closing` | `running` | has stopped as the last voter, which only its `SURVIVOR` says |
-//! | `closed` | the same | has recorded that in the anchor |
+//! | `closed` | `closed` | has recorded that stop in the anchor |
 //!
 //! This module may only use the API of release 0.6.0.
 
@@ -39,6 +41,7 @@ pub(crate) fn write(dir: &Dir) -> Result<()> {
     stages.close(&last)
 }
 
+/// The anchor and the directories with which the stages are made, and saved below `output`.
 pub(crate) struct Stages {
     pub(crate) output: PathBuf,
     /// The parent of the directories of the instances.
@@ -46,6 +49,7 @@ pub(crate) struct Stages {
     anchor: Shared,
 }
 
+/// An anchor in memory, which all instances share.
 #[derive(Clone, Default)]
 struct Shared(Arc<Mutex<Register>>);
 
@@ -129,6 +133,7 @@ impl Stages {
             .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)))
     }
 
+    /// Makes the record stay in `state` once it is there. `None` lets it go on.
     pub(crate) fn hold(&self, state: Option<&'static str>) {
         self.anchor.lock().held_state = state;
     }
@@ -136,7 +141,7 @@ impl Stages {
     /// Waits until the `second` instance votes, and saves it together with the first.
     pub(crate) fn save_two_voters(&self, stage: &str, second: &Member) -> Result<()> {
         second.ready().wait()?;
-        // From 0.7 on, this takes a minute.
+        // From release 0.7 on, the second instance becomes a voter only after a minute.
         wait_until(|| {
             let status = second.client().status().wait();
             status.is_ok_and(|status| status.members.values().filter(|m| m.voter).count() == 2)
@@ -189,6 +194,7 @@ impl Anchor for Shared {
             return Ok(false);
         }
         register.record = Some(new.to_owned());
+        // The write that enters the held state is applied, but reported as failed.
         Ok(!register.is_held())
     }
 }
@@ -200,7 +206,8 @@ impl Register {
     }
 }
 
-/// Uses the recipes, and closes the service of `member`, so that no session remains.
+/// Uses the recipes, and stores an id in `/app/id`, which later ids must exceed. Closes the service
+/// of `member`, so that no session remains.
 pub(crate) fn write_data(member: &Member) -> Result<()> {
     block_on(use_recipes(member))?;
     let id = member.ids("/app/ids", 1).next().wait()?;

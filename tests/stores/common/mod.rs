@@ -85,6 +85,7 @@ impl Cluster {
             let dir = dir.join(id.to_string());
             fs::create_dir_all(&dir)?;
             let mut options = WalOptions::default();
+            // Small segments and no spare ones keep the checked-in files small.
             options.segment_bytes = 8 << 10;
             options.spares_max = 0;
             let (wal, restored) =
@@ -112,6 +113,8 @@ impl Cluster {
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let mut hosts = Vec::new();
         for config in configs {
+            // Each host counts up from its own id in place of random bytes, so no two draws are
+            // equal.
             let mut random = config.id().as_u64();
             let now = Arc::clone(&now);
             let clock = Clock::new(move || *now.lock().expect("one thread"));
@@ -123,6 +126,8 @@ impl Cluster {
         Ok(Self { hosts, now, wall_start_ms: 1_700_000_000_000, calls: Vec::new() })
     }
 
+    /// Advances the time by one tick. Each host gets eight turns, so that several messages can go
+    /// back and forth in it.
     fn step(&mut self) {
         let mono = {
             let mut now = self.now.lock().expect("one thread");
@@ -192,6 +197,7 @@ pub(crate) fn path(text: &str) -> Path {
     text.parse().expect("a valid path")
 }
 
+/// Returns limits so small that the writes cause snapshots, and overflow the history.
 fn limits() -> Limits {
     let mut limits = Limits::default();
     limits.snapshot_log_bytes = 24 << 10;
@@ -211,14 +217,14 @@ fn owner(client: &Client) -> Result<Client> {
     Ok(client.with_identities(Identities::new([ann])?))
 }
 
-/// Returns a backup.
+/// Writes the stores `1` to `3` and the file `expected`. Returns a backup of that cluster.
 fn write_directories(dir: &Dir, contents: Contents) -> Result<Vec<u8>> {
     let backup = fill(Cluster::in_directories(dir, founders(contents)?)?, contents)?;
     write_expected_status(dir, founders(contents)?)?;
     Ok(backup)
 }
 
-/// Opens a copy of the stores, because opening a store changes it.
+/// Writes the file `expected`. It opens a copy of the stores, because opening a store changes it.
 pub(crate) fn write_expected_status(dir: &Dir, configs: Vec<Config>) -> Result<()> {
     let copy = copy_stores(dir, &configs)?;
     let status = Cluster::in_directories(copy.path(), configs)?.recovered_status()?;
@@ -258,6 +264,7 @@ fn write_records(dir: &Dir, contents: Contents) -> Result<()> {
 fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
     let client = owner(&cluster.hosts[0].client())?;
     let session = cluster.wait(client.open_session(Duration::from_secs(3600)))?;
+    // Waits until the leader has activated the rules of this release.
     while cluster.hosts[0].node().status().release != contents.release {
         cluster.step();
     }
@@ -279,7 +286,9 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
     cluster.wait(use_recipes(&service))?;
     hold_recipes(&mut cluster, &service);
 
-    // The history and the kept replies of the snapshot have the new operations, and so has the log.
+    // The operations that 0.3 has added must appear in the snapshot's history, in the log, and in
+    // the responses that the snapshot keeps for a session until a later write acknowledges them.
+    // `idle` makes no other writes, so its last response stays.
     let idle = cluster.wait(client.open_session(Duration::from_secs(3600)))?;
     let mut round = 0;
     let mut use_new_operations = |cluster: &mut Cluster| -> Result<()> {
@@ -294,6 +303,7 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
         cluster.wait(idle.txn(Txn::all(operations)))?;
         (contents.use_later_operations)(cluster, &client, round)
     };
+    // These writes of 10 kB each take the log past the size for a snapshot.
     for number in 0..3 {
         use_new_operations(&mut cluster)?;
         let data = format!("version {number} ").repeat(1_000);
@@ -303,6 +313,7 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
     use_new_operations(&mut cluster)?;
     cluster.wait(session.set(&path("/a/b"), "last version", None))?;
 
+    // This puts membership changes into the log tail.
     let follower = cluster.hosts.iter().rfind(|host| !host.node().is_leader());
     let follower = follower.ok_or("no follower")?.id();
     cluster.wait(client.demote(follower))?;
@@ -319,6 +330,7 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
 }
 
 /// Leaves the persistent znodes of the recipes below `/recipes`.
+/// `tests/integration/storage/recipes.rs` expects these numbers.
 pub(crate) async fn use_recipes(service: &Service) -> Result<()> {
     service.counter("/recipes/counter").add(41).await?;
     service.ids("/recipes/ids", 100).next().await?;
@@ -371,6 +383,7 @@ fn write_restored(dir: &Dir, backup: Vec<u8>) -> Result<()> {
 }
 
 fn write_members(dir: &Dir) -> Result<()> {
+    // The listeners only find free ports, and are closed before the members start.
     let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0"));
     let addresses = listeners.into_iter().map(|listener| Ok(listener?.local_addr()?.to_string()));
     let addresses: Vec<String> = addresses.collect::<Result<_>>()?;
@@ -395,6 +408,7 @@ fn write_members(dir: &Dir) -> Result<()> {
     members[0].put("/app/config/color", "blue").wait()?;
     members[3].put("/app/config/size", "10").wait()?;
     members[1].put("/app/deleted", "x").wait()?;
+    // These writes take the log past the size for a snapshot.
     for number in 0..60 {
         members[2].put("/app/filler", format!("version {number} ").repeat(20)).wait()?;
     }
@@ -404,12 +418,13 @@ fn write_members(dir: &Dir) -> Result<()> {
         .with_lock_blocking("/locks/report", |term| term.put("/app/report", "7").wait())??;
     let registration = members[3].register("/instances", "learner").wait()?;
 
+    // The linearizable read brings the view up to date.
     members[0].get("/app/report").wait()?;
     let view = members[0].client().view().wait()?;
     fs::write(dir.join("expected"), listing(&view, &"/app".parse()?)?)?;
     fs::write(dir.join("addresses"), addresses.join("\n") + "\n")?;
 
-    // Lets every member write its `MEMBERS` file.
+    // Lets every member write its file `MEMBERS`, which lists the members and their addresses.
     thread::sleep(Duration::from_secs(3));
     drop(registration);
     for member in members.iter().rev() {

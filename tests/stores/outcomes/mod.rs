@@ -1,6 +1,7 @@
-//! Leaves an at-most-once schedule at `/outcomes/schedule`, with every kind of outcome and a
-//! requested run. It is paused, and has a pending request to repeat its first time.
-//! `/outcomes/expected` lists its entries.
+//! Leaves an at-most-once schedule at `/outcomes/schedule`, with every kind of outcome and a run
+//! that an operator has requested. It is paused, and has a pending request to repeat its first
+//! time. `/outcomes/expected` lists its *entries*, which are ranges of due times with their
+//! outcome.
 //!
 //! This module may only use the API of release 0.6.0.
 
@@ -19,12 +20,13 @@ use tokio::select;
 use crate::common::Result;
 
 pub(crate) async fn write(service: &Service) -> Result<()> {
+    // With this policy, the planned failure below does not end the call.
     let service = &service.clone().with_failure_policy(FailurePolicy::restart(|_| {}));
     let control = service.schedule_control(PATH);
     run_briefly(service, |_| async {}).await?;
     let first = *control.status().await?.entries[0].times.start();
 
-    // A call that is never polled again leaves no result, as in a crash.
+    // A call that is never polled again leaves no result, as in a crash, so its time is `Unknown`.
     let schedule = Schedule::every(INTERVAL).at_most_once().max_delay(INTERVAL);
     let crashing = Service::new(service.client().clone());
     let mut hung = Box::pin(crashing.schedule(PATH, schedule, |_, _| pending()));
@@ -35,13 +37,16 @@ pub(crate) async fn write(service: &Service) -> Result<()> {
     }
     std::mem::forget(hung);
     crashing.close().await?;
+    // The times without a leader exceed the maximum delay, and are `Missed`.
     service.sleep(4 * INTERVAL).await?;
     run_briefly(service, |_| async {}).await?;
 
+    // The times of the pause are `Paused`, but the requested run is made.
     control.pause().await?;
     control.run(first).await?;
     run_briefly(service, |_| async {}).await?;
     control.resume().await?;
+    // An at-most-once run that fails is `GivenUp`.
     run_briefly(service, |term| async move { term.fail("a planned failure") }).await?;
     control.pause().await?;
     control.run(first).await?;
@@ -62,6 +67,7 @@ pub(crate) async fn write(service: &Service) -> Result<()> {
     Ok(())
 }
 
+/// Leads the schedule with `job` for three intervals.
 async fn run_briefly<J>(service: &Service, job: fn(Term) -> J) -> Result<()>
 where
     J: Future<Output = ()> + Send,

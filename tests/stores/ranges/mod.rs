@@ -9,6 +9,8 @@ use quorate::{Check, Guard, List, Op, Txn, client::Client, tree::ChildRange};
 
 use crate::common::{Cluster, Result, path};
 
+/// Makes the writes of one round, below `/ranges/ROUND`. `tests/integration/storage/ranges.rs`
+/// checks the znodes that remain.
 pub(crate) fn use_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
     let root = path(&format!("/ranges/{round}"));
     let child = |name: &str| path(&format!("{root}/{name}"));
@@ -25,13 +27,16 @@ pub(crate) fn use_operations(cluster: &mut Cluster, client: &Client, round: u32)
     let puts = names.map(|name| Op::Put { path: child(name), data: "put".into() });
     cluster.wait(session.txn(Txn::all(puts)))?;
 
-    // Only the last of the 128 guards fails, so the second branch runs.
+    // A transaction has at most 128 guards. Only the last one fails, because `a` exists with
+    // another version than 7, so the second branch runs and deletes `f`.
     let holding = vec![absent_or("absent", Check::Version(7)); 127];
     let guarded = holding.into_iter().fold(Txn::new(Op::DeleteRange(range())), Txn::guard);
     let guarded = guarded.guard(absent_or("a", Check::Version(7)));
     cluster.wait(session.txn(guarded.or_else([Op::DeleteRange(range().start("f").end("g"))])))?;
 
-    // No later command of the session acknowledges this reply, so snapshots keep it.
+    // No later write of the session acknowledges the response to this transaction, so snapshots
+    // keep it, with the result of each operation. The repeated put gives one result for a new
+    // znode, and one for an existing one.
     let operations = [
         Op::Check(absent_or("a", Check::Version(0))),
         Op::GetIfPresent { path: child("a") },

@@ -1,9 +1,15 @@
 //! Saves the stages in the life of a cluster with automatic recovery, like the module `anchored`.
+//! The *setting* is the `recover_after` that the cluster has replicated. The file `FOUNDING` has
+//! the lineage that an instance tries to found, and `SURVIVOR` the state of a cluster that has
+//! ended.
+//!
+//! `Stages::hold` keeps the record in a state once it is there, and `Stages::save` waits for that
+//! and saves the record with the files of the named instance.
 //!
 //! | stage | state of the record | the instance |
 //! |---|---|---|
-//! | `founding` | the same | has the file `FOUNDING` with its suffix, and no node yet |
-//! | `running` | the same | is the only voter, and has a setting of 20 s in its first snapshot |
+//! | `founding` | `founding` | has `FOUNDING` with the suffix `recovers`, and no node yet |
+//! | `running` | `running` | is the only voter, and has a setting of 20 s in its first snapshot |
 //! | `changed` | `running` | has changed the setting to 24 s, which is only in its log |
 //! | `two-voters` | `running` | has that change in a snapshot; `other-data` has the other voter |
 //! | `marked` | `rescuing-or-empty` | has lost the other voter, and has marked the record |
@@ -116,6 +122,7 @@ fn write_status(stage: &Dir, member: &Member) -> Result<()> {
         }
     }
     let name = ClusterId::named("anchored");
+    // In this stage, the saved store is that of the second voter, which is not a founder.
     let has_joined = stage.ends_with("two-voters");
     let config =
         if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
@@ -124,5 +131,7 @@ fn write_status(stage: &Dir, member: &Member) -> Result<()> {
     Ok(())
 }
 
+/// The setting with which the cluster is founded.
 const FIRST_WAIT: Duration = Duration::from_secs(20);
+/// The setting from the stage `changed` on.
 const LATER_WAIT: Duration = Duration::from_secs(24);

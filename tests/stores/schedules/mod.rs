@@ -7,14 +7,19 @@
 //! | `/converted` | lists two pauses that a leader has converted to its clock |
 //! | `/backdated` | was set back to before its creation, and a leader has noted that |
 //! | `/untried` | has changed its times, of which none has run |
-//! | `/dropped` | is within a change that drops a run |
-//! | `/rolled-back` | is within a change that is a rollback |
+//! | `/dropped` | is within a change that postpones the next run, and so enters a time as missed |
+//! | `/rolled-back` | is within a change back to its old times, before any new one has run |
 //!
 //! `expected` has the status of the member after it is opened. `continued` has a line for each
 //! schedule: its path, its interval, and the runs and entries after 0.7 has run it on a copy of the
 //! store from 135 s to 165 s. All of its numbers are seconds.
 //!
 //! This module may only use the API of release 0.7.0.
+//!
+//! `run` and `hang` take a path, an interval, and the times at which the call starts and ends, all
+//! in seconds. A schedule's *record* is its znodes: `last` has the last due time in milliseconds,
+//! `quorate-outcomes` the outcomes and flags, and `quorate-pauses` the pauses. A *change* is a
+//! leader with another interval than the one before.
 
 use std::{
     fs,
@@ -74,6 +79,7 @@ async fn leave_records(service: &Service) -> Result<()> {
     let backdated = async {
         run(service, "/backdated", 10, [41, 55]).await?;
         sleep_until(service, 57).await?;
+        // This sets the schedule back to 10 s, although it was created at 41 s.
         service.put("/backdated/last", 10_000_u64.to_be_bytes().to_vec()).await?;
         hang(service, "/backdated", 10, [58, 62]).await
     };
@@ -108,6 +114,7 @@ async fn leave_records(service: &Service) -> Result<()> {
     }
     for (path, is_converted) in [("/paused", false), ("/converted", true)] {
         let pauses = service.get(format!("{path}/quorate-pauses")).await?.ok_or(path)?;
+        // The fourth word is the number of listed times that a leader has converted.
         if (String::from_utf8_lossy(&pauses).split(' ').nth(3) != Some("0")) != is_converted {
             return Err(format!("{path} has the wrong list: {pauses:?}").into());
         }
@@ -177,4 +184,5 @@ fn seconds(time: SystemTime) -> u64 {
 /// The flag that each record must have (docs/design/schedules.md, "The record of outcomes").
 const FLAGS: [(&str, u8); 4] =
     [("/dropped", 8), ("/backdated", 16), ("/rolled-back", 32), ("/untried", 64)];
+/// The position of the byte with the flags in the data of `quorate-outcomes`.
 const FLAGS_OFFSET: usize = 61;

@@ -13,8 +13,11 @@ use crate::{
 pub(crate) fn use_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
     ranges::use_operations(cluster, client, round)?;
     put_values(cluster, client, round)?;
+    // This is the marker with which an operator drains the instance `old-ROUND`.
     let drain = Op::Put { path: path(&format!("/quorate/drained/old-{round}")), data: "".into() };
     cluster.wait(client.txn(drain.into()))?;
+    // The last round is only in the log, so later releases must replay this creation, which takes
+    // no sequence number from the root.
     if round == 4 {
         cluster.wait(client.create(&path("/zookeeper"), "", CreateMode::Persistent))?;
     }
@@ -33,7 +36,8 @@ fn put_values(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> 
     cluster.wait(session.txn(Txn::all(earlier_values)))?;
     cluster.wait(client.create(&child("was-container"), "", CreateMode::Container))?;
 
-    // No later command of the session acknowledges this reply, so snapshots keep it.
+    // No later write of the session acknowledges the response to this transaction, so snapshots
+    // keep it.
     let operations = [
         put_leased("moved"),
         put_with_ttl("new", DAY),
@@ -41,11 +45,14 @@ fn put_values(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> 
         put_with_ttl("was-ephemeral", DAY),
         put_with_ttl("was-container", DAY),
         put_with_ttl("expires-later", Duration::from_secs(15)),
-        // Release 0.5 removes this one without a safety margin, which later releases must replay.
+        // Release 0.5 deletes this value as soon as its TTL ends. Later releases wait for a safety
+        // margin, but must still replay that deletion.
         put_with_ttl("expired", Duration::from_millis(100)),
     ];
+    // This guard holds for a container that has never been given a value.
     let unwritten = Guard { path: child("was-container"), check: Check::Unwritten };
     cluster.wait(session.txn(Txn::all(operations).guard(unwritten)))?;
+    // Lets `expired` expire.
     cluster.run(Duration::from_millis(200));
     // The session stays in the stores.
     std::mem::forget(session);

@@ -37,6 +37,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "blocking" => {
             let service = Service::with_ttl(client, ttl);
             let _registration = service.register(path, "worker").wait()?;
+            // The election has another path, so that the registration is the only znode below
+            // `PATH`.
             service.lead_blocking(format!("{path}-leader"), |_| hold())??;
         }
         other => return Err(format!("unknown style {other:?}").into()),
@@ -44,6 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Tells the test that the znode exists, and blocks until standard input is closed.
 fn hold() -> io::Result<()> {
     println!("holding");
     io::copy(&mut io::stdin(), &mut io::sink()).map(drop)

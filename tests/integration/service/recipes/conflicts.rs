@@ -2,6 +2,9 @@
 //!
 //! A recipe marks its znode with its kind and size, so that another recipe, or the same one with
 //! another size, is refused there. The tests run in a `Sim`.
+//!
+//! A `Sim` is three voters on virtual time. `SETTLE` is half a second, which is enough for a few
+//! round trips.
 
 use std::{future::pending, time::Duration};
 
@@ -20,6 +23,7 @@ use crate::service::fixture::{Access, SECOND, Sim};
 enum Use {
     Lock,
     Semaphore(u32),
+    /// A semaphore whose znodes are laid out as by kazoo, and not as by Curator, the default.
     KazooSemaphore(u32),
     Barrier(u32),
     Partitions(u32),
@@ -57,13 +61,15 @@ fn refused(sim: &mut Sim, service: &Service, call: Use, path: &str) -> Error {
     error
 }
 
-/// Returns a cluster that deletes no container while a test compares trees.
+/// Returns a cluster with the default grace period for containers, which is so long that none is
+/// deleted while a test compares trees.
 fn start() -> (Sim, Service) {
     let sim = Sim::with_limits(Access::Member, quorate::Limits::default());
     let service = sim.service(sim.local);
     (sim, service)
 }
 
+/// One valid use of each recipe. The tests index this array, so its order matters.
 const USES: [Use; 6] = [
     Use::Lock,
     Use::Semaphore(2),
@@ -115,6 +121,7 @@ fn foreign_znodes_are_left_alone() {
     for (call, path) in cases {
         assert!(matches!(refused(&mut sim, &service, call, path), Error::Conflict { .. }));
     }
+    // A semaphore keeps its permits in `leases`, where `stray` is not a permit's name.
     let error = sim.wait(Use::Semaphore(1).run(service, "/full".into())).unwrap_err();
     assert!(matches!(error, Error::Conflict { path, .. } if path.name() == "stray"));
 }
@@ -129,6 +136,7 @@ fn arguments_are_checked() {
         Use::Schedule(Duration::ZERO),
         Use::Ids(0),
     ];
+    // A barrier has at most 10,000 participants, and a group at most 65,536 partitions.
     let huge = [Use::Semaphore(u32::MAX), Use::Barrier(10_001), Use::Partitions(65_537)];
     for call in zero.into_iter().chain(huge) {
         assert!(matches!(refused(&mut sim, &service, call, "/a"), Error::InvalidArgument { .. }));
@@ -136,6 +144,7 @@ fn arguments_are_checked() {
     for call in USES {
         assert!(matches!(refused(&mut sim, &service, call, "relative"), Error::Submit(_)));
     }
+    // The function must return a due time after its argument.
     let backwards = service.schedule("/a", Schedule::new(|after| after - SECOND), async |_, _| ());
     assert!(matches!(sim.wait(backwards), Err(Error::InvalidArgument { .. })));
     // A plan has the index of an owner for each partition. The first lacks a partition, and the

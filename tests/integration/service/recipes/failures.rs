@@ -3,6 +3,9 @@
 //! Without a `FailurePolicy`, a job's error ends its call; with one, the job is restarted. A
 //! *drain* is an operator's request that the instance with a given name hand over its jobs. The
 //! tests run in a `Sim`, on its machines `local` and `peer`.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. `SETTLE` is half a second, which is enough for a few round trips.
 
 use std::future::pending;
 
@@ -31,6 +34,7 @@ fn an_error_ends_a_call_unless_a_policy_restarts_the_job_with_growing_delays() {
         assert!(matches!(error, Error::JobFailed { message, .. } if message == "no database"));
 
         let failures = Log::new();
+        // The delay starts at half a second, and doubles up to a maximum of one second.
         let service = service.with_failure_policy(policy(&failures).delays(SECOND / 2, SECOND));
         let call = sim.spawn(lead(&service));
         sim.run_until(|| failures.len() == 3);
@@ -61,6 +65,7 @@ fn a_drain_moves_the_leadership_of_the_instance_with_that_name() {
         let other = sim.service(sim.peer);
         assert!(matches!(drained.set_name("a/b"), Err(Error::InvalidArgument { .. })));
         drained.set_name("old").unwrap();
+        // The job returns as soon as it has notice.
         let _call = sim.spawn(drained.lead("/leader", |term| term.stopping()));
         sim.run_for(SETTLE);
         let next = sim.wait(other.join_election("/leader", "")).unwrap();

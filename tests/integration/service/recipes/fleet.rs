@@ -4,6 +4,9 @@
 //! one instance, its leader, once for each *due time*. By default it repeats a run that was
 //! interrupted; with `at_most_once` it does not. Most tests run in a `Sim`, on its machines `local`
 //! and `peer`.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. `SETTLE` is half a second, which is enough for a few round trips.
 
 use std::{
     future::pending,
@@ -29,6 +32,8 @@ fn a_barrier_opens_for_all_at_once_and_counts_no_participant_twice() {
             }
             let first = sim.spawn(service.barrier("/start", 2));
             sim.run_for(SETTLE);
+            // The partition outlasts the TTL of 2 s. The caller must then wait again in a new
+            // session, and still count only once.
             if loses_session {
                 sim.isolate(sim.local);
                 sim.run_for(5 * SECOND);
@@ -79,6 +84,7 @@ fn a_new_leader_continues_where_the_old_one_was_interrupted() {
             let (service, other) =
                 (sim.service_with_ttl(sim.local, 3 * SECOND), sim.service(sim.peer));
             let log = Log::new();
+            // The third run, with the index 2, hangs.
             let _first = run(&mut sim, &service, schedule.clone(), &log, 2);
             sim.run_until(|| log.entries().len() == 3);
             let _second = run(&mut sim, &other, schedule.clone(), &log, 2);

@@ -3,6 +3,10 @@
 //! `join_election` returns a candidate, and `Lock::acquire` a held lock. Each tenure is a *term*,
 //! whose token exceeds those of all earlier terms. The tests run in a `Sim`, with the first holder
 //! on `sim.local` and its rival on `sim.peer`.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. `SETTLE` is half a second, which is enough for a few round trips. `sim.read`
+//! reads a value linearizably on the Raft leader's machine.
 
 use quorate::{Error, Service};
 
@@ -29,6 +33,7 @@ fn one_candidate_leads_until_it_resigns() {
         sim.run_for(SETTLE);
         assert!(elected.take().unwrap().token() > old.token());
         assert_eq!(leader.latest(), value("b"));
+        // A candidate that has resigned has given up its place in the queue for good.
         assert_eq!(sim.wait(first.elected()).unwrap_err(), Error::PlaceLost);
     });
 }

@@ -3,6 +3,11 @@
 //! The tests run in a `Sim`. `contend` adds a contender with a one-letter name, which holds its
 //! lock until its task is dropped. `granted` returns the sorted names that have acquired since its
 //! last call. `permits` takes a path, the semaphore's limit and the number of permits to acquire.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::{future::pending, time::Duration};
 
@@ -20,6 +25,7 @@ fn a_timeout_covers_only_the_wait_for_other_holders() {
         };
         for (lock, rival) in locks(&service).into_iter().zip(locks(&other)) {
             let try_lock = lock.clone().timeout(Duration::ZERO);
+            // Neither the requests that acquire a free lock nor the job count against the timeout.
             for _ in 0..3 {
                 sim.wait(try_lock.run(|_| service.sleep(SETTLE))).unwrap().unwrap();
             }
@@ -35,6 +41,7 @@ fn a_timeout_covers_only_the_wait_for_other_holders() {
             sim.wait(try_lock.run(async |_| ())).expect("no waiter was left behind");
         }
         sim.lose_quorum();
+        // Without a quorum, it is unknown whether the lock is held, so this is not `NotAcquired`.
         let error = sim.wait(service.try_lock("/a").run(async |_| ())).unwrap_err();
         assert_eq!(error, RequestError::TimedOut.into());
         assert!(error.to_string().contains("quorum"), "{error}");
@@ -70,6 +77,7 @@ fn permits_are_granted_in_order_and_follow_a_changed_limit() {
     on_member_and_remote(|mut sim| {
         let (service, log) = (sim.service(sim.local), Log::new());
         let permits = |count| service.permits("/limit", 3, count);
+        // The semaphore starts with 3 permits. `a` and `b` ask for two each, `c` and `d` for one.
         let mut join = |count, name| contend(&mut sim, permits(count), name, &log);
         let (a, b, c, d) = (join(2, 'a'), join(2, 'b'), join(1, 'c'), join(1, 'd'));
         assert_eq!(granted(&mut sim, &log), "a", "c would fit, but b is ahead of it");
@@ -84,6 +92,8 @@ fn permits_are_granted_in_order_and_follow_a_changed_limit() {
         drop(d);
         assert_eq!(granted(&mut sim, &log), "e");
         drop(e);
+        // The limit that was set must outlast the grace period after which unused containers are
+        // deleted.
         sim.run_for(5 * SECOND);
         let error = sim.wait(permits(2).run(async |_| ())).unwrap_err();
         assert_eq!(error.to_string(), "invalid number of permits 2: must be from 1 to 1");
@@ -98,6 +108,7 @@ fn a_waiter_for_a_permit_outlives_its_session_and_the_holder_loses_its_term() {
         let _waiter = contend(&mut sim, service.semaphore("/limit", 1), 'b', &log);
         sim.isolate(sim.local);
         assert_eq!(sim.join(holder), Err(Error::LockLost));
+        // This is twice the TTL, so the session expires with the waiter's znode.
         sim.run_for(4 * SECOND);
         sim.cluster.nodes().into_iter().for_each(|node| sim.cluster.mend(sim.local, node));
         sim.run_until(|| log.entries() == ['a', 'b']);
@@ -120,6 +131,7 @@ fn anyone_can_follow_the_leader() {
         let (service, other) = (sim.service(sim.local), sim.service(sim.peer));
         let leader = sim.wait(other.follow_leader("/leader")).unwrap();
         assert_eq!(leader.latest(), None);
+        // The job consumes a captured value, which `lead_with` must accept.
         let owned = String::from("moved into the job");
         let job = |_| async move {
             pending::<()>().await;
@@ -145,6 +157,7 @@ fn callers_that_keep_trying_do_not_lock_each_other_out() {
         for caller in 0..10 {
             let (service, log) = (sim.service([sim.local, sim.peer][caller % 2]), log.clone());
             tasks.push(sim.spawn(async move {
+                // Each caller has its own pause, so that their attempts overlap in many ways.
                 while service.sleep(Duration::from_millis(caller as u64)).await.is_ok() {
                     let _ = service.try_lock("/a").run(async |_| log.push(())).await;
                 }
@@ -167,6 +180,7 @@ fn a_pending_claim_does_not_hold_up_a_release_during_an_outage() {
         sim.run_for(SETTLE);
         sim.lose_quorum();
         let _waiter = sim.spawn(service.semaphore("/limit", 1).run(async |_| ()));
+        // The results are those of the lock and of the job's sleep.
         assert_eq!(sim.join(holder), Ok(Ok(())));
     });
 }
@@ -190,6 +204,7 @@ fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
         // Each step cancels the calls half a millisecond later, to hit every stage of an
         // acquisition.
         for step in 0..40 {
+            // The lock's call is only dropped. The semaphore's service is closed as well.
             let closed = sim.service(sim.local);
             sim.wait(closed.ready()).unwrap();
             let locks = [
@@ -201,6 +216,7 @@ fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
             drop((tasks, closed.close()));
         }
         let tree = sim.wait(service.follow_tree("/all")).unwrap();
+        // Each level of empty containers is deleted after a grace period of one second.
         sim.run_for(8 * SECOND);
         // Only `/all` itself is left.
         assert_eq!(tree.latest().len(), 1, "{:?}", tree.latest());

@@ -1,4 +1,5 @@
-//! Tests of the recipes. The model test and the swarm check their safety under random schedules.
+//! Tests of the recipes. Other tests, among them the swarm, check their safety under random
+//! interleavings.
 //!
 //! Most run in a `Sim` of three voters on virtual time, with services on its machines `local` and
 //! `peer`. Dropping a task cancels its call, and so releases its lock. A `Log` is a shared list in
@@ -36,7 +37,7 @@ fn contend(sim: &mut Sim, lock: Lock, name: char, log: &Log<char>) -> Task<Resul
     task
 }
 
-/// Lets the cluster settle, and returns the names that were logged since the last call.
+/// Lets the cluster settle, and returns the names that were logged since the last call, sorted.
 fn granted(sim: &mut Sim, log: &Log<char>) -> String {
     sim.run_for(SETTLE);
     let mut names = log.take();

@@ -4,6 +4,12 @@
 //! queues for a *turn*, for which other updates wait, so that a slow caller is not starved. The
 //! tests run in the simulator, with three machines. A `Polled` future advances only when the test
 //! polls it.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips. `length::pick` takes the value for a short run, which is the default, and that
+//! for a full one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -67,6 +73,8 @@ fn concurrent_updates_rarely_repeat_their_change() {
         let values: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
         assert_eq!(values.len(), 150);
         let attempts = attempts.entries().len();
+        // The updates of one service wait for each other, so only those of different services can
+        // conflict. Each further service may cause 20 repetitions.
         assert!(attempts <= 150 + 20 * (instances - 1), "{attempts} attempts on {instances}");
     });
 }
@@ -82,6 +90,7 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
             service.ready().await.unwrap();
             // The lock can serve about two jobs a second, and is offered 18.
             let call = async |index: u64| {
+                // Each machine calls six times a second, and the three are staggered.
                 let arrival = Duration::from_millis(index * 167 + node.as_u64() * 55);
                 service.sleep(arrival).await.unwrap();
                 let lock = service.lock("/lock").timeout(2 * SECOND);
@@ -100,6 +109,7 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
 #[test]
 fn callers_that_retry_after_any_timeout_all_get_their_turn() {
     let timeouts_ms = length::pick(vec![0, 900], vec![0, 200, 500, 900, 1_900]);
+    // Each timeout is tried on a lock, and on a semaphore with three permits.
     let cases = timeouts_ms.into_iter().flat_map(|ms| [(ms, None), (ms, Some(3))]);
     concurrently(cases, |(timeout_ms, permits)| {
         let jobs = Log::new();
@@ -130,6 +140,7 @@ fn a_slow_update_completes_beside_a_fast_one() {
     on_member_and_remote(|mut sim| {
         let slow = sim.service(sim.local);
         let additions = Log::new();
+        // The fast caller uses another service first, and then the same one.
         for fast in [sim.service(sim.peer), slow.clone()] {
             let _fast = keep_adding(&mut sim, &fast, &additions);
             sim.run_for(PAUSE);
@@ -145,7 +156,8 @@ fn a_slow_update_completes_beside_a_fast_one() {
 
 #[test]
 fn an_update_gives_up_beside_a_writer_that_does_not_take_turns() {
-    // The second cluster does not let the caller queue.
+    // With only `READ` on the root, the caller cannot create the znode with which it would queue
+    // for a turn.
     concurrently([Rights::ALL, Rights::READ], |rights| {
         let mut sim = Sim::new(Access::Member);
         let service = sim.service(sim.local);
@@ -172,7 +184,9 @@ fn an_update_that_stalls_with_the_turn_is_passed() {
         let additions = Log::new();
         let _fast = keep_adding(&mut sim, &other, &additions);
         sim.run_for(PAUSE);
-        // It loses twice, and is never polled again once it has stopped the other service.
+        // The update is polled so rarely that it loses its race twice, and takes the turn. That
+        // shows when the other service's additions stop. It is never polled again, so the others
+        // must pass it before its session could expire.
         let mut update = Polled::new(stalled.update("/count", increment));
         loop {
             assert!(update.poll().is_pending());
@@ -205,11 +219,13 @@ fn queued_updates_time_out_together_without_a_quorum() {
 fn a_burst_of_callers_reserves_its_ids_in_few_writes() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
+        // Blocks of two ids would take 100 writes if each were reserved on its own.
         let ids = service.ids("/ids", 2);
         let tasks: Vec<_> = (0..200).map(|_| sim.spawn(ids.next())).collect();
         let taken: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
         assert!(taken.into_iter().eq(1..=200));
         let stat = sim.wait(service.client().exists(&path("/ids"), Consistency::Linearizable));
+        // The version counts the writes after the creation.
         assert!(stat.unwrap().unwrap().version <= 1);
     });
 }
@@ -218,6 +234,8 @@ fn a_burst_of_callers_reserves_its_ids_in_few_writes() {
 fn a_barrier_that_has_opened_needs_no_quorum_to_return() {
     on_member_and_remote(|mut sim| {
         let mut slow = Polled::new(sim.service(sim.local).barrier("/done", 2));
+        // The first caller is polled until it waits at the barrier, and then not until the quorum
+        // is gone. A barrier returns the number of the round, from 0.
         for _ in 0..20 {
             assert!(slow.poll().is_pending());
             sim.run_for(Duration::from_millis(100));

@@ -4,6 +4,11 @@
 //! The oldest member is the *planner*, which writes the `plan` of owners. A job gets *notice*
 //! (`Term::stopping`) before its partition moves, so that it can save a checkpoint. Most tests run
 //! in a `Sim`, with a group of 12 partitions at `/ingest`.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::{
     future::pending,
@@ -50,6 +55,7 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
         let c = sim.service_with_ttl(sim.local, 2 * SECOND);
         let routes = sim.wait(b.follow_partitions("/ingest")).unwrap();
         let checkpoints = sim.wait(b.follow_tree("/checkpoints")).unwrap();
+        // Counts the partitions whose latest checkpoint was written by `a`.
         let by_a = || checkpoints.latest().values().filter(|name| *name == "a").count();
         let starts = Log::new();
         // Waits for these shares, and checks that `moves` jobs have started since the last call.
@@ -73,8 +79,11 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
         sim.wait(a.close()).unwrap();
         assert_eq!(sim.join(of_a), Err(Error::ServiceClosed));
         expect(&mut sim, [0, 6, 6], 4);
+        // `a` has given up all 12, but `b` may have overwritten two checkpoints when it passed
+        // partitions on to `c`.
         assert!(by_a() >= 10);
 
+        // A group can grow only if it exists, and cannot shrink.
         let missing = sim.wait(b.grow_partitions("/unused", 16)).unwrap_err();
         assert!(missing.to_string().contains("holds nothing"), "{missing}");
         sim.wait(b.grow_partitions("/ingest", 16)).unwrap();
@@ -84,6 +93,7 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
             Err(Error::InvalidArgument { .. })
         ));
 
+        // `c` is partitioned until its session has expired, and then joins again.
         sim.isolate(sim.local);
         expect(&mut sim, [0, 16, 0], 8);
         sim.cluster.nodes().into_iter().for_each(|node| sim.cluster.mend(sim.local, node));
@@ -95,6 +105,7 @@ fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
 fn a_job_that_ignores_its_notice_is_dropped_and_a_strategy_decides() {
     on_member_and_remote(|mut sim| {
         let (service, terms) = (sim.service(sim.local), Log::new());
+        // The strategy gives the only partition to the member that has joined last.
         let newest = |group: &Group| vec![group.members.len() - 1];
         let options = Partitioning::new(1).notice(2 * SECOND).strategy(newest);
         let log = terms.clone();
@@ -153,6 +164,8 @@ fn a_blocking_job_keeps_its_partition_until_it_returns() {
             term.put("/done", "yes").wait().unwrap();
             running.load(Ordering::SeqCst)
         });
+        // The second member's job saw only one of the first member's two jobs. The other one had
+        // returned before its partition moved.
         assert_eq!(second, Ok(1));
         member.close().wait().unwrap();
         assert_eq!(first.join().unwrap(), Err(Error::ServiceClosed));
@@ -178,6 +191,7 @@ fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
         let plan = sim.wait(service.follow("/ingest/plan")).unwrap();
         // A second line in the plan shows that the other member has planned for two.
         sim.run_until(|| plan.latest().unwrap().contains(&b'\n'));
+        // `shares` counts only the names `a` to `c`, so the unnamed stalled member still has all.
         assert_eq!(shares(&routes.latest()), [0; 3], "it keeps what it has claimed");
     });
 }
@@ -190,6 +204,7 @@ fn a_missing_permission_ends_the_call() {
         let first = join(&mut sim, &service, "a", &starts);
         sim.run_for(SETTLE);
         sim.wait(service.client().set_acl(&path(znode), acl_without(right), None)).unwrap();
+        // The growth and the second member make the first read a new plan and give up partitions.
         sim.wait(service.grow_partitions("/ingest", 13)).unwrap();
         let _second = join(&mut sim, &service, "b", &starts);
         assert!(sim.join(first).unwrap_err().to_string().contains("permission denied"));
@@ -226,6 +241,7 @@ fn a_shutdown_lets_a_job_finish_its_work_under_a_permit() {
         sim.run_for(SECOND);
         sim.wait(service.close()).unwrap();
         assert_eq!(sim.join(member), Err(Error::ServiceClosed));
+        // The work under the permit has finished during the notice, with the partition still held.
         assert_eq!(results.entries(), [(Ok(Ok(())), true)]);
     });
 }

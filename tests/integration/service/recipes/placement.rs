@@ -4,6 +4,11 @@
 //! set of partitions that it owns. Its *identity* survives a restart, so the group can tell an
 //! instance that keeps crashing from a new one. A job gets *notice* (`Term::stopping`) before its
 //! partition moves. Most tests run in a `Sim`.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::{
     collections::BTreeSet,
@@ -24,6 +29,7 @@ use crate::service::fixture::{
     Access, Members, SECOND, Sim, Task, connect, on_member_and_remote, value, wait_until,
 };
 
+/// The number of partitions of an `Instance`'s group.
 const COUNT: u32 = 6;
 const TTL: Duration = Duration::from_secs(3);
 
@@ -61,12 +67,14 @@ fn a_restarted_instance_inherits_its_share_and_takes_none_from_others() {
         sim.await_start(local);
         Instance::start(sim, local, "b")
     };
+    // The old session keeps its partitions until it expires. They then go to the restarted
+    // instance.
     sick = restart(&mut sim);
     assert_eq!(healthy.share(), shares[0]);
     sim.run_for(TTL + SECOND);
     assert_eq!([healthy.share(), sick.share()], shares);
 
-    // After a second failure, it must run for four TTLs.
+    // After a second crash, the instance gets no partitions until it has run for four TTLs.
     sick = restart(&mut sim);
     sim.run_for(3 * TTL);
     assert_eq!([healthy.share().len(), sick.share().len()], [6, 0]);
@@ -101,13 +109,16 @@ fn remote_clients_on_one_machine_share_an_identity_that_is_not_that_of_their_mem
         let call = service.partitions("/ingest", 1, async |_, term| term.fail("no database"));
         call.wait().unwrap_err();
     }
-    // A failure leaves one znode for each identity.
+    // A failure leaves one znode for each identity. The two remote clients have one in common, and
+    // the member has its own.
     let members = member.follow_tree("/ingest/members").wait().unwrap().latest();
     assert_eq!(members.keys().filter(|path| path.name().ends_with("-instance")).count(), 2);
 }
 
 #[test]
 fn small_groups_leave_no_instance_idle_and_then_stay_put() {
+    // Five instances share `groups` groups of `count` partitions each. That is 10 or 12 in all, so
+    // each instance must own two or three.
     for (groups, count) in [(10, 1), (5, 2), (4, 3)] {
         let mut sim = Sim::new(Access::Member);
         let starts = Log::new();
@@ -150,6 +161,7 @@ fn a_failed_partition_is_restarted_alone_with_backoff() {
         let job = move |partition, term: Term| async move {
             log.push(partition);
             let attempt = log.entries().iter().filter(|started| **started == partition).count();
+            // Partition 1 panics, returns without notice, and panics again. Then it works.
             match (partition, attempt) {
                 (1, 1 | 3) => panic::resume_unwind(Box::new("a bad record")),
                 (1, 2) => {}
@@ -178,6 +190,7 @@ fn a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller() {
     let (_cluster, member) = Members::single();
     for is_blocking in [false, true] {
         let group = format!("/ingest-{is_blocking}");
+        // Partition 1 panics once all three jobs run. The other two must still save a checkpoint.
         let running = &AtomicU32::new(0);
         let saved = &AtomicU32::new(0);
         let service = member.service();
@@ -207,7 +220,7 @@ fn a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller() {
     }
 }
 
-/// The form that docs/service.md teaches.
+/// This is the way to run partitions until a signal that docs/service.md teaches.
 #[tokio::test]
 async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down() {
     let member = Member::standalone().start().unwrap();
@@ -220,6 +233,7 @@ async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_dow
         term.put(&checkpoint, "saved").await.unwrap();
         sender.send(service.get(&checkpoint).await.unwrap()).unwrap();
     };
+    // In place of a signal, this waits until each job has reported its start with `None`.
     let signal = async {
         for _ in 0..COUNT {
             events.recv().await;
@@ -253,7 +267,8 @@ fn a_key_moves_only_to_a_new_partition() {
 
 #[test]
 fn a_balanced_plan_moves_no_partition_that_can_stay() {
-    // The second list has each partition's current owner, as an index into the first.
+    // The second list has each partition's current owner, as an index into the first. The unowned
+    // partition goes to `a`, which has fewer.
     let group = Group::new(vec!["a".into(), "b".into()], vec![Some(1), None, Some(1), Some(0)]);
     assert_eq!(group.balance(), [1, 0, 1, 0]);
 }

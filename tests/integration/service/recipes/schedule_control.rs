@@ -3,6 +3,11 @@
 //! A *due time* is a time for which the job is to run. One that is not run, for example because the
 //! schedule is paused, is a *loss*, which `on_loss` reports. `schedule_control` is the API behind
 //! `quorate schedule`.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::time::UNIX_EPOCH;
 
@@ -42,6 +47,7 @@ fn the_times_of_a_pause_are_reported_and_can_be_run_on_request() {
         assert_eq!(losses.last().outcome, ScheduleOutcome::Paused);
         assert_eq!(losses.last().times, skipped..=runs.entries()[0] - SECOND);
 
+        // A run cannot be requested for a time that is an hour in the future.
         let early = sim.wait(control.run(skipped + 3_600 * SECOND));
         assert!(matches!(early, Err(Error::InvalidArgument { .. })), "{early:?}");
         sim.wait(control.run(skipped)).unwrap();
@@ -56,6 +62,7 @@ fn the_times_of_a_pause_are_reported_and_can_be_run_on_request() {
 #[test]
 fn an_offset_shifts_every_due_time() {
     let schedule = Schedule::every(60 * SECOND).offset(5 * SECOND);
+    // The due times are 5, 65, 125 and so on, in seconds since the epoch.
     for (after, next) in [(64, 65), (65, 125)] {
         assert_eq!(
             schedule.next_after(UNIX_EPOCH + after * SECOND),
@@ -78,7 +85,7 @@ fn the_times_of_a_function_can_end() {
 fn a_cron_expression_gives_its_times_in_utc() {
     let hour = 3_600 * SECOND;
     let schedule = Schedule::cron("30 2 * * MON", "UTC").unwrap();
-    // The epoch was on a Thursday.
+    // The expression means 02:30 on Mondays, and the epoch was on a Thursday.
     let first = UNIX_EPOCH + 4 * 24 * hour + 5 * hour / 2;
     assert_eq!(schedule.next_after(UNIX_EPOCH), Some(first));
     assert_eq!(schedule.next_after(first), Some(first + 7 * 24 * hour));

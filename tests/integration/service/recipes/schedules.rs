@@ -4,6 +4,11 @@
 //! its own *term*, with a fence and a token. By default an interrupted run is repeated; with
 //! `at_most_once` it is not. A shutdown gives a run *notice* (`Term::is_stopping`). The tests run
 //! in a `Sim`, where dropping a task ends its call at once.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::{
     future::{pending, ready},
@@ -60,7 +65,8 @@ fn the_term_fence_and_token_of_a_run_end_with_it() {
     });
 }
 
-/// Release 0.3 leads a schedule with a plain election, whose token is the czxid of the candidate.
+/// Release 0.3 leads a schedule with a plain election at its child `leader`, and has one token for
+/// all runs: the czxid of its candidate. `lead` on that path stands in for it here.
 #[test]
 fn tokens_do_not_fall_when_an_old_release_takes_over() {
     on_member_and_remote(|mut sim| {
@@ -73,7 +79,7 @@ fn tokens_do_not_fall_when_an_old_release_takes_over() {
         sim.run_for(3 * SECOND);
         let old_log = log.clone();
         let old = sim.spawn(second.lead("/report/leader", move |term| {
-            // The epoch marks the entry of the old release in the log.
+            // The Unix epoch as the due time marks the entry of the old release in the log.
             old_log.push((SystemTime::UNIX_EPOCH, term));
             ready(())
         }));
@@ -129,6 +135,7 @@ fn a_shutdown_lets_a_run_finish_and_repeats_it_only_if_it_gave_up() {
 
 #[test]
 fn a_shutdown_during_the_record_leaves_the_time_to_the_next_leader() {
+    // Each commit to disk takes 50 ms.
     let mut sim = Sim::built(Access::Member, |builder| builder.commit_latency(SECOND / 20));
     let leaving = sim.service(sim.local);
     let staying = sim.service(sim.peer);
@@ -179,6 +186,8 @@ fn new_times_apply_from_the_change_and_overdue_old_ones_are_still_run() {
     let seconds = |log: &Log<(SystemTime, Term)>| -> Vec<u64> {
         log.take().iter().map(|(due, _)| due.duration_since(last).unwrap().as_secs()).collect()
     };
+    // All times count from that first run. The interval changes to 2 s at 4.25 s, and to 1 s at
+    // 10.25 s.
     sim.run_for(4 * SECOND + SECOND / 4);
     drop(old);
     // The first leader with the new times ends before any of them is due.
@@ -203,7 +212,8 @@ fn a_second_failover_keeps_the_time_of_a_change() {
     sim.run_for(SECOND / 4);
     drop(old);
     sim.run_for(5 * SECOND);
-    // This leader ends during the overdue run of the old schedule.
+    // This leader changes the interval at 5.25 s. It hangs in the overdue run of the old schedule,
+    // that of 4 s, and ends there.
     let stuck = sim.spawn(service.schedule("/report", Schedule::every(SECOND), |_, _| pending()));
     sim.run_for(3 * SECOND);
     drop(stuck);
@@ -227,6 +237,7 @@ fn new_answers_of_the_function_apply_after_the_next_run() {
     sim.run_for(SECOND);
     interval.store(1, Ordering::Relaxed);
     sim.run_until(|| log.entries().len() == 4);
+    // The time 4 s was computed before the interval changed to 1 s.
     assert_eq!(seconds_since_first(&log), [0, 4, 5, 6]);
 }
 

@@ -4,6 +4,11 @@
 //! may create a permit's znode. The tests run in a `Sim`. `contend` adds a contender with a
 //! one-letter name, which holds its permits until its task is dropped. `granted` returns the sorted
 //! names that have acquired since its last call.
+//!
+//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
+//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
+//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
+//! few round trips.
 
 use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
 
@@ -29,6 +34,7 @@ fn in_each_layout(test: impl Fn(Sim, Layout) + Sync) {
 
 #[derive(Default)]
 struct Usage {
+    /// The number of permits that are held at the moment.
     held: u32,
     /// The time for which permits were held, summed over the permits.
     busy: Duration,
@@ -37,6 +43,7 @@ struct Usage {
 #[test]
 fn more_callers_than_permits_keep_the_permits_in_use() {
     const LIMIT: u32 = 12;
+    // Each job holds `count` permits for this long. There are five callers for each permit.
     const JOB: Duration = Duration::from_millis(200);
     concurrently(
         [(Layout::Curator, 1), (Layout::Kazoo, 1), (Layout::Curator, 2)],
@@ -61,6 +68,7 @@ fn more_callers_than_permits_keep_the_permits_in_use() {
                 }));
             }
             sim.run_for(SECOND);
+            // The first second is a warm-up, and is not measured.
             usage.borrow_mut().busy = Duration::ZERO;
             sim.run_for(4 * SECOND);
             let share = usage.borrow().busy.div_duration_f64(4 * SECOND * LIMIT);
@@ -77,6 +85,9 @@ fn a_crashed_waiter_blocks_only_the_permits_that_it_asked_for() {
             let service = sim.service(sim.peer);
             let doomed = sim.service(sim.local);
             let log = Log::new();
+            // `h` holds all four permits, and `w` is cut off while it waits for `count` of them.
+            // `a` gets the rest without waiting. `b` gets one only when the session of `w` has
+            // expired.
             let holder = contend(&mut sim, permits(layout, &service, 4, 4), 'h', &log);
             let _waiter = contend(&mut sim, permits(layout, &doomed, 4, count), 'w', &log);
             sim.isolate(sim.local);
@@ -116,10 +127,13 @@ fn no_permit_is_created_while_another_client_holds_the_mutex() {
     in_each_layout(|mut sim, layout| {
         let service = sim.service(sim.local);
         let log = Log::new();
+        // `parent` is the znode whose children are the permits.
         let (mutex, parent) = match layout {
             Layout::Kazoo => ("/s-__lock__", "/s"),
             _ => ("/s/locks", "/s/leases"),
         };
+        // `h` holds all three permits. The queue at the mutex is then `a`, the plain lock `f`, and
+        // `b` to `d`. When `h` leaves, only `a` may take a permit, although two more are free.
         let holder = contend(&mut sim, permits(layout, &service, 3, 3), 'h', &log);
         let _earlier = contend(&mut sim, permits(layout, &service, 3, 1), 'a', &log);
         let other = sim.service(sim.peer).with_layout(layout);
@@ -136,7 +150,10 @@ fn no_permit_is_created_while_another_client_holds_the_mutex() {
     });
 }
 
-/// No event reports a znode that the service may not read.
+/// No event reports a znode that the service may not read, but the service must still count it.
+///
+/// Each case has the prefix of the hidden znode, and the contenders that get one of the two permits
+/// while it exists.
 #[test]
 fn a_permit_or_contender_that_an_acl_hides_is_not_passed() {
     concurrently(
@@ -194,7 +211,9 @@ fn callers_that_keep_trying_for_a_permit_do_not_lock_each_other_out() {
     });
 }
 
-/// A service stops following the queue while all its waiters are far back.
+/// A service stops watching the queue while all its waiters have many others ahead of them. Such a
+/// *distant* waiter, here `z` behind 20 others, must still be served: when the holder releases,
+/// when one of those ahead has stalled too, and when the limit is raised.
 #[test]
 fn distant_waiters_time_out_pass_a_dead_waiter_and_follow_the_limit() {
     on_member_and_remote(|mut sim| {

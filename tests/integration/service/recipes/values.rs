@@ -2,6 +2,9 @@
 //!
 //! The tests run in a `Sim`, with the service on `sim.local`; `sim.peer` is the Raft leader. `ids`
 //! takes a path and the number of ids that it reserves at a time.
+//!
+//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
+//! remote clients. `sim.read` reads a value linearizably on the Raft leader's machine.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +23,8 @@ fn concurrent_updates_are_each_applied_once_across_a_leader_failure() {
             (0..20).map(|byte| sim.spawn(service.update("/a/b", append(byte)))).collect();
         sim.run_until(|| tasks.iter().any(|task| task.is_finished()));
         sim.crash(sim.peer, SECOND);
+        // Each update returns the value that it wrote, which is one byte longer than the one
+        // before.
         let lengths: BTreeSet<_> =
             tasks.into_iter().map(|it| sim.join(it).unwrap().len()).collect();
         assert!(lengths.into_iter().eq(1..=20));
@@ -62,6 +67,7 @@ fn ids_are_reserved_in_blocks_and_need_no_quorum_within_one() {
         assert_eq!(sim.wait(others.next()), Ok(106));
         sim.lose_quorum();
         assert_eq!((sim.wait(ids.next()), sim.wait(ids.next())), (Ok(104), Ok(105)));
+        // The next id needs a new block, and so a quorum.
         assert!(sim.wait(ids.next()).unwrap_err().is_transient());
     });
 }
@@ -74,6 +80,7 @@ fn a_value_that_does_not_decode_is_reported_and_replaces_nothing() {
         let names_path =
             |error: Error| matches!(error, Error::Decode { path, .. } if path.as_str() == "/a/n");
         let followed = sim.wait(service.follow_json::<u8>("/a/n")).unwrap();
+        // The first call of `changed` returns the initial value.
         assert_eq!(sim.wait(followed.changed()), Ok(None));
         sim.wait(service.put_json("/a/n", &7)).unwrap();
         assert_eq!(sim.wait(service.get_json::<u8>("/a")), Ok(None), "a parent has no value");

@@ -15,7 +15,8 @@
 //! The environment variable `SECRET_FILE` names a file with the cluster's secret, and `PROBES` is
 //! the listen address for health probes (see docs/deploying.md). `ADVERTISE` is the `host:port`
 //! address at which the other instances reach this one. Set `NEVER_FOUND=yes` once the cluster has
-//! started. The module `credentials` lists the variables for further secrets and for the superuser.
+//! started, so that instances that have lost their data cannot found a second one. The module
+//! `credentials` lists the variables for further secrets and for the superuser.
 
 mod credentials;
 mod probes;
@@ -57,12 +58,13 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if let Some(address) = env::var("ADVERTISE").ok().filter(|address| !address.is_empty()) {
         builder = builder.advertise(address);
     }
-    // Any other value forbids it too, so that a typing error is on the safe side.
+    // Any value except `no` forbids founding, so that a typing error is on the safe side.
     builder = builder.never_found(env::var_os("NEVER_FOUND").is_some_and(|value| value != "no"));
     let member = Arc::new(builder.start()?);
     if let Some(address) = env::var("PROBES").ok().filter(|address| !address.is_empty()) {
         probes::serve(&address, &member)?;
     }
+    // Prints why the instance cannot take part yet, until it can.
     while let Some(why) = member.waiting() {
         println!("{why}");
         select! {
@@ -70,6 +72,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
             _ = terminated.recv() => return Ok(member.shutdown().await?),
         }
     }
+    // The instance is listed below `/instances` for as long as this handle lives.
     let _here = member.register("/instances", listen.clone()).await?;
     let living = member.living("/instances").await?;
 
@@ -95,7 +98,8 @@ async fn work(term: Term, service: Service) {
             Ok(count) => println!("counted {count}"),
             Err(why) => eprintln!("{why}"),
         }
-        // A change to `/config/pace` takes effect immediately on every instance.
+        // `/config/pace` is the pause in milliseconds. A change takes effect immediately on every
+        // instance.
         let pace = service.get("/config/pace").await.ok().flatten();
         let pace = pace.and_then(|data| String::from_utf8_lossy(&data).parse().ok());
         sleep(Duration::from_millis(pace.unwrap_or(100))).await;

@@ -62,4 +62,5 @@ fn votes(member: &Member) -> Result<(), String> {
     votes.then_some(()).ok_or_else(|| format!("{voters} of {members} members vote, not this one"))
 }
 
+/// The most that is read of a request, so that a client cannot exhaust the memory.
 const REQUEST_BYTES_MAX: u64 = 8 << 10;

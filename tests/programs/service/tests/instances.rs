@@ -1,5 +1,8 @@
 //! Runs three instances with the same options under faults. Only one may count at a time, and no
 //! count may be lost.
+//!
+//! Each instance of `service` prints `N instances live` when that number changes. The elected one
+//! increments a counter in the cluster, and prints `counted N`.
 
 mod ingest;
 
@@ -24,8 +27,9 @@ struct World {
     running: BTreeMap<usize, Child>,
     lines: Receiver<(usize, String)>,
     sender: Sender<(usize, String)>,
-    /// The last count, and the instance that reported it.
+    /// The last count that was printed.
     count: u64,
+    /// The number of counts that were printed.
     counts: usize,
 }
 
@@ -45,6 +49,8 @@ impl World {
         }
     }
 
+    /// Starts an instance on the data directory named `dir`. If `leaves` is set, it leaves the
+    /// cluster when it stops.
     fn start(&mut self, instance: usize, dir: &str, listen: &str, leaves: bool) {
         let mut command = Command::new(self.program);
         command.args([listen, &self.dir(dir).display().to_string(), &self.founders]);
@@ -77,7 +83,7 @@ impl World {
     }
 
     /// Reads the output until an instance has printed `what`, and `more` further counts have
-    /// arrived.
+    /// arrived. Returns the instance that has printed the last count, which is the leader.
     fn until(&mut self, what: &str, more: usize) -> usize {
         let wanted = self.counts + more;
         let mut since = Instant::now();
@@ -96,6 +102,8 @@ impl World {
                 assert!(count <= self.count + 3, "{who} counts {count} after {}", self.count);
                 (self.count, last) = (count, who);
                 self.counts += 1;
+                // Only a count that is still needed is progress. Further ones must not extend the
+                // wait for `what` forever.
                 if self.counts <= wanted {
                     since = Instant::now();
                 }

@@ -10,7 +10,8 @@
 //! HTTP=127.0.0.1:8003 cargo run -p service --bin ingest -- 127.0.0.1:7003 data-3 $founders
 //! ```
 //!
-//! Without arguments, it runs alone and in memory. `PROBES` is the listen address for probes.
+//! Without arguments, it runs alone and in memory. `HTTP` is the listen address for requests, and
+//! `PROBES` is that for health probes.
 
 use std::{
     env,
@@ -53,7 +54,8 @@ struct Settings {
 struct App {
     member: Member,
     ids: Ids,
-    /// Set once the instance has joined its cluster.
+    /// The owner of each partition, as its HTTP address. Set once the instance has joined its
+    /// cluster.
     routes: OnceLock<Followed<Assignment>>,
 }
 
@@ -74,6 +76,7 @@ async fn run() -> Result<(), BoxError> {
         _ => return Err("usage: ingest [HOST:PORT DIRECTORY FOUNDER,FOUNDER,..]".into()),
     };
     let member = builder.session_ttl(Duration::from_secs(5)).start()?;
+    // The instance reserves 100 ids at a time.
     let ids = member.ids("/ingest/batch-ids", 100);
     let app = Arc::new(App { member, ids, routes: OnceLock::new() });
 
@@ -94,11 +97,14 @@ async fn run() -> Result<(), BoxError> {
         _ = terminated.recv() => {}
         failed = work(Arc::clone(&app), address) => failed?,
     }
+    // Requests in flight get 3 s to finish, so that one that never does cannot prevent the
+    // shutdown.
     drop(stop);
     let _ = timeout(Duration::from_secs(3), server).await;
     Ok(app.member.shutdown().await?)
 }
 
+/// Listens at the address in the environment variable, or else on a free loopback port.
 async fn bind(variable: &str) -> std::io::Result<TcpListener> {
     TcpListener::bind(env::var(variable).unwrap_or("127.0.0.1:0".into())).await
 }
@@ -138,6 +144,7 @@ async fn ingest_batch(
     let end = start + settings.latest().map_or(0, |settings| settings.batch_size);
     let id = app.ids.next().await?;
     let upload = |_permit| sleep(Duration::from_millis(20)); // stands for the real work
+    // At most two uploads run at a time, across all instances.
     app.member.semaphore("/ingest/uploads", 2).run(upload).await?;
     term.put_json(&checkpoint, &end).await?; // refused once another instance owns the partition
     let token = term.token().as_u64();
@@ -152,6 +159,7 @@ async fn report(due: SystemTime, _term: Term) {
     );
 }
 
+/// Serves a partition that this instance owns, and redirects any other to its owner.
 async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Response {
     if app.member.partition_term(GROUP, partition).is_some() {
         return format!("partition {partition} is here\n").into_response();
@@ -165,6 +173,7 @@ async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Respo
 async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> Response {
     match probe.as_str() {
         "alive" => respond(app.member.health_async().await.alive),
+        // Once ready, the instance stays so without a quorum, and keeps getting requests.
         "ready" => respond(app.member.health_async().await.has_been_ready),
         _ => StatusCode::NOT_FOUND.into_response(),
     }

@@ -1,4 +1,7 @@
 //! Runs three instances of `ingest`, and kills one.
+//!
+//! `World` starts and signals the processes, and collects their output. The last argument of its
+//! `start` says whether the instance leaves the cluster when it stops.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,9 +15,10 @@ use testkit::wait::DEADLINE;
 
 use crate::World;
 
+/// The number of partitions that `ingest` has.
 const PARTITIONS: usize = 6;
 
-/// A line of output, such as `report due=1 records=2`.
+/// A line of output, such as `report due=1`: its first word, and its numbers by name.
 #[derive(Debug)]
 struct Event {
     instance: usize,
@@ -36,8 +40,9 @@ fn of_kind<'a>(events: &'a [Event], kind: &'a str) -> impl Iterator<Item = &'a E
     events.iter().filter(move |it| it.kind == kind)
 }
 
-/// Reads the output until the new events show a report, and even shares of the running instances,
-/// with batches of `size` records. Returns those events.
+/// Reads the output until a running instance has made a report, and each has an even share of the
+/// partitions. A partition counts for the last instance that has printed a batch of `size` records
+/// for it. Returns the events that were read.
 fn until_balanced(world: &World, size: u64) -> Vec<Event> {
     let since = Instant::now();
     let mut events = Vec::new();
@@ -110,6 +115,7 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
         ];
         world.start(instance, &instance.to_string(), &at[instance], false);
     }
+    // 100 is the batch size while there is no setting.
     let mut events = until_balanced(&world, 100);
     check_routes_and_probes(&http, &probes);
 
@@ -122,6 +128,7 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
     let stopping = (reporter + 1) % 3;
     let mut unfinished = TcpStream::connect(&http[stopping]).unwrap();
     unfinished.write_all(b"GET /partitions/0 HTTP/1.1\r\n").unwrap();
+    // This response shows that the server has accepted the earlier connection too.
     assert!(get(&http[stopping], "/").starts_with("HTTP/1.1 404"));
     world.end(stopping, "-TERM");
 
