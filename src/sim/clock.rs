@@ -16,9 +16,9 @@ use crate::{task::Clock, time::Now};
 /// The clocks of one machine, as functions of virtual time.
 #[derive(Clone, Debug)]
 pub(super) struct LocalClock {
-    /// The monotonic reading that handles see, in nanoseconds.
+    /// The monotonic reading that the production code sees through `handle`, in nanoseconds.
     shown: Arc<AtomicU64>,
-    /// The wall-clock reading that handles see, in milliseconds since the Unix epoch.
+    /// The wall-clock reading that it sees, in milliseconds since the Unix epoch.
     shown_wall_ms: Arc<AtomicU64>,
     /// The virtual time at which the clock was last set.
     set_at: Duration,
@@ -28,7 +28,7 @@ pub(super) struct LocalClock {
     drift_ppm: i64,
     /// The true wall-clock time at the virtual time zero.
     start_ms: i64,
-    /// The offset of the wall clock from the true time.
+    /// The offset of the wall clock from the true time. The drift does not affect the wall clock.
     wall_skew_ms: i64,
 }
 
@@ -49,6 +49,7 @@ impl LocalClock {
 
     /// Resets the monotonic clock to zero, as on a restart.
     pub(super) fn restart(&mut self, now: Duration) {
+        // A new cell, so that the handles of the previous process do not see their clock go back.
         self.shown = Arc::default();
         self.set_at = now;
         self.set_to = Duration::ZERO;
@@ -62,7 +63,8 @@ impl LocalClock {
             .with_wall(move || Duration::from_millis(wall_ms.load(Ordering::Relaxed)))
     }
 
-    /// Advances the time that handles read to the virtual time `now`.
+    /// Advances the time that handles read to the virtual time `now`. Returns the monotonic
+    /// reading.
     pub(super) fn advance(&self, now: Duration) -> Duration {
         let mono = self.at(now);
         self.shown.store(mono.as_nanos() as u64, Ordering::Relaxed);
@@ -101,7 +103,8 @@ impl LocalClock {
     }
 
     pub(super) fn set_drift(&mut self, now: Duration, ppm: i64) {
-        // `at` reads `set_at`, so that changes last.
+        // The new rate applies only from `now` on. `set_to` is assigned first, because `at` needs
+        // the old `set_at` and the old rate.
         self.set_to = self.at(now);
         self.set_at = now;
         self.drift_ppm = ppm;
@@ -109,7 +112,7 @@ impl LocalClock {
 
     /// Moves the monotonic clock ahead at the virtual time `now`.
     pub(super) fn jump(&mut self, now: Duration, by: Duration) {
-        // `at` reads `set_at`, so that changes last.
+        // `set_to` is assigned first, because `at` needs the old `set_at`.
         self.set_to = self.at(now) + by;
         self.set_at = now;
     }
@@ -125,5 +128,6 @@ impl LocalClock {
     }
 }
 
-/// The default wall-clock time at the start of a simulation.
+/// The default wall-clock time at the start of a simulation, in milliseconds since the Unix epoch.
+/// It is an arbitrary date in November 2023.
 pub(super) const WALL_MS: i64 = 1_700_000_000_000;

@@ -57,30 +57,37 @@ use crate::{
 /// ```
 pub struct Cluster {
     pub(super) now: Duration,
+    /// The seed, and the selection of its faults that this run injects.
     pub(super) plan: Plan,
     pub(super) rng: Rng,
     /// The founders, followed by the machines that were added later.
     pub(super) machines: Vec<Machine>,
+    /// The number of founders.
     pub(super) founders: usize,
+    /// Whether the machines run plain hosts, self-healing hosts or `Member`s.
     pub(super) kind: MachineKind,
+    /// Whether the applications use the member on their machine, or are remote clients or workers.
     pub(super) clients: ClientKind,
     /// The kind of client on a machine without a member, if `clients` are local.
     pub(super) client_machines: ClientKind,
     /// The machine on which each member has run.
     pub(super) homes: BTreeMap<NodeId, NodeId>,
     pub(super) network: Network,
+    /// The DNS names and IP addresses by which `Member`s find each other.
     #[cfg(feature = "tcp")]
     pub(super) names: Names,
     /// The connections of ZooKeeper clients, if the run has any.
     pub(super) zookeeper: Option<Streams>,
-    /// The probability that a remote client's connection breaks, for each frame that it sends.
+    /// The probability in parts per million that a remote client's connection breaks, for each
+    /// frame that it sends.
     pub(super) break_ppm: u32,
-    /// Whether work takes time.
+    /// Whether the work of a turn, as `crate::cost` counts it, takes virtual time.
     pub(super) has_costs: bool,
     /// The interval at which an idle application is polled.
     pub(super) poll_interval: Duration,
     /// The source of further faults. `None` once the cluster is healed.
     pub(super) schedule: Option<Schedule>,
+    /// The ranges from which each fault draws its severity.
     pub(super) strengths: Strengths,
     /// The time at which the fault schedule starts.
     pub(super) grace: Duration,
@@ -90,20 +97,28 @@ pub struct Cluster {
     pub(super) injected: Vec<FaultEvent>,
     /// The manual faults, and the interventions of the simulated operator.
     pub(super) by_hand: Vec<Deed>,
+    /// The number of scheduled faults of each kind that have had an effect.
     pub(super) counts: BTreeMap<FaultKind, u64>,
     /// The minority that destructive faults may affect.
     pub(super) victims: Vec<NodeId>,
     /// Whether the other scheduled faults also affect only that minority and its links.
     pub(super) is_confined: bool,
+    /// The simulated operator who changes the membership, for `FaultKind::Churn`.
     pub(super) operator: Operator,
-    /// The time at which the cluster is next examined for a lost quorum, once it is healed.
+    /// The time at which the cluster is next examined for a lost quorum. `None` until `heal` has
+    /// ended all faults.
     pub(super) intervenes_at: Option<Duration>,
+    /// The temporary learners that come and go, if the run has any.
     pub(super) learners: Option<Learners>,
+    /// The background writes at a constant rate, if the run has any.
     pub(super) load: Option<Load>,
+    /// The duration of a sync on a healthy disk.
     commit_latency: Duration,
     /// The wall-clock time at the start, in milliseconds since the Unix epoch.
     start_ms: i64,
+    /// Whether the machines have large random ids, instead of 1, 2, 3 and so on.
     pub(super) has_hashed_ids: bool,
+    /// Whether simulated threads write the logs, instead of the hosts within their turns.
     disk_thread: bool,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
@@ -242,6 +257,7 @@ impl Cluster {
     fn step(&mut self, end: Duration) -> Result<(), Violation> {
         let machines = self.machines.iter().filter_map(Machine::next_at);
         let faults = self.schedule.as_ref().and_then(Schedule::next_at);
+        // The times of the schedule count from the end of the grace period.
         let faults = faults.map(|at| at + self.grace);
         let others = [
             self.network.next_at(),
@@ -257,6 +273,8 @@ impl Cluster {
         for machine in &self.machines {
             machine.clock.advance(self.now);
         }
+        // The surroundings act first: the faults, the operators and the load. The processes then
+        // run on the packets that have arrived, and after them the clients that are not local.
         self.end_faults();
         if faults.is_some_and(|at| at <= self.now) {
             self.begin_faults();
@@ -281,6 +299,7 @@ impl Cluster {
             let machine = &mut self.machines[at];
             // 0 stands for a process that is down.
             let life = if machine.process().is_some() { machine.lives } else { 0 };
+            // `connected` is the life that the network last heard of.
             if std::mem::replace(&mut machine.connected, life) == life {
                 continue;
             }
@@ -291,7 +310,8 @@ impl Cluster {
             if life == 0 && lost_power {
                 self.network.silence(id);
             } else if let Some(sender) = machine.address().filter(|_| life == 0) {
-                // The peers of another process with this member id still have its connection.
+                // If a copy of this member runs elsewhere under the same id, the peers still have a
+                // connection from that id, and get no notice.
                 let has_id =
                     |other: &Machine| other.process().is_some() && other.address() == Some(sender);
                 if self.machines.iter().any(has_id) {
@@ -308,6 +328,7 @@ impl Cluster {
     pub(super) fn deliver(&mut self, Packet { link, payload, .. }: Packet) {
         let now = self.now;
         let (from, to) = link;
+        // The trace covers each packet, so that its hash reveals a run that is not deterministic.
         self.record(&[from.as_u64(), to.as_u64(), payload.len() as u64]);
         if let Payload::Frame { message, .. } = &payload {
             self.record(&[crc32c::crc32c(&message.bytes).into()]);
@@ -316,12 +337,14 @@ impl Cluster {
         if let Payload::Probe(step) = payload {
             return self.deliver_probe(link, step);
         }
+        // The name under which the receiver knows the sender, if that is a worker.
         let worker = self.position(from).map(worker_address);
         let Some(machine) = self.machine_mut(to) else { return };
         let address = machine.address();
         let Some(process) = machine.process_mut() else { return };
         match (payload, &mut process.outside) {
-            // The transport of an instance drops the connections to its earlier ids.
+            // A frame for an earlier id of the member is dropped, because its transport has closed
+            // the connections to that id.
             (Payload::Frame { sender, message }, _) if address == Some(message.to) => {
                 process.inbox.deliver(sender, message.bytes);
             }
@@ -334,7 +357,8 @@ impl Cluster {
             (Payload::ToWorker(bytes), Some(Outside::Worker(own))) => own.deliver(now, from, bytes),
             _ => {}
         }
-        // A loop that gets input is not spinning.
+        // The count of turns without work detects a loop that spins. A loop that gets input has a
+        // reason for its turns.
         process.futile_turns = 0;
         process.notice_input(now);
     }

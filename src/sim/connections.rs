@@ -20,7 +20,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Handles the start or end of a process, and closes its previous connections.
+    /// Handles the start (`runs`) or the end of a process, and closes its previous connections.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
         if runs {
             self.listening.insert(node);
@@ -30,6 +30,7 @@ impl Connections {
         let ended = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
         let broken: Vec<_> = self.open.iter().copied().filter(ended).collect();
         self.open.retain(|link| !ended(link));
+        // A new process dials without a pause. Only its peers back off before they dial it again.
         self.redialed.retain(|(from, _), _| *from != node);
         broken.into_iter().filter(|(from, _)| *from != node).for_each(|link| self.broke(now, link));
     }
@@ -84,9 +85,11 @@ mod tests {
         connections.restarted(ms(0), one, true);
         assert_eq!(connections.carries(ms(0), (one, other)), None, "nobody listens");
         connections.restarted(ms(10), other, true);
+        // The failed attempt at 0 ms allows the next one after `BACKOFF_MIN`, at 20 ms.
         assert_eq!(connections.carries(ms(15), (one, other)), None, "it waits");
         assert_eq!(connections.carries(ms(20), (one, other)), Some(GREETING_FRAMES));
         assert_eq!(connections.carries(ms(20), (one, other)), Some(0));
+        // After a restart, `other` may dial at once, while `one` backs off until 50 ms.
         connections.restarted(ms(30), other, false);
         connections.restarted(ms(31), other, true);
         assert_eq!(connections.carries(ms(40), (one, other)), None, "it was broken");

@@ -14,15 +14,16 @@ use super::rng::mix;
 pub(super) enum Listed {
     /// All founders are empty, and all data is lost or on processes that are down.
     DataIsDown,
-    /// The processes with data run, but neither side names the other.
+    /// The processes with data run, but neither they nor the empty founders have an address of the
+    /// other side in their configuration.
     NobodyIsNamed,
     /// A copy of a store starts while its original is down.
     #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "there is no `Member`"))]
     OriginalIsDown,
 }
 
-/// The result of a case: `Ok(None)` without a second history, `Ok(Some(cause))` with one that the
-/// manual excuses, and otherwise the violated guarantee.
+/// The result of a case: `Ok(None)` without a second history, `Ok(Some(cause))` with one whose
+/// cause docs/split-brain.md lists (which *excuses* it), and otherwise the violated guarantee.
 pub(super) type Outcome = Result<Option<Listed>, String>;
 
 /// The cases that share a procedure.
@@ -41,7 +42,7 @@ struct Case {
 pub(super) enum Fate {
     /// It keeps running, with its disk.
     Kept,
-    /// It keeps its disk, and returns in the end.
+    /// It stops and keeps its disk. It starts again only in the last step of the case.
     Down,
     /// It restarts on an empty disk.
     Empty,
@@ -52,11 +53,12 @@ pub(super) enum Fate {
 pub(super) enum Order {
     /// The empty ones start at once, beside those that are kept.
     Together,
-    /// They start two seconds apart.
+    /// The empty ones start two seconds apart.
     Staggered,
     /// Those that are kept restart two seconds after the empty ones.
     EmptyFirst,
-    /// The empty ones run beside those that are kept. Then all stop, and only they restart.
+    /// The empty ones run beside those that are kept. Then all stop, and only the empty ones
+    /// restart.
     Restarted,
 }
 
@@ -96,8 +98,8 @@ impl Fate {
     /// Returns the cause that excuses a second cluster: all founders are empty, and no process with
     /// data runs that they could hear. The first `founders` of `fates` are the founders.
     ///
-    /// This assumes that `never_found` is not set, and that the founders and the processes with
-    /// data know of each other.
+    /// This assumes that the founders and the processes with data know of each other, and that the
+    /// option `never_found`, which forbids a founder to bootstrap, is not set.
     pub(super) fn excuse(fates: &[Self], founders: usize) -> Option<Listed> {
         let are_empty = fates[..founders].iter().all(|fate| *fate == Self::Empty);
         (are_empty && !fates.contains(&Self::Kept)).then_some(Listed::DataIsDown)
@@ -120,6 +122,7 @@ impl Order {
 pub fn run_deployment(seed: u64) -> Result<(), String> {
     let families = families();
     let family = &families[(seed % families.len() as u64) as usize];
+    // The seed is hashed, so that the choice of the case is independent of that of the family.
     family.run((mix(seed) % family.cases.len() as u64) as usize).map(drop)
 }
 
@@ -185,6 +188,9 @@ mod tests {
         };
     }
 
+    // Each row has a family, its number of cases, and the number of cases that end with an excused
+    // second history, by cause. `members` are `Member`s, `hosts` are self-healing hosts, and
+    // `servers` run `quorate serve`. A change to the cases of a family must update its counts.
     families! {
         hosts_lose_disks: 2799, [(DataIsDown, 844), (NobodyIsNamed, 134)];
         hosts_start: 36, [];

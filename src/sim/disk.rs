@@ -4,6 +4,10 @@
 //! operation that it applies to. A disk is *dark* from a power failure until the simulator has
 //! ended the process. Operations return at once, and only add their duration to `busy`, by which
 //! the simulator then delays the caller.
+//!
+//! `MemoryFs` has faults of its own, each with the number of the operation that it affects. When a
+//! fault of this disk strikes, it arms the matching one there with the number 1, which is the next
+//! such operation.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
@@ -19,7 +23,9 @@ use crate::{
 /// A member's disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
+    /// The files, for a member that uses the write-ahead log.
     memory: MemoryFs,
+    /// The records, for a member that uses a `Store` instead.
     store: MemoryStore,
     /// The duration of a sync without faults.
     commit_latency: Duration,
@@ -65,7 +71,8 @@ impl Control {
         self.armed.iter().any(|event| event.id.kind == kind)
     }
 
-    /// Triggers the pending faults of `kind`, and returns the first of them.
+    /// Triggers the armed faults of `kind`, and returns the first of them. No fault strikes a disk
+    /// without power.
     fn strike(&mut self, kind: FaultKind) -> Option<FaultEvent> {
         if self.dark.is_some() || !self.waits(kind) {
             return None;
@@ -166,7 +173,8 @@ impl Disk {
     pub(super) fn set_lying(&self, lying: bool) {
         self.control.lock().lying = lying;
         if !lying {
-            // Otherwise the effect would last until the next fault.
+            // `Fault::LieSync` affects all later syncs, until the faults of the `MemoryFs` are
+            // replaced.
             self.memory.arm(&[]);
         }
     }
@@ -178,7 +186,8 @@ impl Disk {
         control.sync_time = sync_time;
     }
 
-    /// Sets the time for each byte that is written. The zeros that reserve space are free.
+    /// Sets the time for each byte that is written. Zero bytes take no time, because the log writes
+    /// them to reserve space.
     pub(super) fn limit_throughput(&self, time_per_byte: Duration) {
         self.control.lock().time_per_byte = time_per_byte;
     }
@@ -192,8 +201,9 @@ impl Disk {
         !(control.io_time + control.sync_time).is_zero()
     }
 
-    /// Simulates a crash. The page cache survives unless the power fails too. Single-operation
-    /// faults are disarmed, and lasting ones continue.
+    /// Simulates a crash. If `power` is set, the power fails too, and it selects the unsynced data
+    /// that survives. Otherwise the page cache survives. Single-operation faults are disarmed, and
+    /// lasting ones continue.
     pub(super) fn crash(&self, power: Option<Keep>) {
         if let Some(keep) = power {
             self.memory.crash(keep);
@@ -245,6 +255,7 @@ impl Disk {
         let mut control = self.control.lock();
         let time = control.io_time;
         if !time.is_zero() {
+            // A lasting fault strikes only to record that it has had an effect.
             control.strike(FaultKind::SlowDisk);
         }
         drop(control);
@@ -378,6 +389,7 @@ impl Store for Disk {
             return Err("the write has failed".into());
         }
         self.store.commit(batch)?;
+        // The batch has taken effect, so a failure from here on is reported for a durable commit.
         if self.sync() || self.is_dark() {
             return Err("the sync has failed".into());
         }
@@ -393,9 +405,11 @@ struct File {
 }
 
 impl File {
-    /// Returns the offset of a misdirected write. If it fits nowhere else, it keeps its offset, and
-    /// the fault waits for the next write.
+    /// Returns the offset at which a misdirected write of `length` bytes lands, instead of
+    /// `offset`. If the write fits nowhere else in the file, it keeps its offset, and the fault
+    /// waits for the next write.
     fn elsewhere(&self, length: usize, offset: u64) -> io::Result<u64> {
+        // The number of sectors at which the write could start within the file, less its own.
         let others = self.file.len()?.saturating_sub(length as u64) / SECTOR;
         if others == 0 {
             return Ok(offset);
@@ -418,6 +432,7 @@ impl FsFile for File {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.transfer();
         self.disk.write_bytes(bytes);
+        // Only a write that extends the file needs free space.
         if offset + bytes.len() as u64 > self.file.len()? {
             self.disk.take_space()?;
         }

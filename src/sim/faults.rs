@@ -204,7 +204,7 @@ pub struct Faults {
     pub(super) strengths: Strengths,
     /// Whether each seed enables further kinds.
     swarm: bool,
-    /// Scripted events, latest first.
+    /// Scripted events, latest first, so that the next one can be popped.
     script: Vec<FaultEvent>,
 }
 
@@ -270,8 +270,9 @@ impl Faults {
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
             let taken = rng.chance(share);
             let mean = rng.between(Duration::from_secs(4), Duration::from_secs(60));
-            // Destructive faults are rare, or they would dominate the runs.
+            // Only 30 % of the chosen destructive kinds are kept, or they would dominate the runs.
             let taken = taken && (!kind.is_destructive() || rng.chance(300_000));
+            // An interval that the test has set with `every` takes precedence.
             if taken && !drawn.means.contains_key(&kind) {
                 drawn.means.insert(kind, mean);
             }
@@ -408,6 +409,7 @@ fn draw(
     (mean, outage_max): (Duration, Duration),
     rng: &mut Rng,
 ) -> FaultEvent {
+    // The extra millisecond keeps the faults of one kind apart, even if `mean` is zero.
     let at = after + rng.exponential(mean) + Duration::from_millis(1);
     // Two draws favor short outages, while long ones still occur.
     let longest = rng.between(Duration::from_millis(50), outage_max);

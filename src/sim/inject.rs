@@ -1,9 +1,15 @@
 //! The start and the end of each kind of fault.
 //!
-//! All choices of a fault, such as its machine and its strength, come from its own `draw`, so that
-//! omitting one fault of a plan does not change the random numbers of another. The *victims* are
-//! the minority whose data may be destroyed. If faults are *confined*, all other kinds affect only
-//! the victims too. Machines are given by their ids, or by their positions (`at`).
+//! All choices of a fault, such as its machine and its strength, come from its own random number
+//! (`FaultEvent::draw`), so that omitting one fault of a plan does not change the random numbers of
+//! another. The *victims* are the minority whose data may be destroyed. If faults are *confined*,
+//! all other kinds affect only the victims too. Machines are given by their ids, or by their
+//! positions (`at`).
+//!
+//! A fault of a disk is *armed* first, and *strikes* at a later operation. A fault also leaves
+//! flags on its machine, which tell the checks what to expect. `destroyed` means that durable data
+//! is gone, so the member may stop. `wiped` means that its disk was emptied, so it must not take
+//! part under its old id. `is_torn` means that its last write may be incomplete.
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
@@ -29,7 +35,7 @@ pub(super) enum Undo {
     Conditions,
     /// Restores a machine's clock or disk.
     Machine(NodeId),
-    /// Restarts the member on this copy of its disk.
+    /// Restarts the member on this copy of its disk, which was taken at the start of a `Rewind`.
     Image(FaultEvent, NodeId, Image),
 }
 
@@ -46,12 +52,15 @@ impl Cluster {
 
     /// Starts the faults that are due.
     pub(super) fn begin_faults(&mut self) {
+        // The times of the schedule count from the end of the grace period, which has no faults.
         let Some(since) = self.now.checked_sub(self.grace) else {
             return;
         };
         while let Some(event) =
             self.schedule.as_mut().and_then(|schedule: &mut Schedule| schedule.take(since))
         {
+            // A plan that was shrunk omits some faults, and a fault of all links cannot be
+            // confined.
             if self.plan.takes(event.id) && !(self.is_confined && affects_all(event.id.kind)) {
                 let event = FaultEvent { at: self.now, ..event };
                 if self.begin_fault(&event) {
@@ -160,6 +169,7 @@ impl Cluster {
             }
             FaultKind::FullDisk => disk.set_full(true),
             FaultKind::LyingSync => disk.set_lying(true),
+            // The other kinds affect a single operation, so they need no end.
             _ => return disk.arm(event),
         }
         disk.arm(event);
@@ -183,6 +193,7 @@ impl Cluster {
                 let (least, most) = self.strengths.drift_ppm.clone().into_inner();
                 let range = u64::from(least)..=u64::from(most);
                 machine.clock.set_drift(now, rng.either_way(&range));
+                // Of the faults of clocks, only a drift has an end.
                 let id = machine.id;
                 self.undo_at(now + event.lasts, event.id, Undo::Machine(id));
             }
@@ -191,8 +202,9 @@ impl Cluster {
                 let longest = rng.within(&self.strengths.clock_jump);
                 let least = *self.strengths.clock_jump.start();
                 let jump = rng.between(least, longest);
-                // A leader cannot tell that its clock is wrong, and counts up to this much of a
-                // jump. That part must really pass, or the drift would exceed its limit.
+                // A leader cannot tell that its clock is wrong, and counts a part of a jump against
+                // the leases. The process is really paused for that part, or the leases would end
+                // earlier than the allowed drift explains. The clock jumps only by the rest.
                 let host = machine.process().and_then(|process| process.host());
                 let counted = host.map_or(jump, |host| host.counted_pause(jump));
                 machine.jump_ends_at = machine.jump_ends_at.max(now + counted);
@@ -200,6 +212,7 @@ impl Cluster {
                 machine.clock.jump(now, jump - counted);
             }
             _ => {
+                // The remaining kind is `WallJump`.
                 let (least, most) = self.strengths.wall_jump.clone().into_inner();
                 let range = least.as_millis() as u64..=most.as_millis() as u64;
                 machine.clock.set_wall_skew(rng.either_way(&range));
@@ -224,7 +237,8 @@ impl Cluster {
             let waiting = machine.node().and_then(|node| node.status().waiting);
             matches!(waiting, Some(Waiting::Founders(_)))
         };
-        // Until another founder has completed the bootstrap, a new store may take the place.
+        // Until another founder has completed the bootstrap, an empty store may take the victim's
+        // place under the same id. The machine then does not count as `wiped`.
         let is_replaceable = self.machines.len() > 1
             && self.machines.iter().filter(|machine| machine.id != id).all(is_founding);
         let machine = &mut self.machines[at];
@@ -250,9 +264,9 @@ impl Cluster {
                 machine.state = State::Down(until);
                 machine.empty_disk();
             }
-            // The remaining kind is `Rollback`. Its copy is from an earlier boot, which only a peer
-            // that saw the later boot detects, so the fault is skipped unless all peers have seen
-            // it.
+            // The remaining kind is `Rollback`. `machine.image` is a copy from an earlier boot.
+            // Only a peer that has seen the current boot detects such a rollback, so the fault is
+            // skipped unless all peers have seen that boot.
             _ if machine.image.is_some() && !is_known => return false,
             _ => {
                 machine.state = State::Down(until);
@@ -275,7 +289,8 @@ impl Cluster {
         true
     }
 
-    /// Returns whether every other live member is running, and has pinned this member's boot.
+    /// Returns whether every other live member is running, and has *pinned* (durably recorded) the
+    /// current boot of the member `id`.
     fn is_known_to_all(&self, id: NodeId) -> bool {
         let Some(opened) = self.node(id) else {
             return false;
@@ -318,6 +333,7 @@ impl Cluster {
         };
         node.rot_memory();
         if let Some(history) = self.histories.of(node) {
+            // The check that all members have the same state must allow for this member.
             self.histories.agreement(history).expect_rot(node.id());
         }
         true
@@ -326,6 +342,7 @@ impl Cluster {
     fn end_fault(&mut self, fault: FaultId, undo: Undo) {
         match undo {
             Undo::Links(links) => self.network.mend(&links),
+            // The conditions stay until the last fault of this kind has ended.
             Undo::Conditions if self.goes_on(fault.kind, None) => {}
             Undo::Conditions => self.network.conditions.reset(fault.kind),
             Undo::Machine(node) => self.repair(fault, node),
@@ -361,6 +378,7 @@ impl Cluster {
         let Some(machine) = self.machine_mut(node) else {
             return;
         };
+        // `Some` if the fault has not struck any operation.
         let unmet = machine.disk.disarm(fault);
         match fault.kind {
             _ if goes_on => {}
@@ -374,9 +392,11 @@ impl Cluster {
                     machine.state = State::Down(now + PUT_BACK);
                 }
                 machine.disk.crash(Some(Keep::Nothing));
+                // Even a fault that has struck no sync has cut the power, so a replay needs it.
                 unmet.into_iter().for_each(|event| self.list(event));
             }
             _ => {
+                // The remaining kind is `Drift`.
                 machine.clock.set_drift(now, 0);
                 machine.clock_changed(now);
             }
@@ -416,6 +436,7 @@ impl Cluster {
                 conditions.held_back = strengths.held_back.clone();
             }
             _ => {
+                // The remaining kind is `Delay`.
                 conditions.delay = rng.within(&strengths.delay);
                 let drawn = rng.pick(&Distribution::ALL).unwrap_or_default();
                 conditions.distribution = strengths.distribution.unwrap_or(drawn);
@@ -426,10 +447,12 @@ impl Cluster {
     /// Returns the links (from, to) that a partition cuts.
     fn partition(&self, kind: FaultKind, rng: &mut Rng) -> Vec<(NodeId, NodeId)> {
         let mut ids = self.present();
+        // A Fisher-Yates shuffle.
         for at in (1..ids.len()).rev() {
             ids.swap(at, rng.below(at as u64 + 1) as usize);
         }
-        // The sort is stable, so it changes nothing unless faults are confined.
+        // The machines that the fault may affect come first, so that they are the ones cut off. The
+        // sort is stable, so it changes nothing unless faults are confined.
         ids.sort_by_key(|id| !self.is_target(*id));
         let targets = ids.iter().filter(|id| self.is_target(**id)).count();
         let count = ids.len();
@@ -450,6 +473,7 @@ impl Cluster {
                 one != 0 && other != 0 && (one <= count / 2) != (other <= count / 2)
             }
             _ => {
+                // The remaining kind is `MajorityRing`.
                 let distance = one.abs_diff(other);
                 distance.min(count - distance) > near
             }
@@ -491,7 +515,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether a kind of fault affects the links between all members.
+/// Returns whether a kind of fault can hinder the links between any members, so that it cannot be
+/// confined to the victims. `Duplication` neither loses nor delays a frame.
 fn affects_all(kind: FaultKind) -> bool {
     use FaultKind::{Bridge, Delay, Loss, MajorityRing, Reordering};
     matches!(kind, Loss | Reordering | Delay | Bridge | MajorityRing)

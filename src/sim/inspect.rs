@@ -124,8 +124,9 @@ impl Cluster {
         status.members.keys().filter_map(|member| self.machine_of(*member)).collect()
     }
 
-    /// Returns the machines of the voters among those members. A voter whose machine has since
-    /// taken another id is listed as [`NO_MACHINE`].
+    /// Returns the machines of the voters in the membership of `reference`. A voter whose machine
+    /// has since taken another member id is listed as [`NO_MACHINE`], because it still counts in
+    /// the size of a quorum.
     pub(super) fn voters(&self) -> Vec<NodeId> {
         let members = self.reference().into_iter().flat_map(|status| status.members);
         let voters = members.filter(|(_, entry)| entry.voter);
@@ -140,6 +141,7 @@ impl Cluster {
 
     /// Returns the machine that runs a member, or has run it last.
     pub(super) fn machine_of(&self, member: NodeId) -> Option<NodeId> {
+        // A plain host always has the id of its machine. Other members can take new ids.
         if self.kind == MachineKind::Host {
             return Some(member);
         }
@@ -174,5 +176,5 @@ fn describe(machine: &Machine) -> String {
     format!("{name} is {role:?} of term {term}, {log}, digest {digest:016x}{state}{waits}")
 }
 
-/// An id that no machine has.
+/// An id that no machine has: their ids are either small or odd.
 const NO_MACHINE: NodeId = NodeId::new(1 << 60).expect("it is not 0");

@@ -1,5 +1,10 @@
 //! The states that a cluster cannot leave by itself, and the operator who resolves them after
 //! [`Cluster::heal`] (docs/design/testing.md, "Interventions").
+//!
+//! A power failure can *tear* a member's last write. The member truncates that write from its log
+//! when it restarts, and then does not vote until it has caught up with a leader, because it may
+//! have acknowledged the write. The option `accept_cut_tail` lets it vote nevertheless. Manual
+//! faults and interventions are recorded as *deeds*, in `Cluster::by_hand`.
 
 use std::time::Duration;
 
@@ -32,6 +37,7 @@ impl Cluster {
     /// truncated writes.
     pub fn needs_operator(&self) -> bool {
         let voters = self.abilities();
+        // The states differ, and none of them has a majority.
         let is_divided = |(node, _): &(NodeId, Ability)| {
             let divergence = self.status(*node).and_then(|status| status.divergence);
             matches!(divergence, Some(Divergence::Unresolved { .. }))
@@ -52,6 +58,8 @@ impl Cluster {
         }
         let voters = self.abilities();
         let would_help = self.can_elect(&voters, &[Ability::Votes, Ability::Abstains]);
+        // The operator acts only if the abstaining voters are both necessary and enough for a
+        // quorum.
         if !would_help || self.can_elect(&voters, &[Ability::Votes]) {
             return;
         }
@@ -62,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether one voter can reach a quorum of voters that have one of `counted`.
+    /// Returns whether some voter can reach a quorum. Only voters with an ability in `counted` take
+    /// part. Only manual cuts count as obstacles, because the scheduled ones end by themselves.
     fn can_elect(&self, voters: &[(NodeId, Ability)], counted: &[Ability]) -> bool {
         let able = voters.iter().filter(|(_, ability)| counted.contains(ability));
         let able = able.map(|(node, _)| *node);
@@ -87,9 +96,11 @@ impl Cluster {
             return Ability::Lost;
         };
         match self.status(node).map(|status| status.waiting) {
+            // The member runs, and waits for nothing.
             Some(None) => Ability::Votes,
             _ if machine.destroyed => Ability::Lost,
             Some(Some(Waiting::CatchUp | Waiting::CutTail)) if machine.is_torn => Ability::Abstains,
+            // Its state differs from that of the others, and it waits for a copy of theirs.
             Some(Some(Waiting::GoodState)) if self.has_rotted() => Ability::Lost,
             _ => Ability::Votes,
         }

@@ -12,7 +12,8 @@ use crate::{
 /// The temporary learners of a run, and the operator who adds and removes them.
 #[derive(Debug)]
 pub(super) struct Learners {
-    /// The mean time between two arrivals, or `None` once the cluster is healed.
+    /// The mean time between two arrivals. `None` once `stop` has ended them, as `Cluster::heal`
+    /// does.
     interval: Option<Duration>,
     rng: Rng,
     /// The time at which the next machine is due.
@@ -21,6 +22,7 @@ pub(super) struct Learners {
     pub(super) next_at: Duration,
     /// The number of machines that arrive together.
     pub(super) group: usize,
+    /// The stage of each temporary learner, by the id of its machine.
     stages: BTreeMap<NodeId, Stage>,
     /// The time and the completion of the pending change.
     request: Option<(Duration, Completion<()>)>,
@@ -57,7 +59,8 @@ impl Learners {
         self.interval = None;
     }
 
-    /// Returns whether a machine is due to arrive, and schedules the next one.
+    /// Returns whether a group of machines arrives now, and schedules the next arrival. An arrival
+    /// is skipped if `PRESENT_MAX` learners exist.
     fn take_arrival(&mut self, now: Duration) -> bool {
         let Some(interval) = self.interval.filter(|_| self.arrives_at <= now) else {
             return false;
@@ -127,12 +130,14 @@ impl Cluster {
             self.operator.removed.insert(id);
         }
         let machine = self.machine_mut(id).expect("a learner has a machine");
+        // A `Member` leaves by itself when it is told to. `request_change` removes the others.
         #[cfg(feature = "tcp")]
         if let Some(controller) = machine.controller().filter(|_| stage == Stage::Leaving) {
             controller.lock().leave();
         }
         if stage == Stage::Departed {
             machine.state = State::Dead("departed".into());
+            // The machine disappears without closing its connections, and refuses no new ones.
             machine.lost_power = true;
             self.network.silence(id);
         }
@@ -142,6 +147,7 @@ impl Cluster {
     #[cfg(feature = "tcp")]
     pub(super) fn admit_learners(&mut self, interval: Duration) {
         let mut learners = Learners::new(interval, self.now, Rng::new(self.rng.next()));
+        // The learners of an earlier period are still tracked.
         learners.stages.extend(self.learners.take().into_iter().flat_map(|old| old.stages));
         self.learners = Some(learners);
     }
@@ -162,7 +168,7 @@ impl Cluster {
     fn request_change(&self, learners: &Learners, leader: &Status) -> Option<Completion<()>> {
         let client = self.client(self.leader()?)?;
         learners.stages.iter().find_map(|(&id, stage)| {
-            // An instance joins and leaves by itself.
+            // A `Member` joins and leaves by itself, so only hosts need the operator.
             let machine = self.machine(id).filter(|machine| !machine.is_instance())?;
             let is_member = machine.entry(leader).is_some();
             match stage {
@@ -189,7 +195,7 @@ impl Cluster {
     }
 }
 
-/// The maximum number of temporary learners whose machines exist at one time.
+/// The number of existing temporary learners at which no further group arrives.
 const PRESENT_MAX: usize = 3;
 /// The interval at which the operator compares the membership with the stages.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

@@ -2,7 +2,13 @@
 //!
 //! Machines are given by their positions (`at`). A disk is *dark* once its power has failed in the
 //! middle of a turn. A machine is *destroyed* once a fault has destroyed durable data of its
-//! member, which then need not survive.
+//! member, which then need not survive. It is *wiped* if that fault has left an empty disk. A
+//! machine *heals* if it rejoins under a new member id after such a loss, as all but plain hosts
+//! do.
+//!
+//! `histories` has the checks that compare the members of each lineage: their votes, logs and
+//! states. `note_strikes` records the faults of a disk that have affected an operation, and
+//! `record` adds an event to the hash by which two runs of a seed are compared.
 
 use std::{mem, time::Duration};
 
@@ -64,6 +70,7 @@ impl Cluster {
             Ok(process) => process,
             Err(failure) => return self.fail(at, "opening", failure),
         };
+        // The remote client or worker of the application, unless that uses the local member.
         process.outside = self.open_client(at, &mut process.rng);
         self.machines[at].state = State::Up(Box::new(process));
         self.identify(at);
@@ -82,11 +89,12 @@ impl Cluster {
         let history = if machine.is_duplicate { None } else { self.histories.of(node) };
         let is_dark = machine.disk.is_dark();
         // A node that is blocked on its disk, has ended or has lost power may have state that never
-        // becomes durable. The checks must not hold a later process to that state.
+        // becomes durable. The member is then not *bound* by that state: the checks must not hold a
+        // later process to it.
         let is_bound = ended.is_none() && !node.is_blocked() && !is_dark;
         for (departure, message) in sent {
-            // What such a node has sent binds it all the same. For any other node, `check_member`
-            // observes the status directly.
+            // The terms and votes that such a node has sent bind the member all the same. For a
+            // bound node, `check_member` observes the status directly.
             if let Some(history) = history.filter(|_| !is_bound) {
                 self.histories.agreement(history).sent(member, &message.bytes);
             }
@@ -109,7 +117,8 @@ impl Cluster {
         }
         #[cfg(feature = "tcp")]
         if self.machines[at].is_instance() {
-            // The instance would replace its store, and so hide a false alarm.
+            // These ends report lost data, upon which the instance replaces its store. That would
+            // hide a false alarm, so they are violations unless a fault has destroyed data.
             let is_damage = matches!(
                 ended,
                 Ended::RolledBack { .. } | Ended::Forgot { .. } | Ended::Consensus { .. }
@@ -147,6 +156,8 @@ impl Cluster {
         let Some((to, route)) = self.destination(at, &message) else { return Ok(()) };
         let receiver = self.machine(to).and_then(|machine| machine.member);
         if let Some((member, receiver)) = self.machines[at].member.zip(receiver) {
+            // A snapshot can carry a corrupt state to the receiver, which the checks must allow
+            // for.
             self.histories.spreads(member, receiver, &message.bytes);
         }
         self.network.send(departure, (from, to), route, Payload::Frame { sender, message });
@@ -183,7 +194,8 @@ impl Cluster {
         };
         let own = host.check_invariants().map_err(|why| ("invariants", format!("on {id}: {why}")));
         observed.and(own).map_err(|(check, why)| self.violation(check, why))?;
-        // Only an exchange with the cluster takes a member beyond the term of the bootstrap.
+        // A member with an empty disk stays in the initial term unless it takes part in Raft, which
+        // it must not do under its old id.
         if machine.wiped && seen.term > FOUNDING_TERM {
             let why = format!("member {id} participates although it has lost its disk");
             return Err(self.violation("identity", why));
@@ -220,6 +232,8 @@ impl Cluster {
         self.note_strikes(at);
         self.identify(at);
         match probes {
+            // The power has failed during the turn, so nothing is sent. The caller ends the
+            // process.
             _ if self.machines[at].disk.is_dark() => {}
             Ok(probes) => probes.iter().for_each(|(name, probe)| self.send_probe(at, name, probe)),
             // The instance has found that its store is a copy. Its process goes on without a node,
@@ -246,8 +260,8 @@ impl Cluster {
                 self.machines[at].state = State::Dead(why);
                 Ok(())
             }
-            // Only a member that has taken part can have such an error, and one without its disk
-            // must not take part.
+            // Only a member that has taken part in Raft can have such an error, and a member that
+            // has lost its disk must not take part.
             Ended::Consensus { .. } if machine.wiped => {
                 Err(self.violation("ending", format!("member {id}: {why}")))
             }
@@ -269,7 +283,7 @@ impl Cluster {
         } else if failure.is_transient {
             machine.kill(restart);
         } else if machine.destroyed && machine.heals() {
-            // The manual tells the operator to move such storage away.
+            // A real operator is told to move a damaged store away, after which the member heals.
             machine.kill(restart);
             machine.empty_disk();
             machine.wiped = true;
@@ -285,7 +299,8 @@ impl Cluster {
 }
 
 impl Machine {
-    /// Returns a number that differs between all hosts of a run, even those of one store.
+    /// Returns a number that differs between all hosts of a run, even those of one store. The low
+    /// 20 bits count the hosts that the machine has opened.
     fn life_key(&self) -> u64 {
         self.id.as_u64().wrapping_mul(1 << 20).wrapping_add(self.openings)
     }

@@ -11,9 +11,10 @@ pub(super) struct Links {
     pub(super) round_trip: Box<dyn Fn(usize, usize) -> Duration>,
     /// The bits per second of each link and direction. `None` is unlimited.
     pub(super) bandwidth: Option<NonZeroU64>,
-    /// A machine whose links have another bandwidth.
+    /// A machine whose links have another bandwidth, in bits per second.
     pub(super) narrow: Option<(NodeId, NonZeroU64)>,
-    /// The longest time for which a frame waits for its link. Later ones are dropped.
+    /// The longest time for which a frame waits for its link. A frame that would wait longer is
+    /// dropped.
     pub(super) queue: Duration,
     /// The machines, in the order of their creation.
     machines: Vec<NodeId>,
@@ -103,9 +104,10 @@ impl fmt::Debug for Links {
 
 /// Returns the time that `bytes` take at `bandwidth` bits per second.
 pub(super) fn transmission_time(bytes: usize, bandwidth: Option<NonZeroU64>) -> Duration {
+    // Eight bits per byte, and a billion nanoseconds per second.
     let bit_nanos = (bytes as u64).saturating_mul(8 * 1_000_000_000);
     Duration::from_nanos(bandwidth.map_or(0, |bandwidth| bit_nanos / bandwidth))
 }
 
-/// The limit that `Builder::round_trips` documents.
+/// The longest round trip. Longer ones are shortened to this, as `Builder::round_trips` documents.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(3_600);

@@ -25,6 +25,7 @@ impl Cluster {
     /// The load is not a fault, so it continues after [`heal`](Self::heal). Set it to 0 before
     /// waiting for distant members to [`agree`](Self::agree).
     pub fn set_load(&mut self, writes_per_second: u32) {
+        // A rate of 0 gives `None`, which ends the load.
         let interval = Duration::from_secs(1).checked_div(writes_per_second.min(RATE_MAX));
         let path = "/load".parse().expect("valid");
         self.load = interval.map(|interval| Load { path, interval, next_at: self.now, writes: 0 });
@@ -40,11 +41,13 @@ impl Cluster {
         load.writes += 1;
         let running = self.machines.iter_mut().filter(|machine| machine.paused_until <= now);
         let mut running: Vec<_> = running.filter_map(Machine::process_mut).collect();
+        // The write is skipped if no process runs.
         let Some(turn) = load.writes.checked_rem(running.len()) else {
             return;
         };
         let process = &mut running[turn];
         let data = load.writes.to_string();
+        // The znode is created by whichever member does not see it yet.
         if process.node().is_some_and(|node| matches!(node.view().stat(&load.path), Ok(Some(_)))) {
             drop(process.client().set(&load.path, data, None));
         } else {

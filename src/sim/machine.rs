@@ -25,7 +25,8 @@ pub(super) struct Machine {
     /// The seed from which each of its processes derives its randomness.
     seed: u64,
     pub(super) setup: Setup,
-    /// The configuration of its next start. An instance takes only the limits from it.
+    /// The configuration of its next start. An instance builds its own, and takes only the
+    /// cluster's id and options such as the limits from this one.
     pub(super) config: Config,
     /// The id of the member that has run on it last.
     pub(super) member: Option<NodeId>,
@@ -38,7 +39,8 @@ pub(super) struct Machine {
     pub(super) state: State,
     /// The time until which the process is paused.
     pub(super) paused_until: Duration,
-    /// The end of the pause that belongs to the last jump of its clock. Healing must not shorten
+    /// The end of the pause that belongs to the last jump of its clock. The part of a jump that a
+    /// leader counts against leases is simulated as a real pause. `Cluster::heal` must not shorten
     /// that pause, or the clock of a leader would run fast.
     pub(super) jump_ends_at: Duration,
     /// The factor by which the work of its turns takes longer, as with a part of a core.
@@ -47,26 +49,30 @@ pub(super) struct Machine {
     pub(super) lives: u64,
     /// The number of hosts that its processes have opened.
     pub(super) openings: u64,
-    /// The start count that peers are connected to, or 0 while the process is down.
+    /// The value of `lives` that the network has last been told of, or 0 if it was told that the
+    /// process is down.
     pub(super) connected: u64,
     /// The number of its connections that were broken manually.
     pub(super) disconnects: u64,
     /// Whether the process has just ended without closing its connections.
     pub(super) lost_power: bool,
-    /// A copy of the disk from the end of an earlier boot, which the next `Rollback` restores.
+    /// A copy of the disk from the end of an earlier boot, which the next `FaultKind::Rollback`
+    /// restores.
     pub(super) image: Option<Image>,
     /// Whether a destructive fault has affected its member, which then may stop or fail to start.
     pub(super) destroyed: bool,
     /// Whether the last such fault has left an empty disk.
     pub(super) wiped: bool,
-    /// Whether the disk has lost data since the last start, so that earlier promises are void.
+    /// Whether the disk has lost data since the last start. The checks then allow its member to go
+    /// back to an earlier term, vote or index.
     pub(super) has_lost_data: bool,
     /// Whether a fault may have left an incomplete write on its disk.
     pub(super) is_torn: bool,
     /// Whether its member is a copy that runs beside another one of the same store. The checks of
     /// votes and logs leave it out.
     pub(super) is_duplicate: bool,
-    /// Whether its next start has `accept_cut_tail` set.
+    /// Whether its next start has the option `accept_cut_tail`, which lets a member vote although
+    /// it has truncated an incomplete write from its log.
     pub(super) accepts_cut_tail: bool,
 }
 
@@ -166,7 +172,8 @@ impl Machine {
     /// Records the id of the running member. `is_new` is whether no store has had it before.
     pub(super) fn set_member(&mut self, member: NodeId, is_new: bool) {
         if self.member.replace(member).is_some() && is_new {
-            // The damage of its predecessor does not concern it.
+            // The new member has a new store, so the damage to the previous one does not concern
+            // it.
             self.destroyed = false;
             self.wiped = false;
             self.is_torn = false;
@@ -258,5 +265,5 @@ impl Machine {
 
 /// The data directory of a member.
 pub(super) const DIR: &str = "/data";
-/// Small, so that segments are changed often.
+/// The default size of the log's segments. It is small, so that the log starts new ones often.
 const SEGMENT_BYTES: u64 = 64 << 10;

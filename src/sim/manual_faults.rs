@@ -1,4 +1,5 @@
-//! Faults that a test injects manually. They are not part of a plan.
+//! Faults that a test injects manually. They are not part of a `Plan`, which selects among the
+//! faults that a seed schedules.
 
 use std::{fmt, time::Duration};
 
@@ -66,6 +67,8 @@ impl Cluster {
         if let Some(machine) = self.machine_mut(node).filter(|machine| machine.process().is_some())
         {
             machine.state = State::Down(until);
+            // Without power, the machine closes no connection, and its last write may be
+            // incomplete.
             machine.lost_power = power.is_some();
             machine.is_torn |= power.is_some();
             machine.disk.crash(power);
@@ -150,6 +153,7 @@ impl Cluster {
     /// Breaks the connection from one member to another, and drops the frames in flight.
     pub(super) fn disconnect(&mut self, from: NodeId, to: NodeId) {
         let Some(machine) = self.machine_mut(from) else { return };
+        // The swarm's progress check treats this like a restart, which also closes connections.
         machine.disconnects += 1;
         if let Some(sender) = machine.address() {
             self.network.disconnect(self.now, (from, to), sender);
@@ -173,17 +177,22 @@ impl Cluster {
     /// a real one would have to. It does so only where that loses no acknowledged write, and
     /// [`by_hand`](Self::by_hand) lists each restart.
     pub fn heal(&mut self) {
+        // The operator who resolves a lost quorum starts. The schedule of faults, the operator of
+        // `FaultKind::Churn` and the temporary learners stop.
         self.intervenes_at = Some(self.now);
         self.schedule = None;
         self.operator.stop();
         if let Some(learners) = &mut self.learners {
             learners.stop();
         }
+        // The pending ends of the faults are not needed, because everything is reset below.
         self.undo.clear();
         let now = self.now;
         self.network.heal(now);
         for machine in &mut self.machines {
             machine.disk.heal();
+            // A pause that stands for a part of a clock's jump must not be shortened, or the clock
+            // of a leader would run faster than the allowed drift.
             machine.paused_until = now.max(machine.jump_ends_at);
             machine.clock.set_drift(now, 0);
             machine.clock_changed(now);

@@ -4,6 +4,11 @@
 //! An *instance* is a simulated `Member`. A *probe* is a request in which one instance describes
 //! itself to another, on a connection of its own. Each seed draws the properties of the network in
 //! `Names::new`.
+//!
+//! `from` and `to` are positions of machines. An instance's transport *dials* some members, and
+//! keeps a connection to each of them. Other members are *parked*: it knows their addresses, but
+//! keeps no connection. A machine's `accepted_id` is the member id for which it accepts
+//! connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +32,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Names {
     rng: Rng,
-    /// The round trips before a connection carries data: two, and one each for TLS and a secret.
+    /// The round trips before a connection carries data: two, plus one if it uses TLS, and one if
+    /// it proves a shared secret.
     pub(super) handshake_round_trips: u32,
     /// Whether the instances advertise their IP addresses.
     pub(super) are_advertised: bool,
@@ -146,8 +152,9 @@ impl Cluster {
         if self.machines[from].instance()?.parked.contains_key(&message.to) {
             return None;
         }
-        // A member that is not dialed gets small frames back on its own connection, with the answer
-        // to its next liveness probe.
+        // The TCP transport answers a member that it does not dial on that member's own connection.
+        // Such frames may have at most 4 KiB, and travel with the response to the next liveness
+        // check of the connection, which is simulated at each full second.
         let own = self.machines[from].accepted_id()?;
         let is_receiver = |machine: &Machine| machine.accepted_id() == Some(message.to);
         let to = self.machines.iter().position(is_receiver)?;
@@ -196,6 +203,7 @@ impl Cluster {
         let source =
             if self.names.has_sidecars { SIDECAR } else { self.machines[from].settings().ip };
         let machine = &mut self.machines[to];
+        // A paused process handles the probe when it resumes, unless the sender gives up before.
         if machine.process().is_some() && machine.paused_until > now {
             let resumes_at = machine.paused_until;
             return match *step {
@@ -218,6 +226,7 @@ impl Cluster {
             }
             ProbeStep::Response(Probe { name, sockets, socket, life }, response) => {
                 let local_ip = Some(machine.settings().ip.into());
+                // A response to an earlier process of this machine is dropped.
                 let controller = controller.filter(|_| machine.lives == life);
                 let Some((controller, instance)) = controller.zip(machine.instance_mut()) else {
                     return;
@@ -227,7 +236,8 @@ impl Cluster {
                 let outcome = ProbeOutcome { sockets, socket: Some(socket), result };
                 controller.lock().probe_finished(&name, outcome, mono);
                 instance.probes.remove(&(name, socket));
-                // A real thread handles several results in one turn as well.
+                // The short delay lets the controller handle several results in one turn, as its
+                // real thread does.
                 instance.wake_controller(now + Duration::from_millis(10));
             }
         }
@@ -251,6 +261,7 @@ impl Cluster {
         }
         match self.names.shared.get(address).cloned() {
             Some(Record::Machines(mut machines, _)) => {
+                // The resolving machine's own address comes first.
                 machines.sort_by_key(|at| *at != from);
                 let target = |at: usize| (socket(self.machines[at].settings().ip), Some(at));
                 machines.into_iter().map(target).collect()
@@ -278,6 +289,7 @@ impl Cluster {
         };
         let stale = self.names.stale.filter(|(machine, _)| *machine == named);
         let ip = stale.map_or(self.machines[named].settings().ip, |(_, ip)| ip);
+        // The cache keeps its answer until that expires, even if the machine has moved.
         let fresh = (ip, self.now + self.names.dns_ttl);
         let cached = self.names.dns_cache.entry((from, named)).or_insert(fresh);
         if cached.1 <= self.now {
@@ -294,6 +306,7 @@ impl Cluster {
             machine.lives == connection.life && machine.accepted_id() == Some(id)
         };
         if let Some(connection) = instance.connections.get(&id).filter(is_alive) {
+            // A machine that cannot dial also loses the use of the connections that it has opened.
             return (self.names.cannot_dial != Some(from)).then_some(*connection);
         }
         let address = instance.dials.get(&id)?.clone();

@@ -13,7 +13,8 @@ pub(super) struct Packet {
     pub(super) at: Duration,
     /// Its position among all packets of the run, which orders those that arrive together.
     pub(super) number: u64,
-    /// The time before which the packet cannot arrive even without faults.
+    /// The time before which the packet cannot arrive even without faults. When all faults are
+    /// healed, a delayed packet is brought forward to this time.
     pub(super) earliest: Duration,
     /// The machines that send and receive it.
     pub(super) link: (NodeId, NodeId),
@@ -41,6 +42,7 @@ pub(super) enum Payload {
     },
     FromWorker(Bytes),
     ToWorker(Bytes),
+    /// The request or the response of a probe between two instances.
     #[cfg(feature = "tcp")]
     Probe(Box<super::names::ProbeStep>),
 }
@@ -53,7 +55,8 @@ pub(super) enum Route {
     /// On a connection that the sender has dialed, and that is established at this time.
     #[cfg(feature = "tcp")]
     Dialed(Duration),
-    /// Back on a connection that the receiver has dialed, at this time. It holds up no other frame.
+    /// Back on a connection that the receiver has dialed, which is how the TCP transport answers a
+    /// member that it does not dial. The payload leaves at this time, and holds up no other frame.
     #[cfg(feature = "tcp")]
     Returned(Duration),
     /// Without a connection, so that it outlives the processes at both ends.

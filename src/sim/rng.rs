@@ -60,6 +60,8 @@ impl Rng {
     pub(super) fn either_way(&mut self, range: &RangeInclusive<u64>) -> i64 {
         let least = *range.start() as i64;
         let span = range.end().saturating_sub(*range.start());
+        // The draw is from `-span` to `span`, and is moved away from zero by `least`. A draw of
+        // zero has no sign, so it gets a random one.
         match self.below(2 * span + 1) as i64 - span as i64 {
             0 if self.chance(500_000) => -least,
             beyond @ 0.. => least + beyond,
@@ -72,6 +74,8 @@ impl Rng {
     pub fn exponential(&mut self, mean: Duration) -> Duration {
         // A uniform number above 0 and up to 1, with the 53 bits of precision that an `f64` has.
         let unit = ((self.next() >> 11) + 1) as f64 / (1u64 << 53) as f64;
+        // The negative logarithm of a uniform number is exponentially distributed, with a mean of
+        // 1.
         let times = (-unit.ln()).min(10.0);
         Duration::from_micros((mean.as_micros() as f64 * times) as u64)
     }

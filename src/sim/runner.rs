@@ -10,8 +10,9 @@ use crate::{
 
 /// A cluster that a script drives step by step. Machines are given by their positions.
 ///
-/// The votes are checked after every step, in addition to the checks that the cluster itself makes
-/// after each turn of a member.
+/// After every step, `check_votes` checks that no machine has two votes, as it could if it had
+/// rejoined under a new member id while its old member still votes. This is in addition to the
+/// checks that the cluster itself makes after each turn of a member.
 pub(super) trait Runner: Sized {
     /// The time after which a [`wait`](Self::wait) fails.
     const TIMEOUT: Duration;
@@ -22,7 +23,8 @@ pub(super) trait Runner: Sized {
     /// scenario. The script continues after `remaining` at the latest.
     fn step(&mut self, remaining: Duration) -> Result<(), String>;
 
-    /// Returns whether `voter` may vote beside another member that has run on the same machine.
+    /// Returns whether `voter` is exempt from that check, and so may vote beside another member
+    /// that has run on the same machine.
     fn may_share_machine(&self, _voter: NodeId) -> bool {
         false
     }
@@ -53,7 +55,8 @@ pub(super) trait Runner: Sized {
         self.run_until(time, |_| None::<()>).map(drop)
     }
 
-    /// Runs until `done` returns a value. Fails after [`TIMEOUT`](Self::TIMEOUT).
+    /// Runs until `done` returns a value. Fails after [`TIMEOUT`](Self::TIMEOUT), with a message
+    /// that names the `expectation`, such as "a write returns".
     fn wait<T>(
         &mut self,
         expectation: &str,

@@ -211,15 +211,18 @@ pub fn shrink(
             let end = (start + size).min(faults.len());
             let left = faults[..start].iter().chain(&faults[end..]).copied();
             let again = breaks(&mut run, &smallest.plan.only(left), &smallest.check);
+            // Only a run in which fewer faults had an effect is progress.
             found = again.filter(|failure| failure.faults.len() < faults.len());
             if found.is_some() {
                 break;
             }
         }
         match found {
+            // One part is gone, so one part fewer keeps their size about the same.
             Some(smaller) => (smallest, parts) = (smaller, parts.saturating_sub(1).max(2)),
             None if size == 1 => {
-                // Drop the faults of the plan that had no effect, if the run still fails.
+                // No single fault can be removed. The plan may still name faults that had no
+                // effect, so drop those, if the run fails without them too.
                 let again = breaks(&mut run, &smallest.plan.only(faults), &smallest.check);
                 return again.unwrap_or(smallest);
             }

@@ -153,7 +153,8 @@ mod tests {
     fn each_distribution_has_its_mean_and_its_tail() {
         let (mean, count) = (Duration::from_millis(10), 100_000);
         // For each distribution: the range of its largest sample, as a multiple of the mean, and
-        // the range of the number of samples above five times the mean.
+        // the range of the number of samples above five times the mean. Of 100,000 samples, an
+        // exponential distribution has about 670 there, and the heavy-tailed one about 1,000.
         let expected = [
             (Distribution::Constant, 1.0..1.01, 0..1),
             (Distribution::Uniform, 1.9..2.01, 0..1),

@@ -1,5 +1,9 @@
 //! A `ClientHost` in the process of a simulated machine. Its messages are datagrams, and some of
 //! them arrive once more after their server has restarted.
+//!
+//! Those replays check that a restarted server does not take the messages of an old connection for
+//! those of a new one. `now` is the true time of the simulation, and `shown` is its reading on the
+//! machine's own clock, which may drift.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -28,7 +32,8 @@ pub(in crate::sim) struct Worker {
     copies: BTreeMap<NodeId, Copies>,
 }
 
-/// The first messages to one server, which a new connection is most likely to mistake for its own.
+/// The first messages to one server. The first messages of an old connection are those that the
+/// server is most likely to mistake for a part of a new connection.
 #[derive(Default)]
 struct Copies {
     /// The start count of the server's process.
@@ -59,6 +64,7 @@ impl Worker {
         &self.client
     }
 
+    /// Returns the server that the worker currently uses.
     pub(super) fn server(&self) -> Option<NodeId> {
         self.host.member()
     }
@@ -72,6 +78,7 @@ impl Worker {
         self.wake(now);
     }
 
+    /// Brings the next turn forward, if the host has input or calls to process.
     pub(super) fn wake(&mut self, now: Duration) {
         if is_woken(self.host.woken()) {
             self.turns_at = self.turns_at.min(now + HOP);
@@ -90,6 +97,7 @@ impl Worker {
         let shown = machine.clock.show(now);
         let turn = self.host.turn(shown);
         self.turns_at = machine.clock.when(shown.mono + turn.timeout).max(now + HOP);
+        // The turn may have left work for another one.
         self.wake(now);
         for message in turn.messages {
             let Some(server) = cluster.machine(message.to) else {
@@ -111,7 +119,8 @@ impl Worker {
 }
 
 impl Copies {
-    /// Records a message to the process `life`. Returns old ones that arrive just before it.
+    /// Records a message to the server's process with the start count `life`. Returns the messages
+    /// to the previous process that must be replayed just before this one, which is usually none.
     fn exchange(&mut self, life: u64, message: &Bytes, rng: &mut Rng) -> Vec<Bytes> {
         if self.life != life {
             self.life = life;
@@ -144,5 +153,6 @@ pub(in crate::sim) fn worker_address(position: usize) -> NodeId {
 const HOP: Duration = Duration::from_micros(100);
 /// The number of messages to each process that are kept for a replay.
 const COPIES_MAX: usize = 24;
-/// The probability that the old messages precede one of the first messages to a new process.
+/// The probability, in parts per million, that the old messages precede one of the first messages
+/// to a new process.
 const REPLAY_PPM: u32 = 150_000;

@@ -4,8 +4,11 @@
 //! A port does what `zookeeper::Listener` does for real sockets, in the same order.
 //!
 //! A client uses a `Socket`, and the simulator moves its bytes through a `Stream` to the `Port` of
-//! a server. A port reaches its member through a `Gateway`, to which it sends *asks*. A `life` is
-//! the start count of a process, and `shown` is the time on the server's own clock.
+//! a server. A port reaches its member through a `Gateway`. An *ask* is a request that a connection
+//! has for the gateway. A connection is identified by the `number` of its stream.
+//!
+//! A `life` is the start count of a process, and `shown` is the time on the server's own clock. A
+//! link *passes* while no fault cuts it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -48,13 +51,15 @@ pub(in crate::sim) struct Socket(Rc<Buffers>);
 struct Buffers {
     /// The machine of the client.
     client: NodeId,
-    /// Selects the server.
+    /// A number that selects the server, modulo the number of servers.
     choice: u64,
     unsent: RefCell<Vec<u8>>,
     received: RefCell<Vec<u8>>,
+    /// Whether the client has dropped its `Socket`.
     is_dropped: Cell<bool>,
     /// Whether the client has learned that the server has closed the connection.
     is_closed: Cell<bool>,
+    /// See `Socket::was_resumed_late`.
     was_resumed_late: Rc<Cell<bool>>,
 }
 
@@ -75,8 +80,10 @@ struct Stream {
     phase: Phase,
     requests: Pipe,
     responses: Pipe,
+    /// Whether the client's close has been written to `requests`. It may not have arrived yet.
     has_client_closed: bool,
-    /// Whether the port takes no input now.
+    /// Whether the connection wants no input, or has output that did not fit into `responses`.
+    /// Requests that arrive then schedule no turn. Instead, the port tries again at each step.
     is_blocked: bool,
 }
 
@@ -98,7 +105,10 @@ pub(in crate::sim) struct Port {
     has_events: Arc<AtomicBool>,
     connections: BTreeMap<u64, Connection>,
     watches: Watches,
+    /// The notifications and responses that did not fit into the budget of a turn.
     backlog: Backlog,
+    /// The queue of connections whose next request is a listing of children. Only a few listings
+    /// may be in flight at a time.
     listings: Listings,
     /// The requests of this turn for the gateway, each with the number of its connection.
     asks: Vec<(u64, GatewayRequest)>,
@@ -173,6 +183,7 @@ impl Streams {
 
     /// Returns the time of the next arrival or tick.
     pub(in crate::sim) fn next_at(&self, machines: &[Machine]) -> Option<Duration> {
+        // A port shares its member's thread, so it runs only when that is neither busy nor paused.
         let free_at =
             |machine: &Machine| Some(machine.process()?.working_until().max(machine.paused_until));
         let streams = self.open.values().flat_map(|stream| {
@@ -243,6 +254,7 @@ impl Cluster {
         let stream = Stream {
             buffers,
             server,
+            // TCP's handshake takes one round trip.
             phase: Phase::Dialing(self.now + 2 * (latency + HOP)),
             requests: pipe(),
             responses: pipe(),
@@ -263,17 +275,22 @@ impl Cluster {
         match stream.phase {
             Phase::Dialing(_) | Phase::Closed if buffers.is_dropped.get() => return false,
             Phase::Dialing(due) if due <= now => match life {
+                // The handshake needs both directions.
                 _ if !(passes_back && self.network.passes((buffers.client, stream.server))) => {
                     stream.phase = Phase::Dialing(now + RETRANSMISSION);
                 }
                 Some(life) => stream.phase = Phase::Accepted(life),
+                // No process listens, so the kernel refuses the connection.
                 None => stream.close(now, Duration::ZERO),
             },
+            // The process that has accepted the connection has ended.
             Phase::Accepted(accepted) if life != Some(accepted) => {
                 stream.close(now, stream.delay(&self.network, rng));
             }
             _ => {}
         }
+        // The client's kernel sends the pending bytes, and then the close if the socket was
+        // dropped.
         if matches!(stream.phase, Phase::Accepted(_)) && !stream.has_client_closed {
             let unsent = buffers.unsent.take();
             stream.has_client_closed = buffers.is_dropped.get();
@@ -293,6 +310,8 @@ impl Cluster {
         true
     }
 
+    /// Gives the port on the machine at position `at` a turn, if it has work and its thread is
+    /// free.
     fn turn_port(&mut self, at: usize, streams: &mut Streams) {
         let now = self.now;
         let machine = &mut self.machines[at];
@@ -321,6 +340,7 @@ impl Cluster {
         if self.has_costs {
             process.charge(now, Spent::now().since(before));
         }
+        // The port may have sent asks, for which the host needs a turn.
         process.notice_input(now);
     }
 }
@@ -332,6 +352,7 @@ impl Port {
             has_events: Arc::default(),
             connections: BTreeMap::new(),
             watches: Watches::default(),
+            // As in the listener, the backlog may take half of the memory for connections.
             backlog: Backlog::new(ListenerOptions::default().held_bytes_max / 2),
             listings: Listings::default(),
             asks: Vec::new(),
@@ -361,6 +382,7 @@ impl Port {
             self.read(number, turn);
             self.write(number, turn);
         }
+        // Listings do not start when they are read, but here, in the order of their queue.
         while let Some(number) = self.listings.next(|number| self.connections.get(&number)) {
             let connection = self.connections.get_mut(&number).expect("it was just found");
             connection.start_listing(&mut self.watches, turn.shown);
@@ -372,6 +394,7 @@ impl Port {
         }
     }
 
+    /// Opens a gateway if there is none, and lets the connections check their timeouts.
     fn tick(&mut self, client: &Client, shown: Duration) {
         self.next_tick = shown + TICK;
         self.gateway.get_or_insert_with(|| {
@@ -389,11 +412,13 @@ impl Port {
         let Self { connections, watches, backlog, .. } = self;
         for event in events {
             match event {
+                // A response for one connection, which may have closed since its ask.
                 GatewayEvent::Guest(number, answer) => {
                     if !connections.contains_key(&number) {
                         continue;
                     }
                     let stream = &turn.streams.open[&number];
+                    // The client's close is still on its way, so the server cannot know of it.
                     let is_late =
                         stream.has_client_closed && !stream.has_ended(turn.now, turn.network);
                     if is_late && matches!(answer, GatewayAnswer::Session(Ok(_))) {
@@ -405,6 +430,8 @@ impl Port {
                 GatewayEvent::Gone(_) => self.gateway = None,
             }
         }
+        // The closure tells whether the turn has time left. A simulated turn has no limit in real
+        // time.
         backlog.catch_up(connections, watches, turn.shown, || true);
         if !backlog.is_empty() {
             self.has_events.store(true, Ordering::Relaxed);
@@ -451,6 +478,7 @@ impl Port {
             connection.sent(bytes, &mut self.watches, turn.shown);
         }
         stream.is_blocked = !(connection.wants_input() && connection.output().is_empty());
+        // Without a gateway, the port cannot serve any connection.
         let is_over = connection.is_over() || self.gateway.is_none();
         if is_over {
             connection.abort();

@@ -3,6 +3,10 @@
 //!
 //! The first machines are the founders, and the others are learners. A learner *parks* another
 //! learner: it knows its address, but does not dial it.
+//!
+//! Machines are given by their positions. `Run::new` takes the number of founders, the number of
+//! all machines, the conditions and a seed, and `Conditions::IDEAL` has no latency. A cluster
+//! is *at rest* if it has no faults and no changes of its membership.
 
 use std::{ops::Range, time::Duration};
 
@@ -10,7 +14,8 @@ use super::{Conditions, run::Run};
 use crate::{service::Service, sim::runner::Runner as _};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Longer than a probe interval, and than an instance remembers a contact.
+/// The time in which instances come to rest. It is longer than the slowest probe interval (10 s),
+/// and than an instance remembers a peer that has probed it (15 s).
 const SETTLING: Duration = Duration::from_secs(17);
 
 /// Starts the first `running` of `machines` instances together, and lets them come to rest. The
@@ -21,6 +26,7 @@ fn at_rest(founders: usize, running: usize, machines: usize) -> Result<Run, Stri
         run.shut_down(at);
     }
     run.wait_until_ready(0..running)?;
+    // Unlike `run_for`, this runs the cluster without the writes of the scenarios' checks.
     run.world.cluster.run_script_for(SETTLING)?;
     Ok(run)
 }
@@ -42,7 +48,7 @@ fn probes_among(run: &Run, machines: Range<usize>) -> usize {
 #[ignore = "slow"]
 fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
     let mut run = Run::new(3, 3, Conditions::IDEAL, 0);
-    // The progress checks of the scenarios would write.
+    // Wait for the bootstrap. `run_for` would also run the scenarios' checks, which write.
     run.world.cluster.run_script_for(10 * SECOND)?;
     let service = Service::new(run.world.client(0)?);
     let mut ready = service.ready();
@@ -52,10 +58,12 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
         cluster.run_script_for(time).unwrap();
         cluster.machines.iter().map(|machine| machine.disk.syncs()).sum::<u64>() - before
     };
-    // The leader records the time twice a second, and each of the three members syncs that.
+    // While the service's session is open, the leader logs the time twice a second, and each of the
+    // three members syncs that. One of the 20 entries may fall outside the 10 s.
     assert!(syncs_during(10 * SECOND) >= 3 * 19, "an open session needs the clock");
     assert_eq!(ready.try_take(), Some(Ok(())));
-    // The members compare their states once more, up to 10 s after the session has been closed.
+    // The service closes its unused session within two of its checks, which are 15 s apart. The
+    // members then compare their states once more, up to 10 s later.
     syncs_during(33 * SECOND);
     assert_eq!(syncs_during(30 * SECOND), 0);
     Ok(())
@@ -68,12 +76,14 @@ fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Resu
     // Three voters dial each other, and each of four learners has both directions with each voter.
     assert_eq!(connections(&run), 6 + 6 * 4);
     let before = probes_among(&run, 3..7);
+    // A fifth learner joins. The wait after that is longer than the slowest probe interval.
     run.start(7..8);
     run.wait_until_ready(0..8)?;
     run.world.run_for(11 * SECOND)?;
     assert_eq!(connections(&run), 6 + 6 * 5);
 
-    // The peers that a learner reports as connected, which include the parked ones.
+    // The number of peers that the first learner reports as connected. That includes the parked
+    // ones, so it is all seven at first.
     let reachable = |run: &Run| {
         run.world.status(3).unwrap().peers.values().filter(|peer| peer.connected).count()
     };
@@ -82,6 +92,7 @@ fn learners_neither_dial_nor_probe_each_other_in_a_join_or_an_election() -> Resu
     run.world.run_for(3 * SECOND)?;
     assert_eq!(reachable(&run), 6, "a learner reports another one that is down");
 
+    // The remaining voters elect another leader.
     run.shut_down(run.world.leader().unwrap());
     run.world.run_for(3 * SECOND)?;
     run.write(3, "/under-the-next-leader")?;
@@ -95,7 +106,8 @@ fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
     let mut run = at_rest(1, 3, 3)?;
     // Each of the two learners has both directions with the only voter.
     assert_eq!(connections(&run), 4);
-    // Machine 1 misses the write, and then asks for the rescue.
+    // A starved machine receives only heartbeats, so machine 1 misses the write. It then asks for a
+    // rescue that declares the voter lost, and must find that machine 2 is ahead of it.
     run.world.starve(1);
     run.write(2, "/acknowledged")?;
     run.shut_down(0);
@@ -110,6 +122,8 @@ fn a_rescue_finds_the_learner_with_the_longer_log() -> Result<(), String> {
 fn a_learner_does_not_take_a_copy_for_a_learner_that_it_has_parked() -> Result<(), String> {
     let mut run = at_rest(1, 3, 4)?;
     assert_eq!(connections(&run), 4);
+    // Machine 3 gets a copy of the disk of learner 1. `is_duplicate` exempts the copy from the
+    // simulator's checks of votes and logs.
     let original = run.world.status(1).unwrap().id;
     let image = run.world.cluster.machines[1].disk.image();
     run.world.cluster.machines[3].replace_disk(image);
@@ -123,8 +137,9 @@ fn a_learner_does_not_take_a_copy_for_a_learner_that_it_has_parked() -> Result<(
     assert!(reason.contains("is a copy"), "{reason}");
     run.shut_down(3);
 
-    // A learner that had pinned the copy would report it in its next greeting, and the leader
-    // would then reject the original as rolled back.
+    // Restart learner 2, so that it greets its peers again. If it had durably recorded the copy's
+    // boot, its greeting would report that, and the leader would reject the original as rolled
+    // back.
     run.shut_down(2);
     run.start(2..3);
     run.world.run_for(6 * SECOND)?;

@@ -21,11 +21,14 @@ pub(super) struct Checks {
     pub(super) voters: usize,
     /// The histories that have acknowledged a write, in order.
     histories: Vec<Lineage>,
-    /// The number of rescues and restores that an operator has requested.
+    /// The number of rescues and restores that an operator has requested. Each may start one
+    /// history after the first.
     pub(super) histories_allowed: usize,
+    /// The highest zxid of any acknowledged write, in any history.
     highest_zxid: Option<Zxid>,
     /// The writes that must survive, each with the time of its acknowledgement.
     acknowledged: Vec<(Path, Duration)>,
+    /// The writer of each machine, by the machine's position (`at`).
     writers: BTreeMap<usize, Writer>,
     /// Whether the machines have stopped writing.
     pub(super) is_quiet: bool,
@@ -35,6 +38,7 @@ pub(super) struct Checks {
 #[derive(Default)]
 struct Writer {
     next_at: Duration,
+    /// The number of writes so far, which makes their paths unique.
     count: u64,
     pending: Option<PendingWrite>,
 }
@@ -42,7 +46,7 @@ struct Writer {
 struct PendingWrite {
     path: Path,
     result: Completion<Written>,
-    /// The start number of the process that has made it.
+    /// The machine's count of process starts (`Machine::lives`) when the write was made.
     start: u64,
     /// The number of histories, and the highest acknowledged zxid, when the write was made.
     histories: usize,
@@ -66,7 +70,8 @@ impl Checks {
     ) -> Result<(), String> {
         let position = self.histories.iter().position(|known| *known == lineage);
         match position {
-            // A later history had already acknowledged a write when this one was made.
+            // A later history had already acknowledged a write when this write was made. A write
+            // that was made before then may still be acknowledged late.
             Some(position) if position + 1 < write.histories => {
                 return Err(format!("split brain: {lineage} accepts writes after its successor"));
             }
@@ -76,6 +81,8 @@ impl Checks {
             Some(_) => {}
             None => self.histories.push(lineage),
         }
+        // Zxids are the fencing tokens. Concurrent writes may be acknowledged in any order, so only
+        // those that were acknowledged before this one was made must have lower zxids.
         if let Some(highest) = write.highest_zxid.filter(|highest| *highest >= zxid) {
             return Err(format!("tokens repeat: {zxid} was issued after {highest}"));
         }
@@ -104,7 +111,8 @@ impl World {
         }
     }
 
-    /// A dead voter is removed before its replacement is promoted, and only one at a time.
+    /// Checks that no leader lacks more than one of the expected voters. One may be missing,
+    /// because a dead voter is removed before its replacement is promoted.
     fn check_voter_count(&self) -> Result<(), String> {
         let nodes = self.cluster.machines.iter().filter_map(|machine| machine.node());
         let counts = nodes.filter(|node| node.is_leader()).map(|node| node.voters().count());
@@ -114,7 +122,8 @@ impl World {
         }
     }
 
-    /// Writes through every machine, and checks that one history at a time acknowledges.
+    /// Checks the result of the write through machine `at`, if it has one, and starts the next
+    /// write when that is due.
     fn check_writes(&mut self, at: usize) -> Result<(), String> {
         let machine = &self.cluster.machines[at];
         let checks = &mut self.checks;

@@ -1,7 +1,14 @@
 //! The small deployments of `Member` instances (docs/design/testing.md, "Deployments").
 //!
-//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
-//! plays a case. `run` takes the number of founders and the number of all machines.
+//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
+//! set of cases that share those steps. Each struct describes the cases of one family, and
+//! `families` pairs it with the procedure that plays a case. `run` takes the number of founders and
+//! the number of all machines, which are given by their positions (`at`), with the founders first.
+//!
+//! A procedure returns `Ok(None)` if no second cluster has started. It returns `Ok(Some(cause))` if
+//! one has, and docs/split-brain.md (the *manual*) lists that cause, which *excuses* it.
+//! The *listening period* is the time for which empty founders listen for an existing cluster
+//! before they bootstrap.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
@@ -30,7 +37,7 @@ enum Seeds {
 /// The founders that each instance lists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Names {
-    /// The first so many machines, by their own names.
+    /// This number of machines, starting with the first, each by its own name.
     Separate(usize),
     /// One name with the addresses of all machines.
     Shared,
@@ -47,6 +54,7 @@ struct Disaster {
     /// The fate of each machine: those of the founders, and then those of the learners.
     fates: Vec<Fate>,
     seeds: Seeds,
+    /// Whether the instances that start after the disaster are forbidden to bootstrap.
     never_found: bool,
     order: Order,
 }
@@ -68,10 +76,11 @@ struct NewFounders {
     seeds: Seeds,
 }
 
-/// An event for each founder of a cluster, after a time that shifts it against the probes.
+/// A case of a family in which the same happens to each founder, such as the loss of its disk.
 #[derive(Debug)]
 struct Phased {
     founders: usize,
+    /// A delay that varies the timing of that event relative to the instances' periodic probes.
     phase: Duration,
 }
 
@@ -79,7 +88,8 @@ struct Phased {
 #[derive(Debug)]
 struct Copies {
     founders: usize,
-    /// The number of instances that are copied, of the founders and one learner.
+    /// The number of instances that are copied. The founders come first, and then the cluster's
+    /// only learner.
     copies: usize,
     /// Whether the copies list themselves as the founders.
     have_own_list: bool,
@@ -100,6 +110,7 @@ pub(super) fn families() -> Vec<Family> {
     let all_seeds = [Seeds::None, Seeds::List, Seeds::Name, Seeds::SlowName];
     let new_founders =
         (1..=3).flat_map(|founders| all_seeds.map(|seeds| NewFounders { founders, seeds }));
+    // Five delays, `step` apart, for each number of founders in `sizes`.
     let phased = |sizes: &[usize], step: Duration| -> Vec<Phased> {
         let phases = |&founders| (0..5).map(move |at| Phased { founders, phase: step * at });
         sizes.iter().flat_map(phases).collect()
@@ -117,6 +128,7 @@ pub(super) fn families() -> Vec<Family> {
             copies.extend(have_own_list.then(|| case(founders, true)));
         }
     }
+    // The number of founders, and whether the instance that returns is one of them.
     let restores = [(1, false), (3, false), (3, true)];
     let restores = restores.into_iter().flat_map(|(founders, is_founder)| {
         [false, true].map(|is_first| Restore { founders, is_founder, is_first })
@@ -199,6 +211,8 @@ pub(super) fn run<T: std::fmt::Debug>(
     // Each case has its own seed, which stays the same when other cases are added.
     let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
     let mut run = Run::new(founders, machines, Conditions::IDEAL, seed.into());
+    // A change of a name takes effect at once. The background writes and the check of the number of
+    // voters are turned off, because the procedures make their own checks.
     run.world.cluster.names.dns_ttl = Duration::ZERO;
     run.world.checks.is_quiet = true;
     run.world.checks.voters = 0;
@@ -224,6 +238,7 @@ fn lose_disks(run: &mut Run, case: &Disaster) -> Outcome {
         (true, Some(cause)) => return Ok(Some(cause)),
         (true, None) => return Err("a second cluster has started".to_owned()),
         (false, Some(_)) => return Err("founders that know of no cluster do not start".to_owned()),
+        // The empty instances wait, and may name any cause.
         (false, None) => run.world.check_waits("")?,
     }
     run.start(0..machines);
@@ -261,6 +276,7 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
         (lineages.len() > 1 || (0..machines).all(|at| world.is_ready(at)) && lineages.len() == 1)
             .then_some(())
     })?;
+    // No instance has the address of another, so each founds its own cluster.
     let is_unnamed = names == Names::Own && seeds == Seeds::None;
     // An instance that runs alone for long enough is a correct sole founder.
     let is_correct = matches!(names, Names::Separate(_)) || machines == 1 || pause == LISTENED;
@@ -327,6 +343,7 @@ fn copy(run: &mut Run, case: &Copies) -> Outcome {
         run.start(copies.clone());
         return run.wait_until_ready(copies).map(|()| Some(Listed::OriginalIsDown));
     }
+    // The originals get ahead of their copies.
     run.write(0, "/after-the-copy")?;
     run.start(copies.clone());
     let is_disturbed = run.world.run_until(LISTENED, |world| {
@@ -355,7 +372,8 @@ fn replace(run: &mut Run, case: &Phased) -> Outcome {
     run.heal("all founders vote").map(|_| None)
 }
 
-/// Restores a backup under the same name. One instance of the old cluster then returns.
+/// Restores a backup on machine 0, under the same cluster name. One instance of the old cluster,
+/// the *survivor*, then returns with its disk. It must neither serve nor disturb the new cluster.
 fn restore(run: &mut Run, case: &Restore) -> Outcome {
     let machines = case.founders + 1;
     run.bootstrap(machines)?;
@@ -371,6 +389,7 @@ fn restore(run: &mut Run, case: &Restore) -> Outcome {
     }
     if case.is_first {
         run.start(survivor..survivor + 1);
+        // Machine 0 stays down, because the backup is restored on it next.
         others.clone().skip(1).for_each(|at| run.start(at..at + 1));
         run.world.run_for(2 * SECOND)?;
     }
@@ -415,7 +434,8 @@ impl Run {
         let with = |wanted| (0..fates.len()).filter(move |at| fates[*at] == wanted);
         with(Fate::Down).for_each(|at| self.shut_down(at));
         with(Fate::Empty).for_each(|at| self.empty(at));
-        // The last probes of the stopped processes would reach their successors.
+        // Let the last probes of the stopped processes arrive first. They would otherwise tell the
+        // new, empty processes about the old cluster.
         self.world.run_for(SECOND / 4)?;
         let now = self.world.cluster.now;
         let pause = if order == Order::Staggered { 2 * SECOND } else { Duration::ZERO };
@@ -434,7 +454,8 @@ impl Run {
         self.watch(last_start + LISTENED, old)
     }
 
-    /// Runs for `time`, or until an instance serves a cluster that is not `old`. Returns which.
+    /// Runs for `time`, or until an instance serves a cluster that is not `old`. Returns whether
+    /// one does.
     fn watch(&mut self, time: Duration, old: Lineage) -> Result<bool, String> {
         let is_split = |world: &mut World| world.served().any(|new| new != old).then_some(());
         Ok(self.world.run_until(time, is_split)?.is_some())
@@ -489,8 +510,8 @@ impl World {
         lineages.filter(|lineage| *lineage != Lineage::NONE)
     }
 
-    /// Checks that each running instance without a node names a cause that contains `expected`, and
-    /// outlasts the listening period.
+    /// Checks that each running instance without a node names a cause that contains `expected`. The
+    /// listening period does not count as a cause, because it ends by itself.
     fn check_waits(&self, expected: &str) -> Result<(), String> {
         for (at, machine) in self.cluster.machines.iter().enumerate() {
             let cause = self.waiting(at).unwrap_or_default();
@@ -507,6 +528,6 @@ impl World {
 const FOUNDER_NAME: &str = "founders:7001";
 const SEED_NAME: &str = "seeds:7001";
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
-/// A cluster that is going to start has done so by then.
+/// The longest listening period (5 s), plus the time for an election. A cluster that is going to
+/// start has done so by then.
 pub(super) const LISTENED: Duration = Duration::from_secs(8);

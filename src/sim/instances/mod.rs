@@ -46,11 +46,13 @@ pub(super) fn families() -> Vec<super::deployments::Family> {
 /// A cluster of instances, with the checks of the scenarios. Machines are given by their positions.
 struct World {
     cluster: Cluster,
+    /// The round trips, the disks and the background activity of the run.
     conditions: Conditions,
     /// The number of permanent machines. Those of temporary learners follow them.
     size: usize,
     checks: Checks,
     progress: Progress,
+    /// The application of each process, which uses the recipes while `recipes` is set.
     applications: Applications,
     /// The state of the check of the recipes, while that runs.
     recipes: Option<Recipes>,
@@ -61,7 +63,7 @@ impl World {
     fn new(founders: usize, size: usize, conditions: Conditions, seed: u64) -> Self {
         let applications = Applications::default();
         let shared = applications.clone();
-        // The scenarios decide when learners come.
+        // Temporary learners come only once a scenario calls `admit_learners`.
         let mut steady = conditions;
         steady.learner_interval = None;
         let builder = steady
@@ -74,8 +76,11 @@ impl World {
         for _ in founders..size {
             cluster.join();
         }
+        // Rescues and restores start new lineages, so the built-in checks must compare only the
+        // members of the same lineage.
         cluster.histories.may_be_several = true;
-        // The applications are idle for most of a run, and are also polled whenever they have news.
+        // Polling once a second is enough. The applications are idle for most of a run, and are
+        // also polled whenever a turn has delivered a result to one of their handles.
         cluster.poll_interval = 50 * POLL_INTERVAL;
         cluster.set_load(conditions.load);
         let mut checks = Checks::default();
@@ -84,7 +89,8 @@ impl World {
         Self { cluster, conditions, size, checks, progress, applications, recipes: None }
     }
 
-    /// Runs until the calls in flight have completed, and all members have their entries.
+    /// Runs for long enough that the calls in flight complete, and all members get their entries.
+    /// `call_time` is the bound for one call.
     fn settle(&mut self) -> Result<(), String> {
         self.run_for(Duration::from_secs(1) + self.call_time())
     }
@@ -108,7 +114,7 @@ impl World {
         self.cluster.network.isolated.insert(self.cluster.machines[at].id);
     }
 
-    /// Lets a machine receive heartbeats, but no large frames.
+    /// Lets a machine receive heartbeats, but no large frames, so that it falls behind the log.
     fn starve(&mut self, at: usize) {
         self.cluster.network.lagging = Some((self.cluster.machines[at].id, SMALL_FRAME_BYTES));
     }
@@ -148,6 +154,7 @@ impl World {
     fn is_healthy(&self) -> bool {
         let machines = &self.cluster.machines[..self.size];
         let founders = machines.iter().filter(|machine| machine.settings().is_founder());
+        // `accepted_id` is the id of the member that a machine's instance currently runs.
         let founders: BTreeSet<NodeId> = founders.filter_map(Machine::accepted_id).collect();
         let is_complete = |status: Status| {
             let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| id);
@@ -165,7 +172,8 @@ impl World {
 }
 
 impl Runner for World {
-    /// Longer than a DNS cache and a remembered founder address together.
+    /// Longer than a DNS answer is cached (up to 30 s), plus the 60 s for which a restarted
+    /// instance assumes that it still has its founder address.
     const TIMEOUT: Duration = Duration::from_secs(150);
 
     fn cluster(&self) -> &Cluster {

@@ -5,6 +5,13 @@
 //!
 //! *Production* is the cluster on the first machines. *Staging* is a second deployment with the
 //! same cluster name, on the machines that follow.
+//!
+//! Each struct describes the cases of one family of tests, and `families` pairs it with the
+//! procedure that plays a case. `run` takes the number of founders and the number of all machines,
+//! which are given by their positions. A procedure returns `Ok(None)` if its checks hold.
+//!
+//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
+//! `is_duplicate` exempts a copy from the simulator's checks of votes and logs.
 
 use std::{ops::Range, time::Duration};
 
@@ -24,7 +31,8 @@ struct Reuse {
     /// The number of founders in each environment.
     founders: usize,
     former_owner: Owner,
-    /// Whether both list the same names, which each resolves to its own machines.
+    /// Whether both environments list the same DNS names of founders, which each resolves to its
+    /// own machines.
     has_same_names: bool,
 }
 
@@ -58,9 +66,11 @@ enum Lookups {
 /// A copy takes over the name of a founder that is down. The original then starts again.
 #[derive(Debug)]
 struct Return {
-    /// The number of times that the original starts, which sets its boot counter.
+    /// The number of times that the original starts again. After one start, its store has counted
+    /// as many boots as the copy, and after two it has counted more.
     starts: usize,
-    /// Whether the name still leads to the original for the original.
+    /// Whether the original still resolves its name to itself, as from a DNS cache. All others
+    /// resolve it to the copy.
     is_cached: bool,
 }
 
@@ -76,6 +86,7 @@ pub(super) fn families() -> Vec<Family> {
         let case = |has_same_names| Reuse { founders, former_owner, has_same_names };
         reuses.extend([true, false].map(case));
     }
+    // The number of founders, and the number of them that are copied.
     let copies = [(1, 1), (3, 1), (3, 2), (3, 3)].into_iter().flat_map(|(founders, copies)| {
         [Lookups::Late, Lookups::Own].map(|lookups| Copies { founders, copies, lookups })
     });
@@ -95,6 +106,7 @@ pub(super) fn families() -> Vec<Family> {
 /// Checks that production is undisturbed, and that staging waits and names the cause.
 fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
     let founders = case.founders;
+    // Production has its founders and one learner. Staging has the same number of founders.
     let learner = founders;
     let staging = learner + 1..learner + 1 + founders;
     let production = run.bootstrap(learner + 1)?;
@@ -105,6 +117,7 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
         run.wait("the learner has left", |_| controller.lock().has_left())?;
     }
     run.shut_down(owner);
+    // The owner gets an unused IP address, and staging's first machine gets its old one.
     let cluster = &mut run.world.cluster;
     let unused = cluster.names.unused_ip();
     let ip = std::mem::replace(&mut cluster.machines[owner].settings_mut().ip, unused);
@@ -132,6 +145,8 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
         if run.world.status(at).is_some_and(|status| status.lineage == production) {
             return Err(format!("machine {at} of staging has joined production"));
         }
+        // Only the machine with the reused address hears from production. The other founders of
+        // staging learn from it that a cluster exists.
         let is_called = at == staging.start;
         run.world
             .check_wait(at, if is_called { "has contacted this" } else { "existing cluster" })?;
@@ -157,11 +172,13 @@ fn copy(run: &mut Run, case: &Copies) -> Outcome {
     run.start(copies.clone());
     run.watch_production(0..originals, 3 * SECOND)?;
     if case.lookups == Lookups::Late {
+        // This undoes `resolve`, so the copies now find their originals.
         run.world.cluster.names.views.clear();
     }
     run.watch_production(0..originals, 2 * LISTENED)?;
     for at in copies {
-        // Copies of a majority can form a quorum of their own.
+        // Only copies of a minority must find out that they are copies. Those of a majority can
+        // form a quorum of their own.
         if case.copies * 2 <= case.founders {
             run.world.check_wait(at, "is a copy")?;
         }
@@ -176,6 +193,7 @@ fn come_back(run: &mut Run, case: &Return) -> Outcome {
     run.shut_down(0);
     let image = run.world.cluster.machines[0].disk.image();
     run.world.cluster.machines[3].replace_disk(image);
+    // The name of machine 0 leads to machine 3, for all machines or for all but machine 0.
     run.world.resolve(usize::from(case.is_cached)..4, 0, Some(3));
     run.start(3..4);
     run.wait_until_ready(1..4)?;
@@ -220,7 +238,8 @@ impl Run {
 }
 
 impl World {
-    /// Makes the name of the machine `named` lead to `target` for the machines `viewers`.
+    /// Makes the name of the machine `named` lead to the machine `target` for the machines
+    /// `viewers`. If `target` is `None`, their lookups fail.
     fn resolve(&mut self, viewers: Range<usize>, named: usize, target: Option<usize>) {
         let name = &self.cluster.machines[named].settings().name;
         for viewer in viewers {

@@ -2,8 +2,14 @@
 //!
 //! Each begins with a healthy cluster. The caller then ends all faults, starts the machines that
 //! are down, and checks that the cluster recovers with its data. A scenario raises
-//! `histories_allowed` for each new history that it may start, and sets `voters` to 0 where it lets
-//! the number of voters drop.
+//! `histories_allowed` for each new history (lineage) that it may start, and sets `voters` to 0
+//! where it lets the number of voters drop.
+//!
+//! Machines are given by their positions: first the founders, then the learners, up to `size`.
+//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
+//! `shut_down`, it stays down. `starve` lets it receive only heartbeats, so that it lags.
+//! `call_time` is the bound for one write, `settle` runs until the writes in flight have reached
+//! all members, and `recovery_time` is the bound for an election.
 
 use std::{collections::BTreeSet, path::Path as FilePath, time::Duration};
 
@@ -36,10 +42,12 @@ impl Run {
             self.world.starve(faulty);
         }
         self.write(leader, "/before")?;
+        // Let the leader notice that the voter is down or lags.
         self.world.run_for(Duration::from_secs(3))?;
         let healthy = self.world.cluster.machines[healthy]
             .accepted_id()
             .ok_or("the healthy voter is down")?;
+        // A removal may delay other calls, so it suspends the check that they complete in time.
         self.world.disturb();
         let mut removal = self.world.client(leader)?.remove(healthy);
         if self.wait("the removal returns", |_| removal.try_take())?.is_ok() {
@@ -61,9 +69,11 @@ impl Run {
         let old_lock = self.lock(holder)?;
         self.world.settle()?;
 
-        // A write that only the lost disks have may disappear.
+        // A write that was acknowledged after this time may be only on the lost disks, and so may
+        // disappear.
         let safe_until = self.world.cluster.now - self.world.call_time();
         lost.iter().for_each(|at| self.wipe(*at));
+        // In half of the runs, the lost machines stay down instead of restarting empty.
         if self.rng.below(2) == 0 {
             lost.iter().for_each(|at| self.shut_down(*at));
         }
@@ -96,7 +106,8 @@ impl Run {
             return Err("the rescued cluster has started while an old lock is held".into());
         }
 
-        // An operator who has missed the result declares the rescuer's old store lost, too.
+        // An operator who has missed the result tries again on each other survivor, and declares
+        // all other members lost, including the rescuer. That must not start a further history.
         let names = members.keys().map(ToString::to_string).collect::<BTreeSet<_>>();
         for at in survivors.iter().filter(|at| **at != rescuer) {
             let own = self.world.cluster.machines[*at].accepted_id().map(|id| id.to_string());
@@ -104,14 +115,16 @@ impl Run {
             outcomes.push((*at, self.request_rescue(*at, &others)?));
         }
         if survivors.len() > 1 {
-            // A survivor that has set its store aside must wait for the new cluster, even after
-            // a restart.
+            // The other survivors give up their old stores to join the rescued cluster, and have no
+            // node meanwhile. They must wait for that cluster, even if they restart and cannot
+            // reach it.
             self.wait("a survivor sets its store aside", |world| {
                 survivors.iter().find(|at| world.cluster.machines[**at].node().is_none())
             })?;
             self.world.isolate(rescuer);
             (0..self.world.size).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
-            // Longer than the founders listen, so that a wrong bootstrap would show.
+            // Empty founders listen for an existing cluster for at most 5 s before they bootstrap,
+            // so a wrong bootstrap would show in this time.
             self.world.run_for(Duration::from_secs(12))?;
         }
         Ok(())
@@ -123,6 +136,7 @@ impl Run {
         let rescuer = self.world.founders();
         let returning = self.any_founder();
         self.world.settle()?;
+        // The learner may lack the writes that are acknowledged after this time.
         let safe_until = self.world.cluster.now - self.world.call_time();
         let members = self.world.status(rescuer).ok_or("the learner is down")?.members;
         let all_except = |run: &Self, at: usize| -> BTreeSet<String> {
@@ -158,11 +172,14 @@ impl Run {
         self.wait("the founder sets its store aside", |world| {
             world.cluster.machines[returning].node().is_none().then_some(())
         })?;
+        // All founders are about to be without data. They must not bootstrap, although they restart
+        // and cannot reach the rescued cluster.
         self.world.isolate(rescuer);
-        // The node stops before its store is moved.
+        // The founder's node has stopped, but its store is moved only after that.
         self.world.settle()?;
         (0..self.world.founders())
             .for_each(|at| self.world.cluster.machines[at].kill(self.world.cluster.now));
+        // Long enough for empty founders to listen for a cluster, bootstrap and elect a leader.
         self.world.run_for(Duration::from_secs(8) + self.world.recovery_time())
     }
 
@@ -185,6 +202,7 @@ impl Run {
             return Err("a working cluster was rescued".into());
         }
 
+        // `quorate rescue` passes its request in the file `RESCUE`, which lists the lost members.
         let request = Vec::from_iter(names).join(" ");
         let file = self.world.cluster.machines[0].disk.create(&FilePath::new(DIR).join("RESCUE"));
         file.and_then(|file| file.write_at(request.as_bytes(), 0))
@@ -193,10 +211,13 @@ impl Run {
         self.world.run_for(Duration::from_secs(3))?;
         (0..machines).for_each(|at| self.shut_down(at));
         self.world.cluster.machines[0].start_at(self.world.cluster.now);
+        // Long enough for a rescue to finish its probes and to serve, if one did start.
         self.world.run_for(Duration::from_secs(15))
     }
 
-    /// Restores a backup on every founder, as one would with etcd, and then corrects that.
+    /// Restores a backup on every founder, as one would with etcd. That starts several clusters, of
+    /// which none has a majority, so none may serve. The operator then empties all machines but the
+    /// first, whose cluster is the one new history.
     pub(super) fn restore_on_every_founder(&mut self) -> Result<(), String> {
         let (backup, taken_at) = self.take_backup()?;
         self.lose_everything(taken_at);
@@ -215,7 +236,8 @@ impl Run {
         Ok(())
     }
 
-    /// Restores a backup on one broken member, while the others keep running.
+    /// Restores a backup on one founder, while the others keep running. The restored cluster must
+    /// not serve. In the end, that founder gets an empty disk and rejoins.
     pub(super) fn restore_beside_a_working_cluster(&mut self) -> Result<(), String> {
         let (backup, _) = self.take_backup()?;
         let at = self.any_founder();
@@ -279,7 +301,8 @@ impl Run {
             .map_err(|error| error.to_string())
     }
 
-    /// Takes a lock whose lease is longer than the configured session TTL.
+    /// Takes a lock in a session of 20 s. That is longer than the instances' own TTL of 4 s, so a
+    /// rescue that waited only for the latter would start while the lock is held.
     fn lock(&mut self, at: usize) -> Result<LockGuard, String> {
         let mut session = self.world.client(at)?.open_session(Duration::from_secs(20));
         let session = self.wait("a session opens", |_| session.try_take())?;

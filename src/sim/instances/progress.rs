@@ -3,6 +3,9 @@
 //! While a quorum is healthy, a read or write on a healthy, ready instance must complete within
 //! [`World::call_time`], and the instance must stay ready. A fault that begins or ends on any
 //! permanent machine suspends the check for [`World::recovery_time`]. Temporary learners never do.
+//!
+//! Machines are given by their positions (`at`). The first `World::size` are permanent, and the
+//! others are temporary learners that come and go.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +24,9 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The state of each permanent machine, and the time at which that last changed.
+    /// The state of each permanent machine at the last check.
     states: Vec<MachineState>,
+    /// The time of the last change of `states`, or of another event that suspends the check.
     disturbed_at: Duration,
     /// The call in flight on each machine, with its start time.
     calls: BTreeMap<usize, (Call, Duration)>,
@@ -39,7 +43,9 @@ pub(super) struct Progress {
 /// The facts about a machine whose change counts as the beginning or the end of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct MachineState {
+    /// The number of times that its process has started.
     starts: u64,
+    /// The id of the member that it runs, if any.
     id: Option<NodeId>,
     /// Whether it runs a member's node, and no fault affects it.
     is_healthy: bool,
@@ -71,8 +77,9 @@ impl Call {
 impl World {
     /// Returns the time within which a call completes on an undisturbed cluster.
     ///
-    /// A write takes two round trips. The leader, a follower and the caller's member each write its
-    /// entry, and may first have to finish another write, which can include a new segment.
+    /// A write takes two of the three round trips that this allows. The leader, a follower and the
+    /// caller's member each write its entry. Each of them may first have to finish another write,
+    /// which can include a new segment, so each is allowed three syncs.
     pub(super) fn call_time(&self) -> Duration {
         self.conditions.round_trip_max() * 3
             + self.conditions.commit_latency * 9
@@ -112,6 +119,7 @@ impl World {
 
     fn state(&self, at: usize) -> MachineState {
         let machine = &self.cluster.machines[at];
+        // A node `belongs` once it is a member of a bootstrapped cluster.
         let is_running = machine.paused_until <= self.cluster.now
             && machine.node().is_some_and(|node| node.belongs());
         let is_impaired = self.cluster.network.impairs(machine.id)
@@ -125,7 +133,9 @@ impl World {
         }
     }
 
-    /// Returns whether the leader is going to give up its vote, which takes an election.
+    /// Returns whether the leader is going to give up its vote, which takes an election. That is
+    /// the case if it is leaving, or if it is not a founder, because the votes move back to the
+    /// founders.
     fn may_hand_over(&self) -> bool {
         let Some(leader) = self.leader().map(|at| &self.cluster.machines[at]) else { return false };
         !leader.settings().is_founder()
@@ -142,7 +152,8 @@ impl World {
                     continue;
                 }
                 None => format!("has not completed within {limit:?}"),
-                // The response of the state machine counts, whatever it is.
+                // An `OpError` is a response of the state machine, so it counts as a completion.
+                // Any other error is a failure.
                 Some(Err(error)) if error.op().is_none() => format!("has failed: {error}"),
                 Some(_) => {
                     self.progress.completed += 1;

@@ -2,6 +2,11 @@
 //!
 //! Each begins with a healthy cluster. The founders are on the first machines, so the first learner
 //! is at the position `founders()`.
+//!
+//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
+//! `shut_down`, it stays down until `start_at`. `settle` runs until the writes in flight have
+//! reached all members. `call_time` is the bound for one write, and `recovery_time` that for an
+//! election.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,10 +18,12 @@ impl Run {
     /// when the instance returns.
     pub(super) fn return_to_a_new_leader(&mut self) -> Result<(), String> {
         let founder = self.any_founder();
-        // With three founders, the quorum needs all others while the disk is replaced.
+        // With three founders, the quorum needs both others while the disk is replaced, so the
+        // absent instance must be a learner.
         let absent =
             if self.world.founders() > 3 { self.any_but(founder) } else { self.world.founders() };
         self.shut_down(absent);
+        // Temporary learners come and go meanwhile, so that the membership changes further.
         self.world.admit_learners();
         self.replace_disk(founder)?;
         self.let_lead(founder)?;
@@ -56,6 +63,7 @@ impl Run {
     /// A voter misses the step from three founders to five. When it returns, the two that it knows
     /// are down, and the two that it does not know need its vote.
     pub(super) fn return_as_the_deciding_vote(&mut self) -> Result<(), String> {
+        // The scenario needs exactly three founders, so another one runs in its place.
         if self.world.founders() != 3 {
             return self.return_to_a_new_leader();
         }
@@ -63,6 +71,7 @@ impl Run {
             .iter()
             .map(|machine| machine.settings().name.clone())
             .collect();
+        // The learners 3 and 4 return as founders with empty disks, and so with new ids.
         self.shut_down(3);
         self.shut_down(4);
         self.world
@@ -92,8 +101,10 @@ impl Run {
     pub(super) fn return_without_catching_up(&mut self) -> Result<(), String> {
         let at = self.any();
         self.shut_down(at);
+        // The machine may have been the leader.
         self.world.run_for(self.world.recovery_time())?;
         self.write((at + 1) % self.world.size, "/missed")?;
+        // A starved machine receives only small frames, and the write is larger.
         self.world.starve(at);
         self.world.cluster.machines[at].start_at(self.world.cluster.now);
         let ready = self.world.run_until(RETURN_TIME, |world| world.is_ready(at).then_some(()))?;
@@ -115,6 +126,8 @@ impl Run {
     fn let_lead(&mut self, at: usize) -> Result<(), String> {
         let id = self.world.cluster.machines[at].accepted_id().ok_or("the founder is down")?;
         for _ in 0..TRANSFERS_MAX {
+            // A transfer may delay other calls, so it suspends the check that they complete in
+            // time.
             self.world.disturb();
             drop(self.world.client(at)?.transfer_leader(id));
             self.world.settle()?;

@@ -1,5 +1,10 @@
 //! One run: a bootstrap under faults, a series of common faults, one scenario, and in half of
 //! the runs one disturbance of the recipes.
+//!
+//! A *common fault* is one that the cluster must repair without an operator. A *scenario* is a
+//! scripted sequence from `scenarios.rs`. Throughout the run, `World` writes through every machine,
+//! and its *progress check* times calls whenever no recent fault excuses a delay. The first
+//! `World::size` machines are permanent, and temporary learners follow them.
 
 use std::{path::Path as FilePath, time::Duration};
 
@@ -62,6 +67,7 @@ impl InstancesReport {
 pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
     // The second argument only selects a random stream, as in `Run::new`.
     let mut rng = Rng::stream(seed, 6 << 32);
+    // Half of the seeds have three founders. Up to three permanent learners are added.
     let founders = [3, 1, 3, 5][seed as usize % 4];
     let machines = founders + rng.below(4) as usize;
     Run::new(founders, machines, Conditions::draw(seed), seed).execute(|run| {
@@ -74,7 +80,7 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
         // A temporary learner could be given a vote in some scenarios, and then disappear.
         run.world.cluster.dismiss_learners();
         run.any_scenario()?;
-        // The applications take about as long as all the rest.
+        // Only half of the runs have this part, because it takes about as long as all the rest.
         if run.rng.below(2) == 0 {
             run.any_recipe_scenario()?;
         }
@@ -111,6 +117,7 @@ impl Run {
     /// must survive.
     fn check_recovery(&mut self) -> Result<(), String> {
         self.heal("the cluster recovers in the end")?;
+        // Stop the background writes, and let those in flight reach all members.
         self.world.checks.is_quiet = true;
         self.world.settle()?;
         for at in 0..self.world.size {
@@ -163,6 +170,8 @@ impl Run {
             0 | 1 if may_lose_disk => self.wipe(at),
             2 if may_lose_disk => {
                 self.crash(at);
+                // One bit of its data flips. `has_lost_data` lets the simulator's checks accept
+                // that the member goes back to an earlier term or index.
                 self.world.cluster.machines[at].disk.rot(FilePath::new(DIR), &mut self.rng);
                 self.world.cluster.machines[at].has_lost_data = true;
                 self.report.damaged += 1;
@@ -178,7 +187,8 @@ impl Run {
             _ => self.world.cluster.machines[at].paused_until = self.world.cluster.now + time,
         }
         self.report.faults += 1;
-        // Some faults last long enough for the progress check to resume during them.
+        // A quarter of the faults outlast `recovery_time`, for which a fault suspends the progress
+        // check, so that the check also runs during faults.
         self.world.run_for(if self.rng.below(4) == 0 {
             time + self.world.recovery_time()
         } else {
@@ -235,11 +245,13 @@ impl Run {
         world.heal_network();
         for machine in &mut world.cluster.machines[..world.size] {
             machine.paused_until = since;
+            // Every machine that is down starts within a second.
             if let State::Down(starts_at) = &mut machine.state {
                 *starts_at = (since + Duration::from_secs(1)).min(*starts_at);
             }
         }
-        // A member that was removed while it was down looks healthy until it hears of that.
+        // A member that was removed while it was down looks healthy until it hears of that, so the
+        // cluster must stay healthy for a while.
         let mut unhealthy_at = since;
         let stable_for = Duration::from_secs(1) + world.call_time();
         self.wait(expectation, |world| {
@@ -259,8 +271,8 @@ impl Run {
         self.world.wait(expectation, done)
     }
 
-    /// Creates a znode through machine `at`. It is too large for a starved machine to receive
-    /// (`World::starve`).
+    /// Creates a znode through machine `at`. Its value is too large to reach a machine that
+    /// receives only small frames (`World::starve`).
     pub(super) fn write(&mut self, at: usize, path: &str) -> Result<(), String> {
         let client = self.world.client(at)?;
         let path = Path::new(path).map_err(|error| error.to_string())?;
@@ -269,8 +281,10 @@ impl Run {
             let mut write =
                 client.create(&path, vec![0; SMALL_FRAME_BYTES], CreateMode::Persistent);
             match self.wait("a write returns", |_| write.try_take())? {
-                // A member that has just joined may install a snapshot meanwhile.
+                // A member that has just joined may install a snapshot meanwhile, which leaves the
+                // outcome unknown.
                 Err(error) if error.outcome_unknown() && retries < 2 => retries += 1,
+                // An earlier attempt has taken effect.
                 Err(error) if matches!(error.op(), Some(OpError::NodeExists { .. })) => {
                     return Ok(());
                 }

@@ -4,6 +4,11 @@
 //! the cluster recovers with its data. Many scenarios therefore only do the damage. Machines are
 //! given by their positions, with the founders first. A *stand-in* is a learner that votes in place
 //! of a founder that has left.
+//!
+//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
+//! `shut_down`, it stays down. `any` returns a random machine, and `accepted_id` the id of the
+//! member on a machine. `heal` ends all faults, and waits until all instances are ready and exactly
+//! the founders vote. `report` only collects statistics.
 
 use std::{collections::BTreeSet, mem, path::Path, time::Duration};
 
@@ -70,7 +75,8 @@ scenarios! {
     ask_to_stop_without_a_spare_voter: 3, 0;
 }
 
-/// Runs one scenario on the smallest cluster that it applies to, first at the greatest distances.
+/// Runs one scenario on the smallest cluster that it applies to, with the longest supported
+/// latencies. With the full length of the tests, also runs it under seven random conditions.
 #[cfg(test)]
 fn check(
     name: &str,
@@ -98,7 +104,8 @@ impl Run {
             |scenario: &&Scenario| founders >= scenario.founders && learners >= scenario.learners;
         let applicable: Vec<&Scenario> = SCENARIOS.iter().filter(applies).collect();
         let scenario = self.rng.pick(&applicable).ok_or("no scenario applies")?;
-        // Scenarios decide for themselves which DNS answers are stale.
+        // Scenarios decide for themselves which DNS answers are stale. If an earlier fault has
+        // moved an instance to another address, wait until the caches have expired.
         self.world.run_for(self.world.cluster.names.dns_ttl * u32::from(self.report.moved > 0))?;
         self.heal("DNS caches have expired")?;
         let result =
@@ -109,6 +116,7 @@ impl Run {
     /// The founders leave, so that their votes move to learners, and return with empty disks.
     fn replace_all_founders(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
+        // Each founder that leaves needs a learner to take its vote.
         let leaving = founders.min(self.world.size - founders);
         for at in 0..leaving {
             let controller =
@@ -145,6 +153,8 @@ impl Run {
         let at = self.any_founder();
         let old = self.world.cluster.machines[at].accepted_id();
         self.wipe(at);
+        // The second fault comes either after the removal of the old voter, or only after the
+        // promotion of the new one.
         let waits_for_vote = self.rng.below(2) == 0;
         let leader = self.wait("the dead voter is replaced", |world| {
             let leader = world.leader()?;
@@ -184,6 +194,7 @@ impl Run {
         if is_brief {
             self.world.cluster.machines[founder].start_at(self.world.cluster.now);
         }
+        // Longer than the leader takes to move a vote to the instance at a founder's address.
         self.world.run_for(Duration::from_secs(20))?;
         let leader = self.wait("there is a leader", |world| world.status(world.leader()?))?;
         if is_brief && !id.and_then(|id| leader.members.get(&id)).is_some_and(|member| member.voter)
@@ -243,6 +254,7 @@ impl Run {
         self.world.settle()?;
         self.crash(at);
         self.world.cluster.machines[at].replace_disk(copy);
+        // This tells the simulator's checks that the member may be rejected as rolled back.
         self.world.cluster.machines[at].destroyed = true;
         self.report.damaged += 1;
         Ok(())
@@ -253,6 +265,7 @@ impl Run {
         let at = self.any();
         self.world.cluster.names.cannot_dial = Some(at);
         self.world.run_for(Duration::from_secs(12))?;
+        // `waiting` has a reason exactly if the instance is not ready.
         self.world.waiting(at).map(drop).ok_or("a member that cannot dial is ready".into())
     }
 
@@ -302,6 +315,7 @@ impl Run {
 
     /// The list of founders grows from one to three, and the first one then loses its disk.
     fn grow_to_three_founders(&mut self) -> Result<(), String> {
+        // The scenario needs a sole founder, so another one runs in its place.
         if self.world.founders() > 1 {
             return self.replace_all_founders();
         }
@@ -315,8 +329,11 @@ impl Run {
             self.world.run_for(Duration::from_secs(2))?;
         }
         self.heal("three members vote")?;
+        // From here on, the check of the number of voters expects three.
         self.world.checks.voters = 3;
         if self.rng.below(2) == 0 {
+            // The former sole founder must not bootstrap again, even if it reaches no other
+            // instance.
             self.world.isolate(0);
         }
         self.wipe(0);

@@ -2,6 +2,9 @@
 //!
 //! The permission is the znode `reserved::STOPPING`, which one voter at a time holds. That voter
 //! releases it once it is ready after its restart. Otherwise it expires after 60 s.
+//!
+//! Machines are given by their positions (`at`), with the founders, which are the voters, first.
+//! After `crash`, a machine restarts by itself. After `shut_down`, it stays down.
 
 use std::{
     pin::pin,
@@ -41,6 +44,7 @@ impl Run {
     pub(super) fn ask_to_stop_without_a_spare_voter(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         let first = self.any_founder();
+        // As many voters fail as the quorum allows, so that it needs `first`.
         for offset in 1..=founders / 2 {
             let at = (first + offset) % founders;
             if self.rng.below(2) == 0 {
@@ -73,6 +77,6 @@ impl Run {
     }
 }
 
-/// The time in which a restarted voter must release its permission: a read and a write on the
-/// longest links and the slowest disks.
+/// The time in which a restarted voter must release its permission. It allows for a read and a
+/// write on the longest links and the slowest disks, and is far below the expiry of 60 s.
 const RELEASE_MAX: Duration = Duration::from_secs(10);

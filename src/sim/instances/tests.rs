@@ -1,4 +1,8 @@
 //! Properties of instances that depend on time, and that the random runs do not check.
+//!
+//! `Run::new` takes the number of founders, the number of all machines, the conditions and a seed.
+//! `Conditions::IDEAL` has no latency. Machines are given by their positions (`at`). `heal` waits
+//! until all instances are ready, and `wait` calls its closure after each step of 20 ms.
 
 use std::time::Duration;
 
@@ -28,7 +32,7 @@ fn a_burst_of_writes_leaves_the_instances_ready() {
             }
             if world.cluster.now < end {
                 let write = |client: &Client| client.set(&Path::root(), "", None);
-                // Nine writes through each instance in each step of 20 ms: 1,350 in a second.
+                // 27 writes in each step are nine for each instance, and 1,350 per second in all.
                 writes.extend(clients.iter().cycle().take(27).map(write));
             }
             let applied = |at| world.status(at).map(|status| status.applied);
@@ -49,6 +53,7 @@ fn a_voter_may_stop_as_soon_as_it_is_ready_after_the_bootstrap() {
     for at in 0..3 {
         let mut run = Run::new(3, 3, Conditions::IDEAL, at as u64);
         run.wait("it is ready", |world| world.is_ready(at).then_some(())).expect("a bootstrap");
+        // The outer result is that of the simulation, and the inner one the decision.
         assert_eq!(run.may_stop(at), Ok(Ok(())), "machine {at}");
     }
 }

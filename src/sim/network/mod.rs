@@ -65,6 +65,7 @@ impl Conditions {
             FaultKind::Loss => self.loss_ppm = 0,
             FaultKind::Duplication => self.duplication_ppm = 0,
             FaultKind::Reordering => self.reordering_ppm = 0,
+            // The remaining kind is `Delay`.
             _ => {
                 let Self { delay, distribution, .. } = Self::GOOD;
                 self.delay = delay;
@@ -99,7 +100,8 @@ pub(super) struct Network {
     pub(super) recording: Option<Vec<((NodeId, NodeId), Payload)>>,
     /// The time until which each link is stalled.
     clogged: BTreeMap<(NodeId, NodeId), Duration>,
-    /// The time until which a frame that a fault has delayed holds up its link.
+    /// The arrival time of each link's last frame that a `Delay` fault has affected. The link does
+    /// not count as clear before then, even if the fault has ended.
     delayed: BTreeMap<(NodeId, NodeId), Duration>,
     /// The arrival time of each link's last frame, which keeps later frames in order.
     last: BTreeMap<(NodeId, NodeId), Duration>,
@@ -155,6 +157,7 @@ impl Network {
         if runs {
             self.silent.remove(&node);
         }
+        // Frames that wait for a link are lost with their connection, but datagrams are not.
         if self.datagrams.is_none() {
             self.links.clear_queues(node);
         }
@@ -171,7 +174,7 @@ impl Network {
     }
 
     /// Tells the receiver of a link that the connection of `sender` has closed, after the frames in
-    /// flight.
+    /// flight. `sender` is the name that the transport has for the member.
     pub(super) fn notify_closed(&mut self, now: Duration, link: (NodeId, NodeId), sender: NodeId) {
         if self.datagrams.is_some() {
             return;
@@ -197,6 +200,7 @@ impl Network {
         if self.is_cut(link) || self.lagging.is_some_and(is_too_large) {
             return;
         }
+        // Only a connection can report that it has closed, or that a frame is arriving in parts.
         let sender = match payload {
             Payload::Frame { sender, .. } if route != Route::Datagram => Some(sender),
             _ => None,
@@ -211,6 +215,8 @@ impl Network {
             Route::Connection => (now, self.connections.carries(now, link)),
             #[cfg(feature = "tcp")]
             Route::Dialed(established_at) => (now.max(established_at), Some(0)),
+            // The frame travels back on the receiver's own connection, so it waits for no other
+            // frame.
             #[cfg(feature = "tcp")]
             Route::Returned(leaves_at) => {
                 let at = leaves_at + self.latency(link) + DELAY_MIN;
@@ -218,12 +224,15 @@ impl Network {
             }
             Route::Datagram => (now, Some(0)),
         };
-        // `greeting` is the number of one-way trips that a handshake adds before this frame.
+        // `greeting` is the number of one-way trips that a handshake adds before this frame. It is
+        // `None` if there is no connection, and the frame is lost.
         let Some(greeting) = greeting else { return };
         let is_duplicated = self.rng.chance(self.conditions.duplication_ppm);
+        // A full queue drops the frame.
         let Some(transmitted) = self.links.transmit(start, link, payload.len()) else { return };
         let latency = self.latency(link);
         let earliest = transmitted.end + latency;
+        // Each trip of the handshake and the frame itself also take `DELAY_MIN`.
         let ready = earliest + greeting * latency + (1 + greeting) * DELAY_MIN;
         if let Some(sender) = sender {
             self.report_parts(transmitted.start + latency..earliest, link, sender);
@@ -257,6 +266,7 @@ impl Network {
     fn report_parts(&mut self, arriving: Range<Duration>, link: (NodeId, NodeId), sender: NodeId) {
         let mut earliest = arriving.start + PARTIAL_FRAME_INTERVAL;
         while earliest < arriving.end {
+            // A part cannot arrive during a stall, or before the previous frame.
             let held_until = self.clogged.get(&link).max(self.last.get(&link));
             let at = held_until.map_or(earliest, |until| earliest.max(*until));
             self.push(earliest..at, link, Route::Connection, Payload::Partial { sender });
@@ -284,7 +294,8 @@ impl Network {
         if jitter.is_zero() { at } else { at + self.rng.between(Duration::ZERO, jitter) }
     }
 
-    /// Puts a payload in flight. `arrival` ranges from its earliest to its actual arrival.
+    /// Puts a payload in flight. It arrives at `arrival.end`. `arrival.start` is the earliest time
+    /// without faults, to which `heal` may bring it forward.
     fn push(
         &mut self,
         arrival: Range<Duration>,

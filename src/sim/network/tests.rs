@@ -12,6 +12,7 @@ const LINK: (NodeId, NodeId) = (NodeId::new(1).unwrap(), NodeId::new(2).unwrap()
 /// Returns a network on which both ends of `LINK` run.
 fn network() -> Network {
     let mut network = Network::new(Rng::new(1), Links::new());
+    // `true` is the start of a process, and `false` would be its end.
     network.restarted(Duration::ZERO, LINK.0, true);
     network.restarted(Duration::ZERO, LINK.1, true);
     network
@@ -28,7 +29,8 @@ fn arrivals(network: &mut Network) -> Vec<Payload> {
     std::iter::from_fn(|| network.arrived(LONG)).map(|packet| packet.payload).collect()
 }
 
-/// Otherwise the keep-alive of a dead owner could arrive, and prolong its session, after the heal.
+/// A stalled (clogged) frame must arrive at the moment of the heal. Otherwise the keep-alive of a
+/// dead owner could arrive much later, and prolong its session beyond the bound that is checked.
 #[test]
 fn what_was_held_up_arrives_when_the_network_is_healed() {
     let mut network = network();
@@ -46,9 +48,11 @@ fn a_line_that_a_fault_has_cut_is_not_mended_by_hand() {
         send(network, 1);
         network.arrived(LONG).is_some()
     };
+    // `cut` and `mend` are the start and the end of a scheduled fault.
     network.cut(&[LINK]);
     network.mend_by_hand(LINK);
     assert!(!arrives(&mut network), "nobody has cut it by hand");
+    // Two manual cuts count as one, so that a single `mend_by_hand` undoes them below.
     network.cut_by_hand(LINK);
     network.cut_by_hand(LINK);
     network.mend(&[LINK]);
@@ -59,10 +63,12 @@ fn a_line_that_a_fault_has_cut_is_not_mended_by_hand() {
 
 #[test]
 fn only_a_connection_reports_the_parts_of_a_slow_frame() {
+    // The transport (`None` is connections), and the number of parts that it reports.
     for (datagrams, parts) in [(None, 9), (Some(Datagrams::default()), 0)] {
         let mut network = network();
         network.datagrams = datagrams;
-        // The frame takes 1 s, so a part is reported at 100, 200 and so on up to 900 ms.
+        // At 8,000 bits per second, the frame takes 1 s. A part is reported every 100 ms, up to
+        // 900 ms.
         network.links.bandwidth = NonZeroU64::new(8_000);
         send(&mut network, 1_000);
         let arrived = arrivals(&mut network);
@@ -77,13 +83,14 @@ fn a_full_queue_drops_datagrams() {
     network.datagrams = Some(Datagrams::default());
     network.links.bandwidth = NonZeroU64::new(8_000);
     network.links.queue = Duration::from_millis(250);
-    // Each datagram takes 100 ms, so the fourth would wait for 300 ms.
+    // At 8,000 bits per second, each datagram takes 100 ms, so the fourth would wait for 300 ms.
     (0..10).for_each(|_| send(&mut network, 100));
     assert_eq!(arrivals(&mut network).len(), 3);
 }
 
 #[test]
 fn only_a_datagram_outlives_the_process_of_its_receiver() {
+    // The transport (`None` is connections), and the number of frames that arrive.
     for (datagrams, count) in [(None, 0), (Some(Datagrams::default()), 1)] {
         let mut network = network();
         network.datagrams = datagrams;

@@ -4,6 +4,12 @@
 //! bandwidth and queue. A frame above the transport's size limit travels in *pieces*, and the
 //! receiver requests the lost ones again. Several tests count the bytes that are sent, to show that
 //! retransmissions stay bounded, or have ended. The later tests cover restores on such links.
+//!
+//! `Network::new` takes the round trip in milliseconds and the bandwidth in Mbit/s. `loss_ppm` is
+//! the share of datagrams that are lost, in parts per million, and `jitter` is a random delay by
+//! which datagrams overtake each other. A test first writes an empty value, so that its session is
+//! open before the measurement. A limit of 100,000 bytes in 5 s means that a link is quiet: it
+//! allows for heartbeats and a small write, but not for retransmissions of the large values.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -46,6 +52,7 @@ impl Network {
             uses_files: false,
         };
         let mut world = World::new(0, conditions);
+        // The tests make their own writes, and count the bytes in a recording of all datagrams.
         world.workload.is_paused = true;
         world.cluster.network.links.bandwidth = NonZeroU64::new(megabits * 1_000_000);
         world.cluster.network.recording = Some(Vec::new());
@@ -102,6 +109,7 @@ impl Network {
         self.0.servers_mut()[at].lose_disk();
     }
 
+    /// Cuts one server off from all others. `None` ends that.
     fn isolate(&mut self, at: Option<usize>) {
         self.0.isolate(at.map(number));
     }
@@ -132,6 +140,8 @@ impl Network {
         self.wait(|_| call.try_take()).unwrap()
     }
 
+    /// Asks for the permission to stop, which one voter at a time holds. Returns whether it was
+    /// granted.
     fn may_stop(&mut self, at: usize) -> bool {
         self.0.may_stop(at).unwrap().is_ok()
     }
@@ -184,6 +194,7 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
         network.datagrams().loss_ppm = 10_000;
         network.datagrams().jitter = SECOND / 1_000;
         let mut writes = Vec::new();
+        // Twenty writes of 20 kB per second, for 10 s.
         for _ in 0..200 {
             writes.push(service.put("/value", vec![7; 20_000]));
             network.run_for(SECOND / 20);
@@ -232,6 +243,7 @@ fn a_large_write_passes_a_queue_that_is_long_but_shorter_than_the_write() {
 #[test]
 #[ignore = "slow"]
 fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
+    // A queue that never drops a piece, and one that holds about 1 MB, a little more than a value.
     for (megabits, queue) in [(3, 1_000 * SECOND), (4, 2 * SECOND)] {
         let network = Network::new(80, megabits).with_queue(queue);
         let mut network = started_with_limit(network, 64 << 10);
@@ -251,6 +263,7 @@ fn large_pieces_that_are_slow_on_a_narrow_link_are_not_sent_again() {
 #[test]
 #[ignore = "slow"]
 fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
+    // The queue holds 125 kB, which is less than one piece, so it drops the pieces that follow.
     let network = Network::new(340, 100).with_queue(SECOND / 100);
     let mut network = started_with_limit(network, 256 << 10);
     let leader = network.settle();
@@ -261,6 +274,8 @@ fn large_pieces_that_a_short_queue_drops_are_requested_at_once() {
     assert!(network.now() - begun < 3 * SECOND, "{:?}", network.now() - begun);
 }
 
+/// A *repair* is the retransmission of lost pieces. The large write must get through, so that the
+/// link is quiet in the end.
 #[test]
 #[ignore = "slow"]
 fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
@@ -287,6 +302,7 @@ fn a_short_tick_does_not_shorten_the_time_for_a_repair() {
 #[test]
 #[ignore = "slow"]
 fn reordered_messages_are_not_sent_again() {
+    // On so fast a link, the messages leave so close together that a jitter of 1 ms reorders them.
     let mut network = started(Network::new(250, 30_000));
     let follower = (network.settle() + 1) % 3;
     let service = Service::new(network.host(follower).client());
@@ -318,11 +334,13 @@ fn a_member_catches_up_under_load_through_a_short_queue() {
     network.take_sent();
     load(&mut network, 15);
     assert!(network.is_ready_voter(away));
-    // It needs the 9 MB of both loads.
+    // The member needs the 9 MB of both loads, so this allows fewer than three copies of them.
     let bytes_to = network.take_bytes();
     assert!(bytes_to[away] < 25_000_000, "{bytes_to:?}");
 }
 
+/// A follower *holds* an append that follows a gap, until the earlier one arrives. If it processed
+/// such an append long after the leader's death, it would postpone its election.
 #[test]
 #[ignore = "slow"]
 fn the_held_appends_of_a_dead_leader_do_not_restart_the_election_timeout() {
@@ -359,8 +377,9 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
     network.start(follower, founder("orders", follower)).unwrap();
     network.settle();
     network.wait(|network| network.host(follower).probes().health().ready.ok());
-    // The restarted server releases its old permission. That request is cut off until it has timed
-    // out, and is delivered only after the server has a new permission.
+    // Now that it is ready, the restarted server releases its old permission. That request is cut
+    // off for longer than its timeout of 10 s, and is delivered only after the server has a new
+    // permission.
     network.isolate(Some(follower));
     network.take_sent();
     network.run_for(12 * SECOND);
@@ -373,6 +392,7 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
         network.host(to.as_u64() as usize - 1).step(from, bytes);
     }
     network.run_for(SECOND);
+    // The follower must still hold its new permission.
     assert!(!network.may_stop(leader));
 }
 
@@ -386,6 +406,8 @@ fn after_loss_of_all_disks(round_trip_ms: u64) -> (Network, Config) {
     (network, config.build().unwrap())
 }
 
+/// The backup stays in the first server's configuration. Neither an empty disk nor a restart may
+/// make it go back to the backup, which lacks `/new`.
 #[test]
 #[ignore = "slow"]
 fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
@@ -405,7 +427,8 @@ fn a_server_that_still_has_the_backup_heals_instead_of_restoring_it_again() {
     }
 }
 
-/// Otherwise the first server could lose its disk, and serve the backup again with the late one.
+/// If two servers were enough, the first could lose its disk, restore the backup again, and form a
+/// second majority with the server that starts late.
 #[test]
 #[ignore = "slow"]
 fn a_restored_cluster_waits_for_all_servers() {
@@ -457,8 +480,9 @@ fn an_empty_server_joins_only_one_of_two_restored_clusters() {
     network.settle();
 }
 
-/// The first wipe heals, because the other voters reach server 1. After the second, it is cut off
-/// and founds a second cluster, so it must stop as soon as it meets the first.
+/// After the first loss of its disk, the founder rejoins, because the other voters reach it. After
+/// the second loss, it is cut off and founds a second cluster. It must stop as soon as it meets the
+/// first cluster, and must refuse to start again.
 #[test]
 #[ignore = "slow"]
 fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again() {
@@ -485,6 +509,7 @@ fn a_healed_sole_founder_that_has_founded_a_second_cluster_does_not_start_again(
     network.wait(|network| network.host(0).node().status().check_ready().ok());
     network.isolate(None);
     let ended = network.0.run_for(30 * SECOND).unwrap_err();
+    // The simulator reports a member that stops as a violation of its check `ending`.
     assert!(ended.starts_with("ending: member 1"), "{ended}");
     let error = network.start(0, sole_founder).unwrap_err();
     assert!(error.contains("second cluster"), "{error}");

@@ -1,8 +1,17 @@
 //! The small deployments of self-healing hosts (docs/design/testing.md, "Deployments").
 //!
-//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
-//! plays a case. Servers are given by their positions, with the founders first. A configuration
-//! *lists* the servers that it expects to vote (`configured_members`).
+//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
+//! set of cases that share those steps. Each struct describes the cases of one family, and
+//! `families` pairs it with the procedure that plays a case. Servers are given by their positions
+//! (`at`), with the founders first. The server at a position has the number `at + 1`.
+//!
+//! `World::layout` is the configuration with which servers start from then on. A
+//! configuration *lists* the numbers of the servers that it expects to vote (`configured_members`).
+//!
+//! A procedure returns `Ok(None)` if no second cluster has started. It returns `Ok(Some(cause))` if
+//! one has, and docs/split-brain.md (the *manual*) lists that cause, which *excuses* it.
+//! The *listening period* is the time for which empty founders listen for an existing cluster
+//! before they bootstrap.
 
 use std::{ops::Range, time::Duration};
 
@@ -40,6 +49,7 @@ struct Disaster {
     is_current: bool,
     /// Whether the first founder has lost its disk before, and so has another id.
     was_healed: bool,
+    /// Whether the servers that start after the disaster are forbidden to bootstrap.
     never_found: bool,
     order: Order,
 }
@@ -61,7 +71,8 @@ struct Replacement {
     servers: usize,
     /// The server that is affected first.
     first: usize,
-    /// The time that shifts the start of an emptied server against the periodic probes.
+    /// A delay before an emptied server starts, which varies its timing relative to the periodic
+    /// probes of the others.
     phase: Duration,
     /// Whether the cluster has grown from one server, which is all that the configurations list.
     is_outdated: bool,
@@ -71,6 +82,7 @@ struct Replacement {
 /// replaced in turn.
 #[derive(Debug)]
 struct LateFounder {
+    /// The number of disks that are replaced before the fourth server starts.
     replacements: usize,
 }
 
@@ -92,7 +104,8 @@ struct Restore {
     was_restored: bool,
     /// The time from the restore to that return, or `None` if the server returns first.
     returns_after: Option<Duration>,
-    /// Whether it returns in place of the last server of the new cluster, until that is emptied.
+    /// Whether the server that returns is the last server of the new cluster, whose disk is emptied
+    /// only later. Otherwise it is not a part of the new cluster.
     is_in_place: bool,
 }
 
@@ -113,6 +126,7 @@ pub(in crate::sim) fn families() -> Vec<Family> {
             let case = move |phase| Replacement { servers, first, phase, is_outdated };
             (0..4).map(move |step| case(SECOND / 4 * step))
         };
+        // The number of servers, and the position of the server that is affected first.
         [(3, 0), (3, 1), (3, 2), (5, 0)].into_iter().flat_map(phases)
     };
     let all_replacements = replacements(false).chain(replacements(true));
@@ -158,6 +172,7 @@ fn disasters() -> Vec<Disaster> {
     for founders in 1..=3 {
         for later in 0..=5 - founders {
             let growths = [Growth::Voters, Growth::Learners, Growth::Successors];
+            // Without later servers, the three kinds of growth are the same.
             for &growth in &growths[..if later == 0 { 1 } else { 3 }] {
                 for first in Fate::combinations(founders) {
                     for rest in Fate::combinations(later) {
@@ -213,6 +228,7 @@ fn run<T>(servers: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) ->
         uses_files: false,
     };
     let mut world = World::new(0, conditions);
+    // The procedures need no background writes.
     world.workload.is_paused = true;
     procedure(&mut world, case).map_err(|why| format!("{why}\n{}", world.describe()))
 }
@@ -233,6 +249,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     let old = world.grow(founders, growth, case.was_healed)?;
     world.layout.never_found = case.never_found;
 
+    // The founders do not list their successors, and the successors list only themselves.
     let is_unnamed = growth == Growth::Successors && !is_current;
     let excuse = Fate::excuse(fates, founders).or(is_unnamed.then_some(Listed::NobodyIsNamed));
     let excuse = excuse.filter(|_| !case.never_found);
@@ -240,7 +257,8 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
     match (has_second_history, excuse) {
         (true, Some(cause)) => return Ok(Some(cause)),
         (true, None) => return Err("a second cluster has started".to_owned()),
-        // A leader still contacts the member that it has removed last.
+        // A second cluster need not start although neither side lists the other, because a leader
+        // still contacts the member that it has removed last.
         (false, None | Some(Listed::NobodyIsNamed)) => world.check_waits()?,
         (false, Some(_)) => return Err("founders that know of no cluster do not start".to_owned()),
     }
@@ -267,10 +285,12 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
 fn start(world: &mut World, case: &FirstStart) -> Outcome {
     let FirstStart { founders, servers, pause, lists_differ } = *case;
     if lists_differ {
+        // The layout still makes all servers founders, so this one gets a longer list than the
+        // others.
         world.start(founders)?;
     }
     world.layout.founders = founders as u64;
-    // The others are named, but start late.
+    // All remaining servers start in turn. Each configuration lists them all from the beginning.
     for at in 0..servers - usize::from(lists_differ) {
         world.start(at)?;
         world.run_for(pause)?;
@@ -278,6 +298,7 @@ fn start(world: &mut World, case: &FirstStart) -> Outcome {
     if !lists_differ {
         return world.wait_until_ready(0..founders).map(|()| None);
     }
+    // No cluster has this lineage, so any cluster that serves is found.
     if world.watch(LISTENED, Lineage::NONE)? {
         return Err("founders with different lists have started a cluster".to_owned());
     }
@@ -336,22 +357,25 @@ fn keep_learner(world: &mut World, case: &Unlisted) -> Outcome {
     if case.is_demoted {
         world.replace_disk(3)?;
         world.wait_until_ready(0..4)?;
+        // The server that is about to be demoted must not be the leader.
         world.complete(client(world)?.transfer_leader(world.cluster.machines[0].id))?;
         world.run_for(SECOND)?;
         let id = world.cluster.machines[3].status().ok_or("the server is down")?.id;
         world.complete(client(world)?.demote(id))?;
     } else {
+        // The three founders vote in the restored cluster, and the fourth server waits to be added.
         world.restore_all(world.backup(0), 3)?;
         world.complete(client(world)?.add_learner(learner))?;
     }
     world.run_for(SECOND)?;
     world.wait_until_ready(3..4)?;
     let health = world.cluster.machines[3].probes().ok_or("the server is down")?.health();
+    // The learner must warn that its configuration differs from the membership.
     if health.warnings.is_empty() { Err("it has no warning".to_owned()) } else { Ok(None) }
 }
 
 /// A server loses its disk twice. While it is a learner again and cut off, the messages of its
-/// previous id arrive once more.
+/// previous id arrive once more. They must not keep the server from becoming a voter again.
 fn replay(world: &mut World, case: &Replacement) -> Outcome {
     world.grow(case.servers, Growth::Voters, false)?;
     let at = case.first;
@@ -372,6 +396,7 @@ fn replay(world: &mut World, case: &Replacement) -> Outcome {
     }
     world.isolate(Some(number));
     world.run_for(SECOND)?;
+    // The copies arrive again and again, for 2 s.
     for _ in 0..10 {
         for message in &copies {
             let receiver = world.cluster.machines[message.to.as_u64() as usize - 1].host();
@@ -399,6 +424,8 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
         world.start(survivor)?;
         world.run_for(SECOND)?;
     }
+    // The returning server keeps the old configuration. In the new one, `never_found` keeps the
+    // empty founders from bootstrapping without the backup.
     let old_layout = world.layout.clone();
     world.layout.listed_by_founders = 1..=servers as u64;
     world.layout.never_found = true;
@@ -443,6 +470,7 @@ impl World {
     fn grow(&mut self, founders: usize, growth: Growth, heals: bool) -> Result<Lineage, String> {
         let servers = self.size;
         self.layout.founders = founders as u64;
+        // Only this first bootstrap skips the listening period.
         self.layout.found_at_once = true;
         self.start_all()?;
         self.layout.found_at_once = false;
@@ -471,6 +499,7 @@ impl World {
     /// Empties all servers, and restores `backup` on the first. Waits for the first `voters`.
     fn restore_all(&mut self, backup: Option<Vec<Bytes>>, voters: usize) -> Result<(), String> {
         self.servers_mut().iter_mut().for_each(Machine::lose_disk);
+        // Let the last messages of the old cluster arrive while no server runs.
         self.run_for(SECOND / 10)?;
         self.start_from(0, backup)?;
         (1..self.size).try_for_each(|at| self.start(at))?;
@@ -500,7 +529,8 @@ impl World {
         if order == Order::EmptyFirst {
             self.servers_mut().iter_mut().for_each(Machine::crash);
         }
-        // The last messages of the stopped processes would reach their successors.
+        // Let the last messages of the stopped processes arrive first. They would otherwise tell
+        // the new, empty processes about the old cluster.
         self.run_for(SECOND / 10)?;
         let mut is_split = false;
         for at in with(Fate::Empty) {
@@ -518,7 +548,8 @@ impl World {
         Ok(is_split || self.watch(LISTENED, old)?)
     }
 
-    /// Runs for `time`, or until a server serves a cluster that is not `old`. Returns which.
+    /// Runs for `time`, or until a server serves a cluster that is not `old`. Returns whether one
+    /// does.
     fn watch(&mut self, time: Duration, old: Lineage) -> Result<bool, String> {
         let found = self.run_until(time, |world| {
             let mut statuses = world.servers().iter().filter_map(Machine::status);
@@ -538,7 +569,8 @@ impl World {
         })
     }
 
-    /// Checks that each server without a cluster names a cause that outlasts the listening period.
+    /// Checks that each server without a cluster names the cause of its wait. The listening period
+    /// does not count as a cause, because it ends by itself.
     fn check_waits(&self) -> Result<(), String> {
         for server in self
             .servers()
@@ -560,6 +592,6 @@ impl World {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
-/// A cluster that is going to start has done so by then.
+/// The longest listening period (5 s), plus the time for an election. A cluster that is going to
+/// start has done so by then.
 const LISTENED: Duration = Duration::from_secs(8);

@@ -57,10 +57,14 @@ struct World {
 struct Layout {
     /// The servers up to this number are founders, and the others join.
     founders: u64,
-    /// The configured members of a founder, and of any other server.
+    /// The numbers of the servers that a founder's configuration lists as voters
+    /// (`configured_members`).
     listed_by_founders: RangeInclusive<u64>,
+    /// The same for a server that is not a founder.
     listed_by_others: RangeInclusive<u64>,
+    /// Whether empty founders bootstrap without first listening for an existing cluster.
     found_at_once: bool,
+    /// Whether empty founders are forbidden to bootstrap.
     never_found: bool,
 }
 
@@ -72,10 +76,12 @@ struct Conditions {
     delay: Duration,
     /// The longest random delay in addition, by which messages overtake each other.
     jitter: Duration,
+    /// The share of messages that are lost, in parts per million.
     loss_ppm: u32,
     /// The share of messages of which a copy arrives seconds later.
     duplicate_ppm: u32,
     message_bytes_max: usize,
+    /// The duration of a sync.
     commit_latency: Duration,
     /// Whether the servers use the write-ahead log instead of a `Store`.
     uses_files: bool,
@@ -95,10 +101,14 @@ impl World {
         let mut cluster = builder.build().expect("the configuration is valid");
         let datagrams = Datagrams { loss_ppm, jitter, late_copy_ppm: duplicate_ppm };
         cluster.network.datagrams = Some(datagrams);
+        // A restore starts a new lineage, so the built-in checks must compare only the members of
+        // the same lineage.
         cluster.histories.may_be_several = true;
+        // The machines have no applications to poll, because `step` runs the workload.
         cluster.poll_interval = 10 * POLL_INTERVAL;
         for server in &mut cluster.machines {
             server.setup = Setup::HealingHost { uses_store: !conditions.uses_files };
+            // Small segments make the log start new ones often.
             server.segment_bytes = 16 << 10;
             // The scenario starts each server itself.
             server.state = State::Down(Duration::MAX);
@@ -171,7 +181,8 @@ impl World {
         self.cluster
             .start(at)
             .map_err(|found| format!("a server does not start: {}", found.why))?;
-        // The probes observe the turns from their first use on.
+        // A host creates its health probes at the first call, and they observe its turns only from
+        // then on.
         self.cluster.machines[at].probes();
         Ok(())
     }
@@ -186,7 +197,7 @@ impl World {
         let statuses: Vec<Status> = self.servers().iter().filter_map(Machine::status).collect();
         let ids: BTreeSet<NodeId> = statuses.iter().map(|status| status.id).collect();
         let is_complete = |status: &Status| status.members.keys().eq(&ids) && voters(status) == ids;
-        // Every probe is called, as an orchestrator would.
+        // The health probe of every server is called, as an orchestrator would do.
         let ready = self.servers().iter().filter_map(Machine::probes).map(|probes| probes.health());
         let ready = ready.filter(|health| health.ready.is_ok() && health.warnings.is_empty());
         ready.count() == self.size && statuses.iter().all(is_complete)
@@ -216,10 +227,12 @@ impl Runner for World {
         self.cluster.run_script_for(POLL_INTERVAL.min(remaining))
     }
 
-    /// If a configuration does not list a server, only its old vote shows that it should vote. The
-    /// policy therefore promotes its new member before it removes the old one.
+    /// Exempts some servers from the check that no machine has two votes. If a configuration does
+    /// not list a server, only the vote of its old member shows that it should vote. The leader
+    /// therefore promotes the server's new member before it removes the old one.
     fn may_share_machine(&self, voter: NodeId) -> bool {
         let Layout { listed_by_founders, listed_by_others, .. } = &self.layout;
+        // `homes` has the machine of each member, and a machine's id is its server's number.
         let number = self.cluster.homes[&voter].as_u64();
         !listed_by_founders.contains(&number) || !listed_by_others.contains(&number)
     }

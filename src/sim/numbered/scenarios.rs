@@ -1,4 +1,10 @@
 //! The faults of one run. After each, the cluster must heal by itself and have lost no write.
+//!
+//! The machines are *servers*, which are self-healing hosts with fixed numbers, and one worker.
+//! Servers are given by their positions (`at`). The `workload` writes through all of them in the
+//! background, and `puts` counts the successful writes of the worker's session. The *listening
+//! period* is the time for which empty founders listen for an existing cluster before they
+//! bootstrap.
 
 use std::{
     pin::pin,
@@ -33,6 +39,8 @@ pub fn run_numbered(seed: u64) -> Result<u64, String> {
 impl Conditions {
     fn draw(rng: &mut Rng) -> Self {
         let mut millis = |choices: &[u64]| Duration::from_millis(rng.pick(choices).expect("some"));
+        // A value that is listed several times is that much more likely. Probabilities are in parts
+        // per million. The size limits are the smallest one allowed, one UDP packet, and none.
         Self {
             delay: millis(&[1, 1, 10, 40, 150]),
             jitter: millis(&[0, 1, 20]),
@@ -80,6 +88,7 @@ impl World {
         self.wait("all servers vote", |world| world.is_healthy().then_some(()))?;
         let puts = self.workload.puts;
         self.wait("the worker writes", |world| (world.workload.puts > puts).then_some(()))?;
+        // The data can be checked only once every server has applied all acknowledged writes.
         self.workload.is_paused = true;
         self.wait("the writes end", |world| world.workload.is_idle().then_some(()))?;
         let zxids = |world: &World| -> Vec<_> {
@@ -110,6 +119,7 @@ impl World {
                 0 => self.restart(at)?,
                 1 => self.restart(self.leader().unwrap_or(other))?,
                 2 => self.replace_disk(at)?,
+                // Only five servers keep a quorum without two disks.
                 3 if self.size >= 5 => self.replace_disk(other)?,
                 4 => {
                     self.servers_mut().iter_mut().for_each(Machine::crash);
@@ -140,7 +150,8 @@ impl World {
         let restarted = self.any_server();
         let has_restored =
             self.cluster.machines[restorer].status().is_some_and(|status| status.applied > 1);
-        // Until its first write, a restored server needs the backup again.
+        // Until its first write, a restored server needs the backup again, which `restart` does not
+        // pass. The last step, a restart of a random server, is therefore skipped before then.
         if has_restored { self.restart(restarted) } else { Ok(()) }
     }
 
@@ -194,6 +205,7 @@ impl World {
         self.start(at)
     }
 
+    /// Runs for a random time of up to `most`.
     fn run_up_to(&mut self, most: Duration) -> Result<(), String> {
         let time = self.rng.between(Duration::ZERO, most);
         self.run_for(time)

@@ -3,6 +3,11 @@
 //! Each test has three servers at the positions 0 to 2, whose numbers are 1 to 3. `settle` waits
 //! until all vote, and checks that no acknowledged write is lost. A *permission to stop* is granted
 //! to one voter at a time, and expires after 60 s. That voter releases it after its restart.
+//!
+//! A server is a self-healing host. Its machine's id is its number, while its member takes a new id
+//! after the loss of its disk. `crash` and `lose_disk` stop a server until `start`. `restart` and
+//! `replace_disk` do the same, but start it again. The outer result of `may_stop` is that of the
+//! simulation, and the inner one the decision.
 
 use std::time::Duration;
 
@@ -56,12 +61,13 @@ fn servers_heal_after_random_faults_and_a_seed_repeats() {
     let seeds = length::pick(4, 100);
     let run = |seed| run_numbered(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     let messages: Vec<u64> = (0..seeds).map(run).collect();
+    // A run returns its number of messages, which differs if the simulation is not deterministic.
     assert_eq!(run(0), messages[0]);
 }
 
-/// The restarted server's log has a comparison of states, to which it responds while it opens its
-/// store. The simulator fails the run if that response goes to the new id of server 3, instead of
-/// its number.
+/// The log of the restarted server has an entry that asks the members to compare their states. The
+/// server responds to that entry while it opens its store. The simulator fails the run if the
+/// response is addressed to the new member id of server 3, instead of its number.
 #[test]
 #[ignore = "slow"]
 fn a_restarted_server_addresses_its_first_messages_by_number() {
@@ -82,12 +88,14 @@ fn a_server_with_an_empty_disk_votes_again_under_a_new_id_and_keeps_its_handles(
         let mut ids = vec![world.cluster.machines[2].id];
         for _ in 0..2 {
             world.replace_disk(2).unwrap();
+            // A handle that is taken before the server has its new id must go on working.
             let write =
                 Service::new(world.cluster.machines[2].host().unwrap().client()).put("/early", "x");
             finish(&mut world, write).unwrap();
             world.settle().unwrap();
             let id = world.cluster.machines[2].status().unwrap().id;
             assert!(numbered::server(id) == 3 && !ids.contains(&id), "{id}");
+            // The host keeps the server's number as its own id.
             assert_eq!(world.cluster.machines[2].host().unwrap().id(), ids[0]);
             ids.push(id);
         }
@@ -110,6 +118,7 @@ fn servers_that_have_lost_a_majority_of_their_disks_wait_for_a_restore() {
     world.run_for(15 * SECOND).unwrap();
     assert_eq!(world.leader(), None);
     let health = world.cluster.machines[1].probes().unwrap().health();
+    // The empty server waits for a leader to add it, and an orchestrator must not restart it.
     assert!(matches!(
         health.check_ready(),
         Err(Unhealthy::Waiting { cause: Waiting::Admission, .. })
@@ -124,16 +133,19 @@ fn a_cluster_that_is_restored_on_one_server_is_rebuilt() {
     world.restore().unwrap();
     world.settle().unwrap();
     let status = world.cluster.machines[0].status().unwrap();
+    // The predecessor is the cluster of the backup. All servers vote under their first ids again.
     assert_eq!(status.predecessors.len(), 1);
     assert!(voters(&status).into_iter().eq(world.servers().iter().map(|server| server.id)));
 }
 
-/// A peer may have pinned an earlier boot, and would otherwise reject the store as rolled back.
+/// A greeting lists the earlier boots of its store. A peer may have recorded one of them, and would
+/// reject the store as rolled back if that boot were missing.
 #[test]
 #[ignore = "slow"]
 fn a_founder_that_joins_a_restored_cluster_remembers_its_earlier_boots() {
     let mut world = healthy(Conditions { delay: 150 * MILLISECOND, ..NEAR });
     let backup = world.lose_cluster();
+    // The second server boots twice as an empty founder, before the third restores the backup.
     world.start(1).unwrap();
     world.run_for(SECOND).unwrap();
     let first_boot = world.cluster.machines[1].status().unwrap().incarnation.boot;
@@ -163,6 +175,7 @@ fn a_removed_server_keeps_its_data_and_is_not_added_again() {
     let client = world.cluster.machines[world.leader().unwrap()].host().unwrap().client();
     let probes = world.cluster.machines[at].probes().unwrap();
     let _removal = client.remove(world.cluster.machines[at].id);
+    // The simulator reports a member that stops as an error of the run.
     let ended = world.run_for(10 * SECOND).unwrap_err();
     assert!(ended.contains("was removed"), "{ended}");
     assert!(matches!(probes.health().check_alive(), Err(Unhealthy::Stopped(_))));
@@ -188,6 +201,7 @@ fn a_promotion_waits_for_its_learner() {
     let refusal = finish(&mut world, client.promote_when_ready(id, SECOND)).unwrap_err();
     let Error::Request(RequestError::Membership(refusal)) = refusal else { panic!("{refusal}") };
     assert!(matches!(refusal, MembershipError::NotCaughtUp { .. }), "{refusal}");
+    // The request timeout is 10 s.
     let promotion = client.promote_when_ready(id, 60 * SECOND);
     world.run_for(12 * SECOND).unwrap();
     assert!(!promotion.is_done(), "it outlasts the request timeout");
@@ -250,9 +264,11 @@ fn a_server_that_is_being_healed_needs_the_permission_to_stop() {
 fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
     let mut world = World::new(0, NEAR);
     world.start_all().unwrap();
+    // Wait for the bootstrap without `settle`, which would call the health probes.
     world.run_for(6 * SECOND).unwrap();
     let at = follower(&world);
-    // The first ready probe sends the release, which is lost and repeated later.
+    // A ready server releases any permission that it may have from before its start. The isolation
+    // loses that release, so it is repeated after the new permission has been granted.
     world.isolate(Some(world.cluster.machines[at].id));
     assert_eq!(world.cluster.machines[at].probes().unwrap().health().ready, Ok(()));
     world.run_for(10 * MILLISECOND).unwrap();
@@ -292,6 +308,7 @@ fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
     let followed = finish(&mut world, service.follow("/large")).unwrap();
     for at in 0..3 {
         world.cluster.machines[at].crash();
+        // The value takes hundreds of datagrams.
         let value = vec![at as u8; 300_000];
         world.run_for(5 * SECOND).unwrap();
         finish(&mut world, service.put("/large", value.clone())).unwrap();
@@ -307,6 +324,7 @@ fn a_worker_keeps_its_lock_and_its_watch_while_each_server_fails_in_turn() {
 fn a_worker_has_only_the_identities_that_the_application_gives_it() {
     let mut world = healthy(NEAR);
     let client = worker_of(&world.cluster);
+    // Only a superuser may remove a member, and this simulation gives its worker no identity.
     let removal = client.remove(world.cluster.machines[0].id);
     let refusal = finish(&mut world, removal).unwrap_err();
     assert!(matches!(refusal.op(), Some(OpError::NoAuth { path, .. }) if *path == Path::root()));

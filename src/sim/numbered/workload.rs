@@ -1,4 +1,8 @@
 //! Writes from the servers and from the worker, and the check that none is lost or repeated.
+//!
+//! There are two kinds. Creations without a session go through a random server or the worker, and
+//! `check` looks for them in the tree. The worker's puts through its `Service` are only counted, to
+//! show that it is still served.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,9 +24,11 @@ pub(super) struct Workload {
     service: Service,
     pub(super) is_paused: bool,
     next_at: Duration,
+    /// The number of creations so far, which is the data of the latest.
     writes: u64,
     /// The writes without a session that are in flight, each with its unique data.
     pending: Vec<(Bytes, Completion<Written>)>,
+    /// The data of the creations that have succeeded.
     acknowledged: BTreeSet<Bytes>,
     /// The worker's write through its session, and the number of those that have succeeded.
     put: Option<Completion<()>>,
@@ -61,7 +67,8 @@ impl Workload {
         self.next_at = now + WRITE_INTERVAL;
         let bytes = rng.below(PUT_BYTES_MAX) as usize;
         self.put.get_or_insert_with(|| self.service.put("/worker", vec![7; bytes]));
-        // Half of the indexes are beyond the servers, so the worker makes half of the writes.
+        // Half of the indexes are beyond the servers, so the worker makes half of the writes. It
+        // also makes those of a server that is down.
         let host =
             servers.get(rng.below(2 * servers.len() as u64) as usize).and_then(Machine::host);
         let client = host.map_or_else(|| self.worker.clone(), |host| host.client());
@@ -94,5 +101,6 @@ impl Workload {
 
 const PREFIX: &str = "/write-";
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// The largest put of the worker. It exceeds the smaller limits on the size of a message.
+/// The largest put of the worker. It exceeds the limits of 256 and 1,200 bytes that some runs set
+/// on a message, so that those runs must split it.
 const PUT_BYTES_MAX: u64 = 3_000;

@@ -1,7 +1,12 @@
 //! A host, and the simulated threads that work for it.
 //!
 //! The work of those threads runs at once, but the host sees its result only after the time that it
-//! would have taken. A *chore* is a background task, such as writing a snapshot.
+//! would have taken. A *chore* is a background task, such as writing a snapshot, which a turn
+//! returns in its `housework`.
+//!
+//! `now` is the true time of the simulation, and `shown` is its reading on the machine's own clock.
+//! A `Line` is the transport of the process, and `HOP` the time that a thread takes to wake up.
+//! `Disk::busy` is the duration of the disk's operations since the last `Disk::begin_turn`.
 
 use std::{
     collections::VecDeque,
@@ -36,9 +41,9 @@ pub(in crate::sim) struct HostLoop {
 /// The way in which a host is run.
 #[allow(clippy::large_enum_variant, reason = "each machine has one")]
 enum Threads {
-    /// As under a `Driver`, with a disk thread or without.
+    /// As under a `Driver`. The `Writer` stands for its disk thread, if it has one.
     Driver(Option<Writer>),
-    /// On the application's own loop, with disk jobs or without.
+    /// On the application's own loop. The queue stays empty if the host writes within its turns.
     Manual(Jobs),
 }
 
@@ -98,10 +103,11 @@ impl HostLoop {
         }
         if let Threads::Driver(writer) = &self.threads {
             if writer.is_some() {
-                // Background tasks also have their own thread.
+                // With a disk thread, background tasks also have a thread of their own, so their
+                // disk time must not count towards this turn.
                 disk.begin_turn();
             }
-            // This turn handles everything that is pending.
+            // Clear the request for a turn, which this turn fulfills. The result is not needed.
             self.client.signal().poll_stopped();
         }
         let mut turn = self.host.turn(shown);
@@ -133,12 +139,15 @@ impl HostLoop {
             return;
         }
         disk.begin_turn();
+        // `None` if there was nothing to write. Otherwise the time until a write that has failed
+        // transiently is retried, which is usually zero.
         let retry_delay = match &mut self.threads {
             Threads::Driver(writer) => {
                 writer.as_mut().and_then(|writer| writer.work().then(|| writer.retry_delay()))
             }
             Threads::Manual(jobs) => {
                 let job = jobs.lock().pop_front();
+                // The job runs now, but the host must not see its result before `finish_write`.
                 self.host.hold_disk_results(job.is_some());
                 job.map(|job| job()).map(|()| Duration::ZERO)
             }
@@ -151,6 +160,7 @@ impl HostLoop {
     pub(super) fn has_work(&self) -> bool {
         match self.threads {
             Threads::Driver(_) => {
+                // A node that waits for its disk takes no input. The argument is `is_blocked`.
                 !self.host.node().is_blocked() && self.client.signal().has_work(false)
             }
             Threads::Manual(_) => is_woken(self.host.woken()),
@@ -175,7 +185,7 @@ impl fmt::Debug for HostLoop {
 
 /// Returns whether a loop that awaits `woken` would take another turn.
 pub(in crate::sim) fn is_woken(mut woken: Woken) -> bool {
-    // The first poll only yields.
+    // `Woken` always returns `Pending` once, to yield to other tasks, so it takes two polls.
     (0..2).any(|_| Pin::new(&mut woken).poll(&mut Context::from_waker(Waker::noop())).is_ready())
 }
 

@@ -2,6 +2,10 @@
 //!
 //! An *instance* is a simulated `Member`. It outlives its nodes, and has none while it looks for
 //! its cluster. A *placeholder* then answers the calls of its handles.
+//!
+//! `now` is the true time of the simulation, and `shown` is its reading on the machine's own clock.
+//! A `Line` is the transport of the process. `Machine::openings` counts the hosts that a machine
+//! has opened. The `true` that is passed to `HostLoop::driven` gives a host a disk thread.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,13 +45,16 @@ pub(in crate::sim) struct InstanceSettings {
     pub(in crate::sim) ip: Ipv4Addr,
     pub(in crate::sim) founders: BTreeSet<String>,
     pub(in crate::sim) seeds: BTreeSet<String>,
+    /// Whether it is forbidden to bootstrap a cluster.
     pub(in crate::sim) never_found: bool,
     /// Whether it is configured to advertise its IP address.
     pub(in crate::sim) advertises: bool,
-    /// If the instance has an anchor, the physical machine that it shares with other instances.
+    /// `Some` if the instance has an anchor. The value identifies the physical machine, which it
+    /// may share with other instances.
     pub(in crate::sim) anchored_on: Option<u64>,
     pub(in crate::sim) recover_after: Option<RecoveryWait>,
-    /// The option `outlast_anchor_outage`.
+    /// The longest outage of the anchor through which the cluster keeps serving (the option
+    /// `outlast_anchor_outage`).
     pub(in crate::sim) anchor_outage: Option<Duration>,
     /// Whether the last instance of a cluster waits for a successor before it stops.
     pub(in crate::sim) waits_for_successor: bool,
@@ -56,6 +63,7 @@ pub(in crate::sim) struct InstanceSettings {
 /// The state of a running instance, apart from its host.
 pub(in crate::sim) struct InstanceLoop {
     instance: Instance,
+    /// The state behind the handles, which all hosts of the instance share.
     context: HostContext,
     placeholder: PlaceholderEndpoint,
     /// The reason why the last node has ended, until the controller has taken it.
@@ -169,6 +177,7 @@ impl Machine {
         mut rng: Rng,
     ) -> Result<Process, Failure> {
         let context = HostContext::simulated(Inbox::new(), self.clock.handle());
+        // A `Service` reads its default TTL from here, possibly before the instance has a host.
         *context.shared.fast_takeover.lock() = config.fast_takeover;
         let own = self.settings();
         let settings = Settings {
@@ -181,6 +190,7 @@ impl Machine {
             advertise: own.advertises.then(|| format!("{}:{PORT}", own.ip)),
             listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             session_ttl: Duration::from_secs(4),
+            // The nonce identifies this process in its probes.
             nonce: rng.next(),
             anchor: own.anchored_on.map(|machine| AnchorSettings {
                 ip: own.ip.into(),
@@ -213,6 +223,7 @@ impl Machine {
             })
         };
         let seed = rng.next();
+        // The instance configures each of its nodes itself, and adds these options of the machine.
         let configure = Box::new(move |builder: ConfigBuilder| {
             let builder = builder.seed(seed).accept_cut_tail(config.accept_cut_tail);
             let builder = builder.logger(config.logger.clone());
@@ -260,6 +271,7 @@ impl Machine {
         let mut probes = Vec::new();
         let State::Up(process) = &mut self.state else { return Ok(probes) };
         let Some(own) = &mut process.instance else { return Ok(probes) };
+        // This stays `None` if the instance has left, or if its turn fails.
         own.due = None;
         // An instance that has left gets no further turn.
         if own.instance.controller.lock().has_left().is_some() {
@@ -268,10 +280,12 @@ impl Machine {
         self.disk.begin_turn();
         let shown = self.clock.show(now).mono;
         let output = own.instance.turn(own.ended.take(), own.links.clone(), shown)?;
+        // A connection that was meant for another member is reported in one turn only.
         own.links.misdirected_from = None;
         own.due = Some(now + CONTROLLER_INTERVAL);
         own.busy_until = now + self.disk.busy();
         if let Some(host) = output.host {
+            // A new host has a new transport, without any connections.
             own.dials.clear();
             own.parked.clear();
             own.connections.clear();
@@ -311,6 +325,7 @@ impl Machine {
     ) -> Result<(), HostError> {
         self.empty_disk();
         let mut rng = self.boot(now);
+        // An instance restores under a random id, and a server of `quorate serve` under its number.
         let random = NodeId::new(rng.next() >> 2 | 1).expect("it has 62 bits and is not 0");
         let id = self.server_settings().map_or(random, |settings| settings.ensemble.server);
         let config = Config::restoring(self.config.cluster(), id, [id], backup.to_vec());
@@ -348,6 +363,7 @@ impl Process {
     /// Tells the controller and the node which of the dialed members are connected.
     pub(in crate::sim) fn set_connected(&mut self, connected: BTreeSet<NodeId>) {
         let Some(instance) = &mut self.instance else { return };
+        // A parked member is not meant to have a connection, so it is not reported as unreachable.
         let peer = |(id, address): (&NodeId, &String)| {
             (
                 *id,
@@ -381,7 +397,8 @@ impl InstanceLoop {
     /// Asks for the permission to stop, as `Member::may_stop` does.
     pub(super) fn may_stop(&self, id: NodeId) -> LocalBoxFuture<'static, Result<(), String>> {
         let controller = Arc::clone(&self.instance.controller);
-        // A simulated controller never sleeps for longer than a turn.
+        // The closure would wake the controller. A simulated one needs no wakeup, because it takes
+        // a turn every `CONTROLLER_INTERVAL`.
         let request = stop_request(&self.context.client(), controller, || {});
         let permission = Arc::clone(&self.context.stop_permission);
         Box::pin(async move { request.run(id, &permission).await })

@@ -16,8 +16,12 @@ use crate::{
 /// work of the turn so far, from which the time of the message's departure follows.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
+    /// The machine's disk, which knows the time that the turn has waited for it, and whether the
+    /// power has failed (`is_dark`).
     disk: Disk,
     state: Arc<Mutex<State>>,
+    /// The hook through which a host has the transport probe the addresses of other members. Only a
+    /// server of `quorate serve` has one.
     #[cfg(feature = "tcp")]
     pub(super) name_probes: Option<crate::driver::NameProbes>,
 }
@@ -25,6 +29,7 @@ pub(super) struct Line {
 #[derive(Debug, Default)]
 struct State {
     sent: Vec<Sent>,
+    /// The address and the state of each connection, as the simulator has last set them.
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -33,7 +38,7 @@ struct State {
 pub(super) struct Sent {
     /// The time that the turn had waited for the disk.
     pub(super) waited: Duration,
-    /// The count of work at the time of sending.
+    /// The reading of the thread's counter of work (`crate::cost`) at the time of sending.
     pub(super) spent: Spent,
     pub(super) message: Message,
 }

@@ -39,10 +39,12 @@ use crate::{
 
 /// A running process. Dropping it is a crash.
 pub(super) struct Process {
-    /// `None` if the machine has only a worker, or its instance has no node.
+    /// `None` if the machine has only a remote client or a worker, or if its instance has no node.
     host: Option<HostLoop>,
+    /// The controller and the dials, if the process is a `Member`.
     #[cfg(feature = "tcp")]
     pub(super) instance: Option<Box<InstanceLoop>>,
+    /// The supervisor and the dials, if the process is a `quorate serve`.
     #[cfg(feature = "tcp")]
     pub(super) server: Option<Box<ServerLoop>>,
     pub(super) inbox: Inbox,
@@ -96,6 +98,7 @@ impl Machine {
             up.poll_at = now;
             return None;
         };
+        // `Spent` is a counter of the work that the production code does, in units of time.
         let before = Spent::now();
         let turn = host.turn(now, shown, &self.disk, &mut up.line, &mut up.rng);
         let after = Spent::now();
@@ -104,7 +107,10 @@ impl Machine {
         let cost = |spent: Spent| spent.since(before) * slowdown;
         up.working_until = now + cost(after);
         up.busy_until = up.working_until + self.disk.busy();
+        // The disk thread gets the turn's writes once its computation has ended.
         host.start_write(up.working_until, &self.disk);
+        // `None` if the host wants its next turn at once. The counts below detect a loop that
+        // spins.
         let next_turn = host.next_turn(&turn, shown);
         up.turn_at = next_turn.map_or(now + HOP, |at| self.clock.when(at));
         let is_futile = next_turn.is_none() && after == before;
@@ -142,7 +148,8 @@ impl Machine {
         up.wake(now);
     }
 
-    /// Asks for the permission to stop, through the pre-stop probe of the way to run.
+    /// Asks for the permission to stop, through the `Member` or through the pre-stop probe of the
+    /// host. Returns `None` if no member runs.
     pub(super) fn may_stop(&self) -> Option<LocalBoxFuture<'static, Result<(), String>>> {
         let process = self.process()?;
         #[cfg(feature = "tcp")]

@@ -1,5 +1,11 @@
 //! The parts of `quorate serve` that run beside its host: the supervisor, the transport's dials,
-//! and the listener's care of `/zookeeper/config`.
+//! and the ZooKeeper listener's maintenance of `/zookeeper/config`, which lists the servers'
+//! addresses.
+//!
+//! The *supervisor* decides which store to open, which members to dial, and how to change the
+//! membership. It replaces the server's member with one under a new id if the store is lost.
+//! An *ensemble* is one server's configuration of the cluster. A `Line` is the transport of the
+//! process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,17 +43,21 @@ pub(in crate::sim) struct ServerSettings {
     /// The address on which it listens.
     pub(in crate::sim) address: String,
     pub(in crate::sim) ensemble: Ensemble,
+    /// Whether it is forbidden to bootstrap a cluster.
     pub(in crate::sim) never_found: bool,
-    /// The names that resolve to other addresses for this server.
+    /// Overrides of DNS for this server: the address that each of these names leads to instead.
     pub(in crate::sim) view: BTreeMap<String, String>,
-    /// The supervisor of a process that is between two members.
+    /// The supervisor of a process that is replacing its member. The simulator does that with a
+    /// restart, which the supervisor must outlive.
     pub(in crate::sim) continuing: Option<Supervisor>,
 }
 
 /// The state of a running server, apart from its host.
 pub(in crate::sim) struct ServerLoop {
     supervisor: Supervisor,
+    /// Carries out the supervisor's changes of the membership, one at a time.
     controller: Controller,
+    /// The listener's part: it maintains `/zookeeper/config`, and runs `reconfig` requests.
     pub(in crate::sim) administration: Administration,
     /// The address that the transport dials for each member.
     pub(in crate::sim) dials: Addresses,
@@ -58,7 +68,8 @@ pub(in crate::sim) struct ServerLoop {
     observes_at: Duration,
 }
 
-/// The state of a transport's probes of names.
+/// The state of a transport's probes of names. In such a probe, the transport contacts the address
+/// of a member, and the two processes exchange descriptions of themselves.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Probes {
     /// The host's latest description of itself, which it sends and answers probes with.
@@ -110,6 +121,7 @@ impl Machine {
         let mut entropy = Rng::new(rng.next());
         let segment_bytes = self.segment_bytes;
         dir.options = Box::new(move || {
+            // Each store needs its own seed. One draw has 16 bytes, and the rest stays zero.
             let mut seed = [0; 32];
             seed[..16].copy_from_slice(&entropy.bytes());
             let entropy = Some(seed);
@@ -125,6 +137,7 @@ impl Machine {
 
         let probes = Arc::<Mutex<Probes>>::default();
         let shared = Arc::clone(&probes);
+        // The host calls this to request probes, and gets the results of the earlier ones.
         line.name_probes = Some(NameProbes::new(move |presence, members| {
             let mut probes = shared.lock();
             probes.presence = presence;
@@ -150,6 +163,7 @@ impl Machine {
             |(id, address): (&NodeId, &String)| (*id, Peer::new(address.clone(), false));
         line.set_peers(server.dials.iter().map(unconnected).collect());
         let mut process = Process::new(client, host.inbox(), line, application, rng, now);
+        // `true` gives the host a disk thread.
         process.host = Some(HostLoop::driven(host, true));
         process.server = Some(Box::new(server));
         self.openings += 1;
@@ -170,6 +184,8 @@ impl Machine {
         if now >= server.observes_at {
             server.observes_at = now + SUPERVISOR_INTERVAL;
             let status = running.host.node().status();
+            // The addresses that `/zookeeper/config` has, and those in this server's own
+            // configuration.
             let recorded = server.administration.servers();
             let configured = configured_addresses(server.supervisor.ensemble());
             server.administration.set_servers(published_addresses(&status, &configured, &recorded));
@@ -183,7 +199,8 @@ impl Machine {
         }
     }
 
-    /// Stops the member of a server, which has `ended` or not. The next one starts at once, unless
+    /// Stops the member of a server. `ended` is the reason if its node has ended by itself, and
+    /// `None` if the supervisor asks to reopen the store. The next member starts at once, unless
     /// the supervisor stops the process.
     pub(in crate::sim) fn replace_member(&mut self, ended: Option<Ended>, now: Duration) {
         let Some(process) = self.process_mut() else { return };

@@ -1,4 +1,7 @@
-//! The start of a process, for each way to run.
+//! The start of a process, for each way in which a machine can run quorate (`Setup`).
+//!
+//! A `Line` is the transport of the process. Every source of randomness of the production code is
+//! replaced by one that derives from the machine's seed.
 
 use std::{mem, path::Path, sync::Arc, time::Duration};
 
@@ -32,6 +35,8 @@ impl Machine {
     ) -> Result<Process, Failure> {
         let mut rng = self.boot(now);
         let mut config = self.config.clone();
+        // The simulated operator sets this option for one start. It lets a member vote although it
+        // has truncated an incomplete write from its log.
         config.accept_cut_tail |= mem::take(&mut self.accepts_cut_tail);
         let line = Line::new(self.disk.clone());
         let host = match self.setup {
@@ -46,6 +51,8 @@ impl Machine {
             #[cfg(feature = "tcp")]
             Setup::Server(_) => return self.open_server(now, line, application, rng),
             Setup::Client => {
+                // No host serves this client. The application gets a remote client or a worker
+                // instead.
                 let context = HostContext::simulated(Inbox::new(), self.clock.handle());
                 let client = context.client();
                 return Ok(Process::new(client, context.inbox, line, application, rng, now));
@@ -97,11 +104,13 @@ impl Machine {
         config: &Config,
         rng: &mut Rng,
     ) -> Result<(Wal, Restored), WalError> {
+        // One draw has 16 bytes, and the rest of the seed stays zero.
         let mut entropy = [0; 32];
         entropy[..16].copy_from_slice(&rng.bytes());
         let options = WalOptions {
             entropy: Some(entropy),
             segment_bytes: self.segment_bytes,
+            // As in production, the node reads its log in pieces when it opens.
             stream_entries: true,
             ..WalOptions::default()
         };
@@ -121,5 +130,6 @@ impl From<HostError> for Failure {
     }
 }
 
-/// The first reading of the clock of an application's own loop, which may have any origin.
+/// The first reading of the clock of a healing host. An application's own loop may pass times with
+/// any origin, so a large value reveals code that assumes a start at zero.
 const CLOCK_ORIGIN: Duration = Duration::from_secs(1_700_000_000);

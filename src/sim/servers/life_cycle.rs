@@ -1,8 +1,19 @@
 //! The deployments of one ensemble: lost disks, replacements, growth and restores.
 //!
-//! Each struct describes the cases of one family, and `families` pairs it with the procedure that
-//! plays a case. The server on machine `at` has the number `at + 1`. With `is_restored`, the
-//! cluster was restored from a backup before the case begins.
+//! An *ensemble* is a cluster of `quorate serve`. As in ZooKeeper, a *participant* is a voter,
+//! an *observer* is a learner, and `reconfig` is the command that adds and removes servers. The
+//! server on machine `at` has the number `at + 1`.
+//!
+//! Each struct describes the cases of one family of tests, and `families` pairs it with the
+//! procedure that plays a case. `run` takes the number of machines. With `is_restored`, the cluster
+//! was restored from a backup before the case begins. A procedure returns `Ok(None)` if no second
+//! cluster has started, and `Ok(Some(cause))` if one has, for a cause that docs/split-brain.md
+//! (the *manual*) lists.
+//!
+//! `configure` and `wait_for_members` take a range of machines and the number of voters among them.
+//! `add` takes the machine that gets the `reconfig`, the new server's address and number, and
+//! whether it votes. `LISTENED` is the time by which empty founders have bootstrapped, if they are
+//! going to.
 
 use std::time::Duration;
 
@@ -18,6 +29,7 @@ struct Disaster {
     founders: usize,
     /// The fates of the founders, and possibly that of an observer.
     fates: Vec<Fate>,
+    /// Whether the servers that start after the disaster are forbidden to bootstrap.
     never_found: bool,
 }
 
@@ -36,6 +48,7 @@ struct Replacements {
 struct Growth {
     /// The number of disks that have been replaced before.
     replaced: usize,
+    /// Whether the fourth server is added as a participant, and not as an observer.
     votes: bool,
     is_restored: bool,
 }
@@ -130,7 +143,8 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
             Fate::Empty => world.empty(at..at + 1),
         }
     }
-    // The last frames of the stopped processes would reach their successors.
+    // Let the last frames of the stopped processes arrive first. They would otherwise tell the new,
+    // empty processes about the old cluster.
     world.run_for(SECOND)?;
     let emptied: Vec<usize> = all.clone().filter(|at| fates[*at] == Fate::Empty).collect();
     for &at in &emptied {
@@ -148,6 +162,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
         (None, None) => {}
     }
     let kept = fates[..founders].iter().filter(|fate| **fate == Fate::Kept).count();
+    // Without a running quorum, the empty servers cannot be added, and must say why.
     if kept * 2 <= founders {
         for at in emptied {
             world.check_wait(at, cause_of_wait(case, at))?;
@@ -193,6 +208,7 @@ fn grow(world: &mut World, case: &Growth) -> Outcome {
     for at in 0..case.replaced {
         world.replace_disk(at, Duration::ZERO)?;
     }
+    // Machine 3 is server 4, and lists four servers, all as participants.
     world.configure_one(3, PRODUCTION, 4, 4, 4);
     world.start(3..4);
     world.run_for(5 * SECOND)?;
@@ -229,7 +245,8 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
 
 fn demote(world: &mut World, case: &Demotion) -> Outcome {
     begin(world, case.is_restored)?;
-    // Machine 0 gets the `reconfig`.
+    // Machine 0 gets the `reconfig`, which adds no server and removes server 3. Machine 0 or 1
+    // leads.
     world.transfer_leader(usize::from(!case.asks_leader))?;
     world.reconfig(0, "", "3")?;
     if case.is_emptied {

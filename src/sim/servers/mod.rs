@@ -6,6 +6,8 @@
 //! Machines are given by their positions (`at`), and servers by their `number` in `zoo.cfg`, from 1
 //! on. An *environment*, such as production, is a set of addresses. As in ZooKeeper, a
 //! *participant* is a voter, and an *observer* a learner.
+//!
+//! Each scenario is a *procedure* that plays one *case* of a `Family` of cases.
 
 mod life_cycle;
 mod neighbors;
@@ -50,12 +52,16 @@ pub(super) fn families() -> Vec<Family> {
 fn run<T: Debug>(machines: usize, case: &T, procedure: fn(&mut World, &T) -> Outcome) -> Outcome {
     // Each case has its own seed, which stays the same when other cases are added.
     let seed = crc32c::crc32c(format!("{case:?}").as_bytes());
+    // The builder only provides the machines. `configure` later makes each of them a server.
     let builder = Cluster::builder().seed(seed.into()).nodes(1);
     let mut cluster = builder.build().expect("the defaults are valid");
     for _ in 1..machines {
         cluster.join();
     }
+    // Restores and second ensembles have lineages of their own, so the built-in checks must compare
+    // only the members of the same lineage.
     cluster.histories.may_be_several = true;
+    // The machines have no applications to poll.
     cluster.poll_interval = 10 * SECOND;
     for machine in &mut cluster.machines {
         machine.member = None;
@@ -65,7 +71,7 @@ fn run<T: Debug>(machines: usize, case: &T, procedure: fn(&mut World, &T) -> Out
     procedure(&mut world, case).map_err(|why| format!("{why}\n{}", world.describe()))
 }
 
-/// Returns the address of a server in an environment.
+/// Returns the address of a server in an environment, with ZooKeeper's usual port for peers.
 fn address(environment: &str, number: usize) -> String {
     format!("{environment}-{number}:2888")
 }
@@ -107,6 +113,7 @@ impl World {
             address: address(environment, number),
             ensemble,
             never_found: false,
+            // The server has no overrides of DNS, and no supervisor from an earlier member.
             view: BTreeMap::new(),
             continuing: None,
         }));
@@ -127,6 +134,8 @@ impl World {
     fn stop(&mut self, machines: Range<usize>) {
         for at in machines {
             self.cluster.machines[at].kill(Duration::MAX);
+            // A server that is replacing its member keeps its supervisor, but a killed one does
+            // not.
             self.settings(at).continuing = None;
         }
     }
@@ -169,7 +178,8 @@ impl World {
         self.wait_for_members(machines.clone(), machines.len())
     }
 
-    /// Starts a server on an empty disk, and waits until it has replaced its previous member.
+    /// Starts a server on an empty disk after `pause`, and waits until it has replaced its previous
+    /// member.
     fn replace_disk(&mut self, at: usize, pause: Duration) -> Result<(), String> {
         let old = self.required_status(at)?;
         self.empty(at..at + 1);
@@ -209,6 +219,7 @@ impl World {
             self.added_as_observers.insert(id(number));
         }
         let role = if votes { "participant" } else { "observer" };
+        // ZooKeeper's syntax also has a port for elections, and one for clients.
         self.reconfig(at, &format!("server.{number}={address}:3888:{role};2181"), "")
     }
 
@@ -259,6 +270,7 @@ impl World {
 
     fn is_ready(&self, at: usize) -> bool {
         let machine = &self.cluster.machines[at];
+        // The ZooKeeper listener serves clients only once it has set up `/zookeeper/config`.
         machine.node().is_some_and(|node| node.is_ready())
             && machine.server().is_some_and(|server| server.administration.is_established())
     }
@@ -301,8 +313,9 @@ impl Runner for World {
         Ok(())
     }
 
-    /// If a former observer loses its disk, only the vote of its old member shows that the new one
-    /// should vote. The policy therefore promotes the new one before it removes the old one.
+    /// Exempts former observers from the check that no machine has two votes. If one of them loses
+    /// its disk, only the vote of its old member shows that the new member should vote. The leader
+    /// therefore promotes the new member before it removes the old one.
     fn may_share_machine(&self, voter: NodeId) -> bool {
         self.added_as_observers.iter().any(|server| is_same_server(*server, voter))
     }
@@ -314,7 +327,7 @@ fn votes(status: &Status) -> bool {
 
 const PRODUCTION: &str = "production";
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest time for which empty founders listen for an existing cluster (5 s), and an election.
-/// A cluster that is going to start has done so by then.
+/// The longest time for which empty founders listen for an existing cluster (5 s), plus the time
+/// for an election. A cluster that is going to start has done so by then.
 const LISTENED: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -5,6 +5,14 @@
 //!
 //! *Production* has three servers, usually on the machines 0 to 2. *Staging* is a second ensemble
 //! with the same cluster name, on the machines 3 to 5. Its server 3 is on machine 5.
+//!
+//! An *ensemble* is a cluster of `quorate serve`. Each struct describes the cases of one family of
+//! tests, and `families` pairs it with the procedure that plays a case. `run` takes the number of
+//! machines, and `Ok(None)` means that the checks hold.
+//!
+//! `configure` and `wait_for_members` take a range of machines and the number of voters among them.
+//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
+//! `is_duplicate` exempts a copy from the simulator's checks of votes and logs.
 
 use std::{ops::Range, time::Duration};
 
@@ -17,7 +25,8 @@ use crate::sim::{
 /// Server 3 of staging gets the address that server 3 of production has had.
 #[derive(Debug)]
 struct Reuse {
-    /// Whether production has removed that server, and only still lists it. Otherwise it is down.
+    /// Whether production has removed that server, which is then only left in its configuration
+    /// files. Otherwise the server is still a member, and is down.
     is_removed: bool,
     staging: Staging,
     /// Whether the other servers of production have had their disks replaced, and so have new ids.
@@ -58,7 +67,8 @@ struct Copies {
 /// A copy takes over the address of a server that is down. The original then starts elsewhere.
 #[derive(Debug)]
 struct Return {
-    /// The number of times that the original starts, which sets its boot counter.
+    /// The number of times that the original starts again. After one start, its store has counted
+    /// as many boots as the copy, and after two it has counted more.
     starts: usize,
     does_copy_lead: bool,
 }
@@ -73,7 +83,8 @@ pub(super) fn families() -> Vec<Family> {
                 has_new_ids,
             }));
         }
-        // At the address of a current member, a sole voter is taken for a second cluster.
+        // `Single` needs a removed server. At the address of a current member, a sole voter is
+        // taken for a second cluster of production.
         reuses.push(Reuse { is_removed: true, staging: Staging::Single, has_new_ids });
     }
     let mut copies = Vec::new();
@@ -118,9 +129,11 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
         let backup = world.backup(0)?;
         world.restore(5, &backup)?;
     }
+    // Server 3 of production must not lead when it stops.
     world.transfer_leader(0)?;
     world.stop(2..3);
     if case.is_removed {
+        // Through machine 0, add no server and remove server 3.
         world.reconfig(0, "", "3")?;
     }
     world.write(0, "/acknowledged")?;
@@ -141,6 +154,7 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
         return (3..5).try_for_each(|at| world.check_wait(at, "existing cluster")).map(|()| None);
     }
     world.wait_for_members(staging.clone(), staging.len())?;
+    // A server that gives up its store continues under a new member id.
     if world.required_status(5)?.id != id(3) {
         return Err("the server of staging has given up its store".to_owned());
     }
@@ -154,6 +168,7 @@ fn drill(world: &mut World, case: &Drill) -> Outcome {
     for at in (0..3).rev().take(case.replaced) {
         world.replace_disk(at, Duration::ZERO)?;
     }
+    // Let the servers record the addresses of the new members, so that the backup has them.
     world.run_for(2 * SECOND)?;
     let backup = world.backup(0)?;
     world.write(0, "/acknowledged")?;
@@ -184,6 +199,7 @@ fn copy(world: &mut World, case: &Copies) -> Outcome {
         world.settings(at).address = address(STAGING, original + 1);
         if case.has_own_names {
             let name = |number| (address(PRODUCTION, number), address(STAGING, number));
+            // `view` overrides DNS for one server.
             world.settings(at).view = (1..=case.copies).map(name).collect();
         }
     }
@@ -203,6 +219,7 @@ fn come_back(world: &mut World, case: &Return) -> Outcome {
     world.copy_server(3, 0);
     world.start(0..1);
     world.wait_for_members(0..3, 3)?;
+    // The copy is on machine 0, and another server on machine 1.
     world.transfer_leader(usize::from(!case.does_copy_lead))?;
     world.write(0, "/acknowledged")?;
 
@@ -221,6 +238,7 @@ impl World {
     /// Gives machine `to` the disk and the configuration of a server of production.
     fn copy_server(&mut self, from: usize, to: usize) {
         let number = self.settings(from).ensemble.server.as_u64() as usize;
+        // Like its original, the copy lists three servers, all as voters.
         self.configure_one(to, PRODUCTION, number, 3, 3);
         let image = self.cluster.machines[from].disk.image();
         self.cluster.machines[to].replace_disk(image);

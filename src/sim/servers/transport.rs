@@ -29,6 +29,7 @@ impl Cluster {
             let answered_by = responder.and_then(|other| other.member).filter(|id| *id != peer);
             if let Some(other) = responder.and_then(Machine::server) {
                 if answered_by.is_some() {
+                    // The responder's host learns the sender and the intended receiver.
                     other.probes.lock().findings.misdirected.insert((own, peer));
                 }
             }
@@ -51,10 +52,12 @@ impl Cluster {
         message: &Message,
     ) -> Option<(usize, Route)> {
         if self.machines[from].server()?.dials.contains_key(&message.to) {
+            // The connection counts as established since the time zero, so it adds no handshake.
             return Some((self.connection(from, message.to)?, Route::Dialed(Duration::ZERO)));
         }
-        // A member that is not dialed gets small frames back on its own connection, with the answer
-        // to its next liveness probe.
+        // The TCP transport answers a member that it does not dial on that member's own connection.
+        // Such frames may have at most 4 KiB, and travel with the response to the next liveness
+        // check of the connection, which is simulated at each full second.
         let own = self.machines[from].member?;
         let is_caller = |at: &usize| {
             self.machines[*at].member == Some(message.to) && self.connection(*at, own) == Some(from)
@@ -66,7 +69,8 @@ impl Cluster {
         Some((to, Route::Returned(Duration::from_secs(self.now.as_secs() + 1))))
     }
 
-    /// Returns the machine of the running server that `address` leads to for `from`.
+    /// Returns the machine of the running server that `address` leads to for `from`, whose `view`
+    /// may override DNS.
     pub(super) fn listener_at(&self, from: usize, address: &String) -> Option<usize> {
         let address = self.machines[from].server_settings()?.view.get(address).unwrap_or(address);
         self.machines.iter().position(|machine| {
@@ -91,6 +95,8 @@ impl Cluster {
         let due = mem::take(&mut server.probes.lock().due);
         let request = server.probes.lock().presence.clone();
         for member in due {
+            // A server does not dial itself, so a probe of its own name uses the configured
+            // address.
             let is_own = machine.member == Some(member) && is_same_server(member, own);
             let address = if is_own {
                 settings.ensemble.addresses.get(&own)

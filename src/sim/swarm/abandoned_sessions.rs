@@ -4,6 +4,9 @@
 //!
 //! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
 //! This file only records the deadlines, and `Records` checks them.
+//!
+//! `at` is the polled process. Its `node` and its `life` (start count) identify the clock on which
+//! a deadline was promised.
 
 use std::time::Duration;
 
@@ -23,7 +26,8 @@ pub(super) struct AbandonedSessions {
 }
 
 impl AbandonedSessions {
-    /// Opens a session. A longer TTL accumulates more clock drift.
+    /// Opens a session, unless one is being opened. The TTL varies, because a longer one
+    /// accumulates more clock drift.
     pub(super) fn submit(&mut self, at: &mut Instance<'_>) {
         if self.opening.is_none() {
             let ttl = at.rng.between(TTL_MIN, TTL_MAX);
@@ -34,10 +38,12 @@ impl AbandonedSessions {
     /// Abandons the sessions that are due, and records their promised deadlines.
     pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
         for (session, first) in std::mem::take(&mut self.renewing) {
+            // The session has ended before its renewal, so no promise is left to check.
             if session.over().is_some() {
                 continue;
             }
-            // The first renewal moves the deadline. At the end of the run, no session waits for it.
+            // The deadline (`until`) moves with the first renewal. Once the run is ending
+            // (`records.over`), the sessions are abandoned without waiting for that.
             if session.until() == first && !records.over {
                 self.renewing.push((session, first));
             } else {
@@ -55,6 +61,7 @@ impl AbandonedSessions {
                 self.renewing.push((session, first));
             }
             Some(Ok(session)) => {
+                // No keep-alive has been sent, so `Records` can also check that it expires in time.
                 records.newly_abandoned.push((session.id().lease(), session.ttl()));
                 abandon(session, records, at);
             }

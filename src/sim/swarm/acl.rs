@@ -7,6 +7,10 @@
 //! A protected znode is `/vault-N`. At version V, its data is the number V, and so are the name and
 //! the data of its child. Each worker acts as one of the `READERS`, none of which may write, and
 //! also makes the owner's replacements, as the superuser.
+//!
+//! A worker is the main workload of one process. `records.leaks` is the checker: `allowed` tells it
+//! the readers of a version, and `told` checks that a reader may see a version that was revealed to
+//! it. `rng.chance(n)` is true with a probability of `n` in a million.
 
 use std::task::{Context, Poll, Waker};
 
@@ -53,7 +57,8 @@ impl AclReader {
         Identities::new([Identity::Digest(id)]).expect("one")
     }
 
-    /// Makes a random request, with the reader's identities or in a session that it now owns.
+    /// Makes a random request. A read uses either the reader's identities directly, or the worker's
+    /// current `session`.
     pub(super) fn submit(
         &mut self,
         client: &Client,
@@ -109,6 +114,7 @@ impl AclReader {
             }
             _ => {}
         }
+        // The reader also watches one znode, with the contents of each change and a credit of 64.
         if self.watch.is_none() {
             let watch = Watch {
                 caller: Caller::Plain(self.identities()),
@@ -137,7 +143,8 @@ impl AclReader {
         let next = version + 1;
         // The transaction may take effect without a response, so record its readers first.
         records.leaks.allowed(protected_path.as_str(), next, readers(number, next));
-        // No reader has seen a later version, so the znode may not exist yet.
+        // No reader has seen a later version, so the znode may not exist yet. Some of these
+        // transactions therefore create it.
         if version == 0 && rng.chance(300_000) {
             records.leaks.allowed(protected_path.as_str(), 0, readers(number, 0));
             return Txn::all([
@@ -218,6 +225,7 @@ impl AclReader {
             }
             _ => {}
         }
+        // The owner bases its next replacement on the newest version that a reader has seen.
         if let ReadOutcome::Node { .. } | ReadOutcome::Exists(Some(_)) = told {
             let newest = records.protected_versions.entry(number_of(protected_path)).or_default();
             *newest = versions.iter().copied().max().unwrap_or(0).max(*newest);
@@ -304,7 +312,8 @@ fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
         .map(|(_, reader)| reader)
 }
 
-/// Returns the ACL of a version: all rights for an owner, and the right to read for its readers.
+/// Returns the ACL of a version: the right to read for its readers, and all rights for a user that
+/// no client acts as.
 fn acl(number: u64, version: u64) -> Acl {
     let user = |name: &str| Principal::Digest(DigestId::new(name, "hash").expect("short"));
     let owner = Grant { principal: user("keeper"), rights: Rights::ALL };
@@ -340,4 +349,5 @@ const READERS: [&str; 3] = ["ann", "bob", "eve"];
 const PROTECTED_ZNODES: u64 = 3;
 /// The data, or the name of the child, in the writes that must be denied.
 const STOLEN: &str = "stolen";
+/// The maximum number of pending requests of each kind.
 const IN_FLIGHT_MAX: usize = 3;

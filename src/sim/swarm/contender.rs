@@ -4,6 +4,10 @@
 //! contender also writes while it is suspended, and with the token of its previous hold. `Records`
 //! checks that no two contenders hold at once, and that the writes take effect in the order of
 //! their tokens.
+//!
+//! A holder is *suspended* while its lease has run out on its own clock, but is not known to have
+//! ended. `at` is the polled process, and `rng.chance(n)` is true with a probability of `n` in a
+//! million.
 
 use std::time::Duration;
 
@@ -21,6 +25,7 @@ use crate::{
 pub(super) struct Resource {
     pub(super) path: &'static str,
     pub(super) written: &'static str,
+    /// Whether `path` is an election. Otherwise it is a lock.
     pub(super) election: bool,
 }
 
@@ -32,7 +37,8 @@ pub(super) struct Contender {
     stage: Stage,
     /// Pending writes, each with the token that fences it.
     writes: Vec<(Zxid, Completion<Written>)>,
-    /// The token and guard of a released lock. Writes fenced by it must fail.
+    /// The token of the previous hold, and the condition that fenced its writes. A write under that
+    /// condition must fail.
     stale: Option<(Zxid, Guard)>,
 }
 
@@ -90,7 +96,8 @@ impl Contender {
         }
     }
 
-    /// Returns whether the lock may be held now. It can be acquired only during a poll.
+    /// Returns whether the contender has a guard. If not, it cannot hold the lock before its next
+    /// poll.
     pub(super) fn may_hold(&self) -> bool {
         matches!(self.stage, Stage::Holds(..))
     }
@@ -156,6 +163,7 @@ impl Contender {
         let state = held.state();
         let gone = matches!(state, State::Lost | State::Idle | State::Failed(_));
         if let State::Held { token, .. } | State::Suspended { token } = state {
+            // A write at 2% of the polls, with at most four in flight.
             if self.writes.len() < 4 && at.rng.chance(20_000) {
                 let txn = self.write(token);
                 let write = match &held {
@@ -164,11 +172,12 @@ impl Contender {
                 };
                 self.writes.push((token, write));
             }
-            // The token of a released guard must be rejected.
+            // Write once with the token of the previous hold, which must be rejected.
             if let (Some((token, fence)), Some(session)) = (self.stale.take(), session) {
                 let late = session.txn(self.write(token).guard(fence));
                 self.writes.push((token, late));
             }
+            // The hold ends below, so its token becomes the stale one for the next hold.
             if at.now >= until {
                 let fence = match &held {
                     Held::Lock(guard) => guard.fence(),
@@ -181,7 +190,7 @@ impl Contender {
             return Stage::Holds(held, until);
         }
         match held {
-            // The guard is dropped, which must release the resource too.
+            // In 30% of the cases, the guard is only dropped, which must release the resource too.
             _ if gone || at.rng.chance(300_000) => Stage::Idle { until: at.now },
             Held::Lock(guard) => Stage::Leaves(guard.release()),
             Held::Leader(guard) => Stage::Leaves(guard.resign()),

@@ -4,6 +4,11 @@
 //! Expiry is decided on the *replicated clock*, which is part of the state machine, and lags behind
 //! the simulator's virtual time. This file records what was promised, and `Records` checks it
 //! against the tree.
+//!
+//! `records.clock` is the replicated clock, and `records.now` the virtual time. `at` is the polled
+//! process, with a clock of its own in each `life` (start). `rng.chance(n)` is true with a
+//! probability of `n` in a million. A lease is *abandoned* if its keep-alives stop without a
+//! revocation.
 
 use std::time::Duration;
 
@@ -32,8 +37,8 @@ pub(super) struct ExpiryWorkload {
     number: u64,
 }
 
-/// The expected lifetime of a znode that is not deleted. Its times are on the replicated clock,
-/// except for `promised`.
+/// The expected lifetime of a znode that only the cluster deletes. Its times are on the replicated
+/// clock, except for `promised`.
 #[derive(Clone, Debug)]
 pub(super) struct Lifetime {
     pub(super) path: Path,
@@ -46,7 +51,8 @@ pub(super) struct Lifetime {
     pub(super) ttl: Duration,
     /// The transaction that created the znode, once known.
     pub(super) made: Zxid,
-    /// The time by which the znode must be gone, once it has been observed.
+    /// The latest time at which its TTL can end. `Records` sets this when it first sees a tree that
+    /// includes the write.
     pub(super) due: Option<Duration>,
     /// Whether the znode is rewritten just before it expires, which extends its lifetime.
     pub(super) again: bool,
@@ -60,6 +66,8 @@ impl ExpiryWorkload {
         records: &mut Records,
         at: &mut Instance<'_>,
     ) {
+        // A third of the requests, and all without a session, create a znode that expires by
+        // itself. The others get a lease, or create a znode under it.
         match (at.rng.below(3), session, &self.lease) {
             (0, ..) | (_, None, _) => self.make(records, at),
             (_, Some(session), None) => {
@@ -76,6 +84,7 @@ impl ExpiryWorkload {
             0 => self.leave(records),
             1 => {
                 if let Some(lease) = self.lease.take() {
+                    // The revocation may take effect at any time, so the lease's promises end now.
                     records.leases.over(lease.id());
                     self.writes.push(lease.revoke());
                 }
@@ -99,6 +108,8 @@ impl ExpiryWorkload {
             mode,
             acl: None,
         };
+        // Half are TTL znodes, of which half will be rewritten. The lifetime of an empty container
+        // is its grace period.
         let (ttl, again, ops) = if at.rng.chance(500_000) {
             let ttl = Duration::from_millis(100 + at.rng.below(3_000));
             (ttl, at.rng.chance(500_000), vec![create(&path, CreateMode::Ttl(ttl))])
@@ -154,7 +165,8 @@ impl ExpiryWorkload {
         if lease.state() != LeaseState::Lost {
             return records.leases.promised(id, at.node, at.life, until);
         }
-        // A lease may be lost early only if its session has ended, or is moving to another worker.
+        // A lease may be lost early only if its session has ended, or if another process has asked
+        // to attach the session (`is_latest` is then false).
         if session.over().is_none() && records.is_latest(session.key()) && at.now < until {
             records.broken("leases", format!("lease {id} expired before {until:?}"));
         }

@@ -10,8 +10,9 @@ use crate::{
 
 /// Sets limits so small that snapshots, segments and watch histories turn over within seconds.
 ///
-/// They grow with the entries that are in flight in `world`. A healthy follower would otherwise
-/// need one snapshot after another.
+/// The limits grow with the number of entries that are in flight under the latency and the load
+/// (writes per second) of `world`. A healthy follower would otherwise need one snapshot after
+/// another.
 pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
     let lag = world.round_trip_max() + 2 * world.commit_latency;
     // One more multiple for each 150 ms of lag, times one more for each 50 writes per second.
@@ -22,10 +23,14 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
         log_tail_bytes_max: scale * (16 << 10),
         snapshot_chunk_bytes: 4 << 10,
         history_count_max: 200 * scale.div_ceil(2),
+        // `false` selects the bounds for local clients. The grace period is the same for both
+        // kinds.
         container_grace: container_grace(Bounds::new(world, false)),
         session_pending_bytes_max: SESSION_BYTES_MAX,
         ..Limits::default()
     };
+    // `Retention` has the size of the log in memory while no member lags, and the growth of the log
+    // on disk that triggers a snapshot, at most once in `snapshot_gap`.
     let retention = Retention {
         tail_bytes: limits.log_tail_bytes_max / 8,
         snapshot_bytes: 2 * limits.snapshot_log_bytes,
@@ -37,11 +42,13 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
 /// Returns the lifetime of an empty container. A recipe must be able to create one, and then a
 /// child in it.
 pub(super) fn container_grace(bounds: Bounds) -> Duration {
+    // 700 ms, eight round trips and eight syncs.
     bounds.sum(700, 8, 8)
 }
 
-/// The limit on a session's pending bytes, which the workload rarely reaches by accident.
+/// The limit on a session's pending bytes. It is low enough for a workload to exceed it on purpose,
+/// but is rarely reached by accident.
 pub(super) const SESSION_BYTES_MAX: usize = 3 << 10;
-/// The limit on a value. The workloads send a larger one to see it refused, and at the default
-/// limit that would keep a slow link busy for seconds.
+/// The limit on a value. The workloads send a larger value to see it refused. At the default limit,
+/// such a value would keep a slow link busy for seconds.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;

@@ -158,12 +158,14 @@ impl Swarm {
         let clients = self.clients(plan);
         let is_remote = clients != ClientKind::Local;
         let bounds = Bounds::new(&world, is_remote);
-        // One run in five has watches with progress notifications. Dividing by the length of
-        // `NODES` gives every cluster size such runs.
+        // `marks` is whether watches request progress notifications, which holds for one run in
+        // five. Dividing by the length of `NODES` gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         // Every member applies every write, so the cost of a run grows with the square of its size.
+        // The pace and the load are therefore scaled to the total rate of three members.
         let size = if self.harsh_world { self.founders(plan).clamp(3, 9) as u32 } else { 3 };
-        // Slow calls overlap more, and a history with many overlaps cannot be checked.
+        // Slow calls overlap more, and a history with many overlaps cannot be checked for
+        // linearizability. The interval grows by its base value for each 250 ms that a write takes.
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
         let records = Rc::new(RefCell::new(Records::new(pace, marks, bounds)));
@@ -173,7 +175,8 @@ impl Swarm {
             progress.borrow_mut().stop();
         }
         let mut cluster = self.cluster(plan, world, &records, &services, &progress);
-        // A mix of faults on all members rarely leaves a healthy quorum for the progress check.
+        // A mix of faults on all members rarely leaves a healthy quorum for the progress check. A
+        // third of the runs therefore confine all faults to one minority, the `victims`.
         let may_confine =
             self.harsh_world && self.faults == Faults::swarm() && !cluster.victims().is_empty();
         cluster.is_confined = may_confine && Rng::stream(plan.seed(), CONFINED).chance(333_000);
@@ -186,8 +189,11 @@ impl Swarm {
             await_bootstrap(&mut cluster)?;
         }
         cluster.set_load(world.load * 3 / size);
+        // The faults begin at the time `grace`.
         cluster.run_for(cluster.grace + self.faulty - cluster.now())?;
         cluster.heal();
+        // In half of the runs, a minority is killed or cut off for good, and the rest must recover
+        // without it. `cut` counts those cuts for the report.
         let excluded = recovery::fail_minority(&mut cluster, &mut rng);
         let cut = report::count_deeds(&cluster, |kind| matches!(kind, DeedKind::Cut(_)));
         let phase = Recovery {
@@ -199,7 +205,8 @@ impl Swarm {
             progress: &progress,
         };
         let recovery = match phase.run(&mut cluster, &mut rng) {
-            // The simulated operator does not repair corrupt states.
+            // A cluster whose faults have left it in need of an operator, for example with corrupt
+            // states, is not required to recover. It then has no recovery time.
             Err(found) if found.check == "progress" && cluster.needs_operator() => None,
             recovery => Some(recovery?),
         };
@@ -208,13 +215,16 @@ impl Swarm {
         if recovery.is_some() {
             records.check_final_tree(&cluster, &phase.live(&cluster)).map_err(broken)?;
         }
+        // A history is undecided if its checker has reached no verdict.
         let undecided = records.check_histories().map_err(broken)?;
+        // The argument lists the members that are known to have completed all their calls.
         let summary = services.check(&[]).map_err(|found| broken((found.check, found.message)))?;
         if self.harsh_world && is_remote && Rng::stream(plan.seed(), THROUGHPUT).chance(125_000) {
             throughput::check(plan, machines, clients)?;
         }
         Ok(Report {
-            // The other two are those of the transactions and of the `Service` calls.
+            // Each register of the core workload has a history, and the transactions and the
+            // `Service` calls have one each.
             histories: worker::REGISTERS + 2,
             undecided: undecided + u64::from(!summary.is_decided),
             service_calls: summary.answered,
@@ -335,6 +345,7 @@ fn await_bootstrap(cluster: &mut Cluster) -> Result<(), Violation> {
         let founders = &cluster.machines[..cluster.founders];
         founders.iter().all(|founder| founder.node().is_some_and(Node::is_ready)).then_some(())
     })?;
+    // The bootstrap is over, so only the allowance for latency remains of the grace period.
     cluster.grace = cluster.now() + grace - FOUNDING;
     cluster.learners = learners;
     Ok(())
@@ -366,7 +377,8 @@ fn service_options(
     bounds: Bounds,
 ) -> services::Options {
     let mut rng = Rng::stream(plan.seed(), FAST_TAKEOVER);
-    // On slower links or disks, such a session would never be held.
+    // A fast takeover is a session with a TTL of about a second. On slower links or disks, such a
+    // session would never be held.
     let is_fast = bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX;
     let ttl = rng.between(Duration::from_millis(500), Duration::from_millis(1_500));
     services::Options {
@@ -375,7 +387,8 @@ fn service_options(
         short_ttl: bounds.steady_ttl(),
         is_reliable: false,
         is_remote,
-        // The other kinds of machine need the rules of later releases to heal.
+        // The old rules are those of release 0.2. The other kinds of machine need later rules to
+        // rejoin after the loss of a disk.
         has_old_rules: machines == MachineKind::Host
             && Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
         oversized_bytes: limits::PAYLOAD_BYTES_MAX + 1,
@@ -388,7 +401,8 @@ fn service_options(
 const ROLLOUT_LEARNERS: usize = 4;
 /// The time allowed for the bootstrap, after which faults begin. Latency adds to it.
 const FOUNDING: Duration = Duration::from_secs(3);
-/// The longest commit for which a host may block. A turn that writes a snapshot has many of them.
+/// The longest commit latency at which a host may write within its turns, without a disk thread. A
+/// turn that writes a snapshot waits for many commits.
 const BLOCKING_COMMIT_MAX: Duration = Duration::from_millis(20);
 /// The time in which founders that listen first must have formed their cluster.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
@@ -409,5 +423,6 @@ const THROUGHPUT: u64 = 0x5b << 32;
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 /// One of this many runs requests progress notifications.
 const MARKS_EVERY: u64 = 5;
-/// The service workload acts this much less often than the other one, as its actions are larger.
+/// The service workload acts this much less often than the core workload, because its actions are
+/// larger.
 const SERVICE_PACE_FACTOR: u32 = 12;

@@ -5,6 +5,10 @@
 //! a `MovingClient`, which takes it over at random times. One stay on a member is a *visit*. The
 //! reads are not tied to a visit: any worker makes them, with the last acknowledged write as their
 //! minimum.
+//!
+//! A *worker* here is the main workload of one simulated process, and `at` is that process.
+//! `records.watches` checks the events of all watches: `armed` starts a stream at a zxid, and
+//! `told` adds a delivery. `records.broken` reports a violation of the named check.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -50,6 +54,7 @@ impl MovingClient {
     /// Starts a visit if one is due, and checks the events and responses that have arrived.
     pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
         let arrives = self.next_at.is_some_and(|next| at.now >= next);
+        // The first poll only schedules the first visit.
         if arrives || self.next_at.is_none() {
             self.next_at = Some(at.now + at.rng.exponential(AWAY));
         }
@@ -105,6 +110,7 @@ impl MovingClient {
                     return;
                 }
                 Some(Ok(watcher)) => {
+                    // A watch that does not resume starts a new stream, at the zxid of its view.
                     if records.client_position.told.is_none() {
                         let now = watcher.view().zxid();
                         records.client_position.told = Some(now);
@@ -130,6 +136,7 @@ impl MovingClient {
                         records.broken("watches", why);
                     }
                 }
+                // The watch has failed or ended, so the next visit starts over.
                 Poll::Ready(_) => {
                     records.client_position.told = None;
                     return;

@@ -1,4 +1,9 @@
-//! The application that uses every recipe on each machine, and what it observes.
+//! The application that uses every recipe on each machine, and its observations.
+//!
+//! Each process campaigns for a leadership, runs a schedule and its share of the partitions, and
+//! takes a lock and a semaphore's permit in a loop. That loop is called the *worker* here. The
+//! parent module checks from `Observed` that all of this work goes on. The *world's clock* is the
+//! true time of the simulation, from which the clocks of the machines may differ.
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,6 +40,7 @@ pub(super) struct Application {
 /// The settings of all applications.
 #[derive(Clone, Copy)]
 pub(super) struct Settings {
+    /// The TTL of each service's session.
     pub(super) ttl: Duration,
     /// The interval of the schedule.
     pub(super) interval: Duration,
@@ -44,8 +50,9 @@ pub(super) struct Settings {
 /// The observations of all applications. Machines are given by their index.
 #[derive(Default)]
 pub(super) struct Observed {
+    /// The time on the world's clock, which the check updates at each step.
     pub(super) now: Duration,
-    /// The last fenced write of a leader on each machine.
+    /// The time of the last fenced write of a leader on each machine.
     pub(super) led_at: BTreeMap<usize, Duration>,
     /// The due time of the last scheduled run on each machine, on the world's clock.
     pub(super) ran_for: BTreeMap<usize, Duration>,
@@ -55,16 +62,18 @@ pub(super) struct Observed {
     pub(super) owners: BTreeMap<u32, (usize, Zxid)>,
     /// The number of calls of each kind that should complete, and have not.
     pub(super) awaited: BTreeMap<&'static str, usize>,
-    /// Whether the blocking job holds its lock.
+    /// Whether the job of `block_through_outage` has got its lock.
     pub(super) is_blocking: bool,
     /// The due times of the runs of an at-most-once schedule.
     pub(super) billed: BTreeSet<SystemTime>,
+    /// The first violation that an application has seen.
     pub(super) failure: Option<String>,
 }
 
 /// A handle for the calls of one process.
 #[derive(Clone)]
 pub(super) struct Caller {
+    /// The index of the machine.
     at: usize,
     pub(super) service: Service,
     observed: Arc<Mutex<Observed>>,
@@ -153,6 +162,8 @@ impl Caller {
             poll_fn(|_| if has_given_up.get() { Poll::Ready(()) } else { Poll::Pending })
         });
         let started = poll_fn(|_| term.take().map_or(Poll::Pending, Poll::Ready));
+        // Poll the call until its job has started. `until` returns `Ok` if the call ends first, and
+        // otherwise `Err` with the output of `started`.
         let term: Term = match (&mut call).until(started).await {
             Ok(ended) => return ended,
             Err(term) => term,
@@ -161,6 +172,7 @@ impl Caller {
         // The call is not polled meanwhile, as if the job blocked its thread.
         let mut states = term.states();
         while matches!(states.next_async().await, Some(LeaseState::Held { .. })) {}
+        // The loop has ended at the suspension, and the next state is the renewal.
         states.next_async().await;
         has_given_up.set(true);
         if call.await != Err(Error::LockLost) {
@@ -169,7 +181,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Runs an at-most-once schedule, until it has run for `count` further times.
+    /// Runs an at-most-once schedule, such as a billing job, until it has run `count` more times.
     pub(super) async fn bill(self, count: usize) -> Result<(), Error> {
         let total = self.observed.lock().billed.len() + count;
         let this = &self;
@@ -204,6 +216,7 @@ impl Caller {
         self.service.lead("/jobs/leader", job).await?
     }
 
+    /// Runs a schedule, and passes each run the term of the previous run on this machine.
     async fn schedule(self, interval: Duration) -> Result<(), Error> {
         let previous = Mutex::new(None);
         let job = |due, term: Term| {
@@ -265,6 +278,7 @@ impl Caller {
 impl Drop for Owner {
     fn drop(&mut self) {
         let owners = &mut self.caller.observed.lock().owners;
+        // A later owner may already have replaced the entry.
         if owners.get(&self.partition) == Some(&(self.caller.at, self.token)) {
             owners.remove(&self.partition);
         }

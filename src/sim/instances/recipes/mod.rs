@@ -3,6 +3,12 @@
 //! `application.rs` uses every recipe on each permanent machine, and `scenarios.rs` disturbs it.
 //! This file starts and stops the applications, and decides whether all work is being done
 //! (`stalled_work`).
+//!
+//! Machines are given by their positions (`at`), and the first `World::size` are permanent. The
+//! bounds are built from `call_time`, the bound for one write, and `recovery_time`, the bound for
+//! an election. A *worker* is the loop in which each application takes a lock and then a
+//! semaphore's permit. `PAUSE` is the time between two writes of the application's leader, and a
+//! worker rests for four times as long.
 
 mod application;
 mod scenarios;
@@ -31,8 +37,10 @@ pub(super) struct Applications(Rc<RefCell<Shared>>);
 #[derive(Default)]
 struct Shared {
     /// The settings and the observations of the check, and the number of machines that take part.
+    /// `None` while the check does not run.
     check: Option<(Settings, Arc<Mutex<Observed>>, usize)>,
-    /// By the position of the machine.
+    /// The application of each machine's latest process, by the machine's position. The reference
+    /// is weak, so that an application ends with its process.
     slots: BTreeMap<usize, Weak<RefCell<Option<Application>>>>,
 }
 
@@ -82,6 +90,7 @@ impl sim::Application for Slot {
     fn poll(&mut self, at: &mut Instance<'_>) {
         let shared = self.shared.0.borrow();
         let mut application = self.application.borrow_mut();
+        // The application runs only during the check, and only on the permanent machines.
         let Some((settings, observed, _)) = shared.check.as_ref().filter(|check| self.at < check.2)
         else {
             *application = None;
@@ -104,6 +113,7 @@ impl World {
             self.cluster.machines[crashes.at].kill(self.cluster.now + crashes.downtime);
         }
         let observed = recipes.observed.lock();
+        // The crashing machine may hold up its own share of the partitions, but no more.
         let healthy = observed.owners.values().filter(|(at, _)| *at != crashes.at).count();
         if healthy + SHARE < recipes.settings.partitions as usize {
             return Err(format!(
@@ -161,7 +171,8 @@ impl World {
         if !healthy.iter().any(|at| is_recent(observed.ran_for.get(at), limit)) {
             return Some("the schedule is late".into());
         }
-        // A worker may wait for all others, at both the lock and the semaphore.
+        // After its rest, a worker acquires and releases both the lock and a permit, which takes
+        // four calls. At each of the two, it may also wait for a call of every machine.
         let limit = PAUSE * 4 + call * (4 + 2 * self.size as u32);
         if let Some(at) = healthy.iter().find(|at| !is_recent(observed.worked_at.get(at), limit)) {
             return Some(format!("machine {at} waits for the lock or a permit"));
@@ -169,6 +180,7 @@ impl World {
         let share = |at: &usize| observed.owners.values().filter(|(owner, _)| owner == at).count();
         let shares: Vec<usize> = healthy.iter().map(share).collect();
         let count = settings.partitions as usize;
+        // All partitions must run, and each machine must have the rounded-down average or one more.
         let is_even = |share: &usize| share.abs_diff(count / healthy.len()) <= 1;
         let is_settled = shares.iter().sum::<usize>() == count
             && shares.iter().all(|share| *share >= count / healthy.len() && is_even(share));

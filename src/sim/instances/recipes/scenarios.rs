@@ -3,6 +3,11 @@
 //! The bounds are multiples of the session's TTL and of `call_time`, the time of one write.
 //! docs/design/testing.md lists them. A scenario that needs a spare machine plays a burst instead
 //! if the cluster has none.
+//!
+//! Machines are given by their positions (`at`). *All the work* is done if a leader writes, the
+//! schedule is on time, every machine gets a lock and a permit, and the partitions run in even
+//! shares. An instance that has crashed is on *probation* when it rejoins the partitions: it gets
+//! no share for two TTLs, or for four after a repeated crash.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -36,7 +41,8 @@ impl Run {
         Ok(())
     }
 
-    /// Many calls of each recipe at once, and then a single one, which must not be slower for it.
+    /// Makes many calls of each recipe at once, and then a single one. The burst must leave nothing
+    /// behind that slows the single call.
     fn burst(&mut self) -> Result<(), String> {
         self.call_each_recipe(BURST)?;
         self.call_each_recipe(1)?;
@@ -48,13 +54,16 @@ impl Run {
     fn crash_loop(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         let downtime = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
-        // Long enough to join the group, and shorter than a probation.
+        // Long enough to join the instances that share the partitions, and shorter than a
+        // probation.
         let lifetime = self.rng.between(self.world.call_time() * 3, self.ttl());
         let crashes = CrashLoop { at, downtime, lifetime, next_crash: self.world.cluster.now };
         self.set_crash_loop(Some(crashes));
-        // The first successor may inherit the share, and then crash with it.
+        // The first restarted process may inherit the machine's share, and then crash with it. That
+        // share is free only once its session has expired.
         let others = self.all_but(at);
         self.expect_work(&others, self.ttl() * 3 + self.takeover_time())?;
+        // The work must still be done after further crashes.
         self.world.run_for(self.ttl())?;
         self.expect_work(&others, self.ttl() + self.takeover_time())?;
         self.set_crash_loop(None);
@@ -65,12 +74,14 @@ impl Run {
     fn full_disk(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         self.world.cluster.machines[at].disk.set_full(true);
-        // If the member leads, it hands over once it has noticed.
+        // If the member is the Raft leader, it hands that over once it has noticed. `disturb`
+        // suspends the check of the calls' durations until then.
         self.wait("the member finds its disk full", |world| {
             world.disturb();
             world.status(at).filter(|status| status.disk.is_full)
         })?;
-        // The job of `lead` ignores its notice. A log without room ends the session instead.
+        // The service gives notice about 2 s after the disk has filled. The job of `lead` ignores
+        // that, and so runs for another 5 s. If the log has no room, the session ends instead.
         let limit = self.ttl().max(Duration::from_secs(7)) + self.takeover_time();
         self.expect_work(&self.all_but(at), limit)?;
         self.world.cluster.machines[at].disk.set_full(false);
@@ -81,16 +92,18 @@ impl Run {
     fn stalled_member(&mut self) -> Result<(), String> {
         let leader = self.wait("there is a leader", |world| world.leader())?;
         let Some(at) = self.any_spare().filter(|at| *at != leader) else { return self.burst() };
+        // A starved machine receives only small frames, so it cannot get past this write.
         self.world.starve(at);
         self.write(leader, "/too-large-for-the-stalled-member")?;
-        // The lease runs out, the instance gives up its session, and that expires.
+        // The lease runs out within a TTL. The instance gives up its session after a stall of 5 s,
+        // and the session expires within another TTL.
         let limit = self.ttl() * 2 + Duration::from_secs(6) + self.takeover_time();
         self.expect_work(&self.all_but(at), limit)?;
         self.expect_return()
     }
 
-    /// All machines pause for longer than the TTL. No partition moves, and a job that has given up
-    /// meanwhile is not complete.
+    /// Pauses all machines for longer than the TTL. No partition may move. A job that returns
+    /// because its lease has run out must count as interrupted, and not as complete.
     fn outage(&mut self) -> Result<(), String> {
         let at = self.any();
         self.call(at, "a blocking job", Caller::block_through_outage)?;
@@ -130,6 +143,7 @@ impl Run {
     fn bill(&mut self) -> Result<(), String> {
         let at = self.any();
         self.call(at, "an at-most-once schedule", |caller| caller.bill(2))?;
+        // The schedule is due every second.
         self.expect_results(|_| Duration::from_secs(8), self.world.call_time() * 20)
     }
 
@@ -143,6 +157,7 @@ impl Run {
             self.call(at, "semaphore", |caller| {
                 hold(caller.service.semaphore("/burst/semaphore", LIMIT), caller)
             })?;
+            // One writer, in the middle of the readers.
             let is_writer = index == count / 2;
             self.call(at, "read_lock and write_lock", |caller| {
                 let path = "/burst/read-write";
@@ -211,6 +226,7 @@ impl Run {
     /// Ends all faults, and checks that the machine gets its share back after its probation.
     fn expect_return(&mut self) -> Result<(), String> {
         self.heal("the machine recovers")?;
+        // The longest probation takes four of these five TTLs.
         self.expect_work(&self.all(), self.ttl() * 5 + self.takeover_time())
     }
 
@@ -287,8 +303,8 @@ mod tests {
     use super::*;
     use crate::sim::instances::Conditions;
 
-    /// Plays a scenario on three founders: in the ideal world, and at full length also in the
-    /// farthest one and in six random ones.
+    /// Plays a scenario without latency. With the full length of the tests, also plays it with the
+    /// longest supported latencies, and under six random conditions.
     fn check(scenario: Scenario) {
         for seed in 0..testkit::length::pick(1, 8) {
             let conditions = match seed {
@@ -296,6 +312,7 @@ mod tests {
                 1 => Conditions::FARTHEST,
                 _ => Conditions::draw(seed),
             };
+            // Three machines, all of them founders.
             let result = Run::new(3, 3, conditions, seed).execute(|run| {
                 run.heal("the cluster is bootstrapped")?;
                 run.with_recipes(scenario)

@@ -1,8 +1,13 @@
-//! The clients that must not notice the offender. Each holds claims, and makes small requests.
+//! The *bystanders*: the clients that must not notice the *offender*, a client that overloads the
+//! cluster. Each holds claims, and makes small requests.
 //!
 //! On each machine, one job writes its progress every `INTERVAL`, and the others only hold their
 //! leadership. The durations of the calls go to `Shared`, and the parent module compares them with
 //! their bounds.
+//!
+//! A job's *rival* is a second candidate for its leadership, on another machine. A job `is_short`
+//! if its session has a short TTL for a fast takeover, and `is_evicted` if an operator evicts it.
+//! A *phase* is a part of the run: before, during or after the offense.
 
 use std::{future::pending, time::Duration};
 
@@ -20,6 +25,7 @@ use crate::{
 pub(super) async fn jobs(client: Client, machine: NodeId, scenario: Scenario, shared: &Shared) {
     let usual = Service::with_ttl(client.clone(), Service::TTL);
     let short = scenario.short_ttl.map(|ttl| Service::with_fast_takeover(client.clone(), ttl));
+    // The wait fails if the cluster takes longer than a request timeout to start.
     while usual.ready().await.is_err() {
         sleep(&client, INTERVAL).await;
     }
@@ -55,18 +61,21 @@ async fn write(client: &Client, term: Term, machine: NodeId, shared: &Shared) {
     loop {
         let phase = shared.phase.get();
         let began = client.now();
-        // A failure is a timeout, which the time shows.
+        // The result is ignored, because a failure is a timeout, which shows in the duration.
         let _ = term.put(format!("/progress/{machine}"), "1").await;
         shared.record(Bystander::Job(machine), phase, client.now() - began);
         sleep(client, INTERVAL).await;
     }
 }
 
-/// Keeps a session on the server of ZooKeeper's offenders, and writes and reads in turn. It ends
-/// only if its connection fails, which is a violation unless its server is left behind.
+/// Keeps a session on the ZooKeeper port that an offender would use, and writes and reads in turn.
+/// It ends only if its connection fails. That is a violation, unless its server is *left behind*:
+/// too slow for the load, so that the leader does not wait for it.
 pub(super) async fn zookeeper(mut crowd: Crowd, machine: NodeId, shared: &Shared) {
     let bystander = Bystander::ZooKeeper(machine);
     let why = async {
+        // A `Crowd` is a group of ZooKeeper clients. This one has one client, which sends each
+        // request once.
         crowd.connect(1).await?;
         loop {
             for is_write in [true, false] {

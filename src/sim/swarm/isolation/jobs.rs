@@ -1,4 +1,6 @@
-//! The jobs of the bystanders. Each has a rival on another machine, and the two must never overlap.
+//! The jobs of the *bystanders*, the clients that must not be hurt while another one overloads the
+//! cluster (the *offense*). Each job has a rival on another machine, and the two must never
+//! overlap.
 //!
 //! A job is an election with two candidates, and a *term* is one period in which a candidate leads.
 //! An overlap is checked twice: a new term must not begin while another machine's is held, and the
@@ -27,10 +29,10 @@ use crate::{
 pub(super) struct Job {
     /// The machine that leads first.
     pub(super) machine: NodeId,
-    /// Whether its candidates have a fast takeover, and not the default TTL.
+    /// Whether its candidates have the short TTL of a fast takeover, instead of the default TTL.
     pub(super) is_short: bool,
-    /// Whether an operator evicts its holder during the offense. That holder has another job in the
-    /// same session.
+    /// Whether an operator evicts its holder during the offense, which removes that holder's claim.
+    /// The holder has another job in the same session, which must go on.
     pub(super) is_evicted: bool,
 }
 
@@ -42,6 +44,7 @@ struct History {
     /// The newest term, and the machine that has got it.
     term: Term,
     holder: NodeId,
+    /// The check that holders do not overlap, and that their tokens grow.
     holders: Holders,
     /// The number of terms so far.
     terms: u32,
@@ -69,7 +72,7 @@ impl Job {
         work: impl Fn(Term) -> F,
     ) {
         let client = service.client();
-        // A job has a TTL once its first term has begun.
+        // A rival waits for the job's first term, before which `ttl` returns `None`.
         while machine != self.machine && shared.jobs.ttl(self).is_none() {
             sleep(client, CHECK_INTERVAL).await;
         }
@@ -102,7 +105,8 @@ impl Job {
             evicted: None,
         });
         let mut rivals = Vec::new();
-        // A holder that was only suspended goes on with the same claim.
+        // A previous term on the same machine is no rival. A holder whose lease was only suspended
+        // starts a new term with the same claim.
         if history.holder != holder && history.term.is_held() {
             rivals.push(Claim::new(format!("machine {}", history.holder), history.term.token()));
         }
@@ -164,7 +168,8 @@ impl Drop for Run<'_> {
     }
 }
 
-/// Evicts the holders of the jobs that are meant for it, once the offense has lasted for `delay`.
+/// Evicts the holders of the jobs with `is_evicted`, once the offense has lasted for `delay`. This
+/// runs on every machine, and returns early on all but the operator's.
 pub(super) async fn operator(client: Client, machine: NodeId, delay: Duration, shared: &Shared) {
     while shared.phase.get() < Phase::Offense {
         sleep(&client, CHECK_INTERVAL).await;
@@ -180,7 +185,8 @@ pub(super) async fn operator(client: Client, machine: NodeId, delay: Duration, s
             sleep(&client, CHECK_INTERVAL).await;
         }
     };
-    // A session with a fast takeover starts with the least regular TTL.
+    // An eviction waits until a lease of the given TTL has run out. A session with a fast takeover
+    // starts with the shortest regular TTL, so that is the longest lease that it can have had.
     let first_ttl = crate::config::Limits::default().session_ttl_min;
     join(evict_all(false, Service::TTL), evict_all(true, first_ttl)).await;
 }

@@ -4,9 +4,11 @@
 //! operator evicts some of them. This has a cluster of its own, because the other workloads need
 //! small limits and faults.
 //!
-//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*. The
-//! *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
-//! which has only a client and a ZooKeeper client, and the last one, which has only a client.
+//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*.
+//! The *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
+//! which has only a client and a ZooKeeper client, and the last one, which has only a client. A
+//! job *is short* if it has the short TTL of a fast takeover. `rng.chance(n)` is true with a
+//! probability of `n` in a million.
 //!
 //! A run goes through each `Phase`, and measures the calls of the bystanders in it. In the end,
 //! there must have been no election, the calls must have stayed within their bounds, each evicted
@@ -46,10 +48,13 @@ use crate::{
 /// The way in which the offender reaches the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
+    /// It uses the local client of the Raft leader.
     Leader,
+    /// It uses the local client of a Raft follower.
     Follower,
     /// It is the client on the last machine.
     Client,
+    /// It is a group of ZooKeeper clients (a `Crowd`) on one server's port.
     ZooKeeper,
 }
 
@@ -59,12 +64,13 @@ struct Scenario {
     offense: Offense,
     way: Way,
     machines: MachineKind,
+    /// The kind of client on the two machines without a member.
     clients: ClientKind,
-    /// The bandwidth of the links, in Mbit/s. If one machine has narrower links, it is that of
-    /// those.
+    /// The bandwidth of the narrowest links, in Mbit/s.
     megabits: u64,
     round_trip: Duration,
-    /// Selects the server of ZooKeeper's offenders.
+    /// A number that selects the server for all ZooKeeper clients, so that the bystander shares its
+    /// port with the offender.
     choice: u64,
     /// The TTL of further jobs, which have a fast takeover. It also shrinks the flow-control
     /// windows of all clients.
@@ -96,8 +102,8 @@ struct Shared {
     follower: Cell<Option<NodeId>>,
     /// The machine that evicts jobs.
     operator: Cell<Option<NodeId>>,
-    /// The bystanders that depend on a member which the leader need not wait for. Their only
-    /// guarantee is that no jobs overlap.
+    /// The bystanders that depend on a member which is too slow for a lasting load, so that the
+    /// leader stops waiting for it. Their only guarantee is that no jobs overlap.
     left_behind: RefCell<BTreeSet<Bystander>>,
     jobs: Jobs,
     /// The longest write of each bystander, by the phase in which it began.
@@ -154,6 +160,7 @@ impl Scenario {
         let offense = Offense::ALL[(seed % Offense::ALL.len() as u64) as usize];
         let ways = offense.ways();
         let machines = MachineKind::ALL[rng.below(MachineKind::ALL.len() as u64) as usize];
+        // A `Member` serves no workers.
         let has_workers = matches!(machines, MachineKind::Host | MachineKind::HealingHost);
         let is_worker = rng.chance(333_000) && has_workers;
         let mut scenario = Self {
@@ -167,6 +174,7 @@ impl Scenario {
             short_ttl: None,
             eviction_delay: rng.between(Duration::ZERO, EVICTION_DELAY_MAX),
         };
+        // `PipelinedLoad` is aimed at jobs with a fast takeover, so it always has them.
         if rng.chance(500_000) || offense == Offense::PipelinedLoad {
             scenario.short_ttl = Some(SHORT_TTLS[rng.below(SHORT_TTLS.len() as u64) as usize]);
         }
@@ -217,6 +225,7 @@ impl Scenario {
             _ => None,
         });
         if self.offense == Offense::FollowedTrees {
+            // The member that follows the writes has only a quarter of a core.
             cluster.machine_mut(followers[1]).expect("it is a member").slowdown = 4;
         }
         // The operator runs on another machine than the offender.
@@ -230,6 +239,7 @@ impl Scenario {
         let bystanders: Vec<_> = bystanders.chain([Bystander::ZooKeeper(neighbor)]).collect();
         let all_write = |phase| bystanders.iter().all(|own| shared.longest(*own, phase).is_some());
         let jobs = self.jobs();
+        // A session with a fast takeover starts with a regular TTL, and shortens it later.
         let has_its_ttl = |job: &Job| {
             let ttl = if job.is_short { self.short_ttl } else { Some(Service::TTL) };
             shared.jobs.ttl(*job) == ttl
@@ -241,10 +251,13 @@ impl Scenario {
         }
         let term = cluster.status(leader).expect("it runs").term;
 
-        // The offender starts with its phase, and ends that by setting the next one.
+        // The offender starts when the phase becomes `Offense`, and sets `Recovery` once it is
+        // done.
         for (phase, time) in [(Phase::Idle, IDLE), (Phase::Offense, OFFENSE_MAX)] {
             shared.phase.set(phase);
             let end = cluster.now() + time;
+            // The closure ends the wait at `end`. The limit is longer, because reaching it is an
+            // error.
             cluster.run_until(2 * time, |cluster| {
                 let has_failed = shared.failure.borrow().is_some();
                 (shared.phase.get() != phase || has_failed || cluster.now() >= end).then_some(())
@@ -289,8 +302,9 @@ impl Scenario {
         clients
     }
 
-    /// Checks that an evicted job has a successor, and that any other was never interrupted. A
-    /// short TTL is promised that only on fast links, and beside values of at most 200 kB.
+    /// Checks that an evicted job has a successor, and that any other was never interrupted. A job
+    /// with a short TTL has that guarantee only on links of 100 Mbit/s, and beside values of at
+    /// most 200 kB.
     fn check_job(self, job: Job, shared: &Shared) {
         if job.is_evicted {
             if !shared.jobs.has_successor(job) {
@@ -314,7 +328,8 @@ impl Scenario {
         if shared.is_left_behind(bystander) {
             return;
         }
-        // A response waits for the earlier events of its own client.
+        // A response waits for the earlier events of its own client, so a client that receives the
+        // events of the offense has no bound.
         let has_events = |machine| {
             self.offense == Offense::EventsOfAnotherWriter && shared.follower.get() == Some(machine)
                 || self.offense.watches()
@@ -325,6 +340,7 @@ impl Scenario {
             return;
         }
         let idle = shared.longest(bystander, Phase::Idle).unwrap_or_default();
+        // An offense may delay a call for longer on the links of 10 Mbit/s.
         let delay_max = Duration::from_secs(if self.megabits < 100 { 5 } else { 1 });
         let bounds = [
             (Phase::Offense, idle + delay_max),
@@ -427,13 +443,15 @@ const SHORT_TTLS: [Duration; 2] = [Duration::from_millis(500), Duration::from_se
 const EVICTION_DELAY_MAX: Duration = Duration::from_secs(4);
 /// The time for an eviction, and for a member that was left behind to catch up.
 const SUCCESSION_MAX: Duration = Duration::from_secs(60);
+/// The time for the cluster to start, and again for the jobs.
 const START_MAX: Duration = Duration::from_secs(30);
 /// The duration of the phases `Idle` and `Calm`.
 const IDLE: Duration = Duration::from_secs(2);
 /// The time in which all requests of the offender must be answered.
 const OFFENSE_MAX: Duration = Duration::from_secs(150);
 const RECOVERY: Duration = Duration::from_secs(2);
-/// A write may meet the snapshot that the offense has made due.
+/// The extra time for a call in the phase `Calm`. A write may have to wait for the snapshot that
+/// the offense has made due.
 const CALM_MARGIN: Duration = Duration::from_millis(100);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(20);
 /// The duration of a sync.

@@ -4,6 +4,12 @@
 //! a `Crowd` of ZooKeeper clients. The counts and sizes are large enough to saturate a link, a
 //! member's thread or one of its budgets. `megabits` is the bandwidth of the narrowest link, in
 //! Mbit/s, which carries 125,000 bytes per second for each.
+//!
+//! Such a mistake is an *offense*, and the client that makes it the *offender*. A `Way` is its path
+//! into the cluster: the local client of the leader or of a follower, a remote client or worker, or
+//! the ZooKeeper port. `Crowd::connect` takes the number of clients, and the last argument of a
+//! crowd's request is the number of times that each client sends it. A *fast takeover* is a session
+//! with a very short TTL.
 
 use std::{collections::VecDeque, convert::Infallible, future::pending, time::Duration};
 
@@ -53,7 +59,7 @@ pub(super) enum Offense {
     PipelinedLoad,
 }
 
-/// The path that [`Offense::EventsOfAnotherWriter`] writes.
+/// The znode with a large value. Another client follows it in [`Offense::EventsOfAnotherWriter`].
 const FOLLOWED: &str = "/file";
 
 impl Offense {
@@ -81,7 +87,7 @@ impl Offense {
             Self::HeavyTransactions | Self::BurstOfSessions => {
                 &[Way::Leader, Way::Follower, Way::Client]
             }
-            // A client might connect to the slower member, which would set its pace.
+            // A remote client might connect to the slower member, which would then limit its rate.
             Self::BulkLoad | Self::EventsOfAnotherWriter | Self::LastingLoad => {
                 &[Way::Leader, Way::Follower]
             }
@@ -102,7 +108,8 @@ impl Offense {
         self == Self::RetryLoop
     }
 
-    /// Follows the writes of the offender through the `service` of another machine.
+    /// Follows the writes of the offender through the `service` of another machine: with 500 local
+    /// copies of the directory, or with one of the value.
     pub(super) async fn follow(self, service: &Service) -> Result<Infallible, Error> {
         if self == Self::FollowedTrees {
             let _trees = try_join_all((0..500).map(|_| service.follow_tree(DIRECTORY))).await?;
@@ -123,6 +130,7 @@ impl Offense {
     ) -> Result<(), String> {
         let prepared = async {
             let session = client.open_session(TTL).await?;
+            // The large value that several offenses read or overwrite. `put` takes a size in bytes.
             session.txn(put(FOLLOWED, 200_000)).await?;
             match self {
                 // With their parent, these are the 10,000 znodes that one deletion may remove.
@@ -167,6 +175,8 @@ impl Offense {
             }
             Self::WatchedDeletion => {
                 let mut watchers = Vec::new();
+                // The events of a remote client cross its link, so its number of watches depends on
+                // that.
                 let count = if client.is_remote() { megabits / 2 } else { 500 };
                 for _ in 0..count {
                     watchers.push(client.watch(Filter::Subtree(path(DIRECTORY)), None).await?);
@@ -193,12 +203,14 @@ impl Offense {
                     drop(session.txn(put(FOLLOWED, 100_000)));
                     sleep(client, interval).await;
                 }
+                // The writes were not awaited, so allow them time to finish.
                 sleep(client, TTL).await;
             }
             Self::RetryLoop => {
                 let until = client.now() + Duration::from_secs(if megabits < 100 { 12 } else { 2 });
                 let mut writes = VecDeque::new();
                 while client.now() < until {
+                    // Keep 60 writes in flight.
                     writes.resize_with(60, || client.txn(put(FOLLOWED, 500_000)));
                     sleep(client, Duration::from_millis(50)).await;
                     writes.retain(|write| !write.is_done());
@@ -207,6 +219,7 @@ impl Offense {
             }
             Self::Flood => {
                 let mut writes = VecDeque::new();
+                // 75,000 writes, while a member takes 65,536 pending requests by default.
                 for _ in 0..5 {
                     writes.extend(start(15_000, || client.txn(put("/small", 100))));
                     sleep(client, Duration::from_millis(10)).await;
@@ -258,7 +271,8 @@ impl Offense {
             }
             Self::LastingLoad | Self::WatchedWriters => unreachable!("{self:?} has its own way"),
         }
-        // Requests that have timed out may still be on their way.
+        // Requests that have timed out may still be on their way. The offense is over only once a
+        // further write has succeeded.
         while let Err(error) = session.txn(put("/small", 1)).await {
             if session.over().is_some() {
                 return Err(error);
@@ -317,12 +331,15 @@ impl Offense {
                 };
                 let writers = try_join_all((0..8).map(|_| write(crowd.another())));
                 let written = async { writers.await.map(drop) };
+                // The watching clients keep reading until the writers are done. `listen` returns
+                // only if a connection fails.
                 written.or(async { Err(crowd.listen().await) }).await?;
                 // The response follows all notifications.
                 crowd.set_data(FOLLOWED, b"", 1).await
             }
             Self::PipelinedLoad => {
                 crowd.connect(4).await?;
+                // 6.4 MB at 10 Mbit/s, and 64 MB at 100 Mbit/s.
                 for _ in 0..(megabits / 10).min(5) {
                     crowd
                         .set_data(FOLLOWED, &ZEROS[..200_000], if megabits < 100 { 8 } else { 16 })
@@ -335,8 +352,9 @@ impl Offense {
     }
 }
 
-/// Writes three times the `megabits` of the narrow link, without awaiting the writes. Unlike other
-/// offenders, this one is promised that they succeed soon, because a quorum can take them.
+/// Writes values of 100 kB at three times the rate of the narrow link, without awaiting them.
+/// Unlike other offenders, this one is promised that its writes succeed soon, because a quorum can
+/// take them.
 async fn write_steadily(client: &Client, session: &Session, megabits: u64) -> Result<(), String> {
     let interval = Duration::from_secs(100_000) / (3 * 125_000 * megabits as u32);
     let began = client.now();
@@ -409,4 +427,5 @@ const STEADY_WRITES: u32 = 400;
 /// timeout, for which the leader waits for the slow member, and a second to get through the
 /// backlog.
 const HELD_BACK_MAX: Duration = Duration::from_secs(3);
+/// The TTL of the offender's sessions.
 const TTL: Duration = Duration::from_secs(10);

@@ -3,6 +3,10 @@
 //! The jobs work in short *steps*, and report each to the `Observer`. The warnings in the log and
 //! the errors of the calls are reported too, as the explanations that an idle job needs. This file
 //! itself checks that no job runs twice at a time, and that no call ends unexpectedly.
+//!
+//! An *obstacle* is a lasting condition that keeps jobs from working: a full quota, or a round trip
+//! that is too long for the TTL. A *fast takeover* is a session with a very short TTL. A *failure
+//! policy* restarts a failed job, instead of ending its call with an error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +70,7 @@ struct State {
     reports: Vec<Report>,
     /// The term in which each job was last started.
     terms: BTreeMap<Job, (NodeId, Term)>,
+    /// For each job, the check that its holders do not overlap, and that their tokens grow.
     holders: BTreeMap<Job, Holders>,
     /// The instances that must close their services.
     restarts: BTreeSet<NodeId>,
@@ -103,12 +108,13 @@ pub(super) async fn run(client: Client, node: NodeId, scenario: Scenario, shared
             Some(ttl) if scenario.clients != ClientKind::Local => {
                 Service::with_fast_takeover(client.clone(), ttl)
             }
-            // A service on a member has the TTL of that.
+            // With a local client, `Service::new` takes the fast takeover from the member's
+            // configuration.
             Some(_) | None => Service::new(client.clone()),
         };
         service.set_name(name(node)).expect("it is valid");
         if scenario.has_policy {
-            // The failures are logged too.
+            // The callback has nothing to do, because the failures also reach the log.
             service = service.with_failure_policy(FailurePolicy::restart(|_| {}));
         }
         let instance = Instance { service, node, shared: Arc::clone(&shared) };
@@ -140,6 +146,7 @@ impl Instance {
                 Err(Error::ServiceClosed) => return,
                 // The call of a lock ends with its job, which is one step.
                 Ok(()) if is_lock => {}
+                // No policy restarts these calls, so their error is the explanation.
                 Err(error) if is_lock || !has_policy => {
                     self.shared.report(Report::Explained(format!("{ended} has failed: {error}")));
                 }
@@ -212,6 +219,7 @@ impl Drop for Running<'_> {
     fn drop(&mut self) {
         let mut state = self.shared.0.lock();
         let is_latest = |(_, latest): &(NodeId, Term)| latest.token() == self.term.token();
+        // A later term may already have replaced the entry.
         if state.terms.get(&self.job).is_some_and(is_latest) {
             let ended = state.terms.remove(&self.job);
             // Dropping a term may log, which takes this lock.
@@ -255,7 +263,8 @@ impl Recipe {
         Self::Semaphore,
     ];
 
-    /// Returns a path below [`ROOT`] that is no prefix of another.
+    /// Returns the recipe's path, below [`ROOT`]. No path is a prefix of another, because the
+    /// `Observer` searches the text of an explanation for them.
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Leader => "/app/leader",

@@ -9,6 +9,9 @@
 //! jobs start again, and then the quota and the drains are lifted. The `Observer` requires that an
 //! idle job is explained in time, and that all jobs work steadily after each episode. Long round
 //! trips stay for the whole run.
+//!
+//! A *fast takeover* is a session with a very short TTL. `rng.chance(n)` is true with a probability
+//! of `n` in a million.
 
 mod application;
 mod observer;
@@ -32,9 +35,10 @@ struct Scenario {
     machines: MachineKind,
     clients: ClientKind,
     nodes: u64,
-    /// The quota that fills, if one does.
+    /// The quota on the jobs' subtree, if there is one. The `Tenant` is another user, who fills it.
     quota: Option<Quota>,
     distance: Option<Distance>,
+    /// The TTL of the services' sessions, if they have a fast takeover.
     fast_takeover: Option<Duration>,
     /// Whether the services have a failure policy, which restarts a failed job instead of ending
     /// its call.
@@ -97,6 +101,7 @@ impl Scenario {
         let machines = choose(rng, MachineKind::ALL);
         let has_workers = matches!(machines, MachineKind::Host | MachineKind::HealingHost);
         let clients = match choose(rng, &[ClientKind::Remote, ClientKind::Worker]) {
+            // Half of the runs use local clients.
             _ if rng.chance(500_000) => ClientKind::Local,
             // A `Member` serves no workers.
             _ if !has_workers => ClientKind::Remote,
@@ -115,6 +120,7 @@ impl Scenario {
             Distance { round_trip: rng.between(200 * MS, 400 * MS), only }
         };
         let short_ttl = rng.between(500 * MS, 700 * MS);
+        // A distance is an obstacle only for a short TTL.
         let is_fast = is_distant || rng.chance(250_000);
         Self {
             machines,
@@ -208,7 +214,8 @@ impl Run {
             let pause = self.rng.between(Duration::ZERO, PAUSE_MAX);
             self.run_for(pause)?;
         }
-        // A job that has stopped by now must have time to be reported.
+        // Keep the obstacle for as long as a job may be idle without an explanation, so that a
+        // missing one is detected. There is no need to wait if all jobs work.
         let end = self.cluster.now() + self.observer.silence_max() + STEP;
         while self.cluster.now() < end && !self.observer.is_steady() {
             self.step()?;
@@ -260,6 +267,7 @@ impl Run {
             }
             Event::JobsFail => self.shared.fail_jobs(),
         }
+        // Only the work after this event counts as steady.
         self.observer.restart_window(self.cluster.now());
         Ok(())
     }
@@ -342,11 +350,12 @@ const EVENTS_MAX: u64 = 3;
 /// The longest pause after an event, and the longest time for which a crashed machine is down.
 const PAUSE_MAX: Duration = Duration::from_secs(6);
 /// The time in which the jobs must work steadily again. It covers the longest delay of a failure
-/// policy, an expiry and a probation, and then the time that `Observer::is_steady` needs.
+/// policy, the expiry of a session, the time for which a crashed instance then gets no partitions,
+/// and the time that `Observer::is_steady` needs.
 const RESUME_MAX: Duration = Duration::from_secs(90);
 /// The time for the cluster to start, and for a request of the operator to succeed.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
-/// Each is at least twice what the jobs of five instances need.
+/// The quotas of znodes and of bytes. Each is at least twice what the jobs of five instances need.
 const QUOTA_NODES: u64 = 160;
 const QUOTA_BYTES: u64 = 12_000;
 /// The id of this simulation's stream of random numbers.

@@ -3,6 +3,9 @@
 //!
 //! A job is *idle* since its last step of work. An *explanation* is a warning or an error whose
 //! text has both the job's path and a word for one of the scenario's obstacles.
+//!
+//! An *obstacle* is a lasting condition that keeps jobs from working: a full quota, which is
+//! temporary, or a `distance` whose round trip is too long to renew a short TTL.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,6 +33,7 @@ pub(super) struct Observer {
 }
 
 struct Progress {
+    /// The time of the job's last step of work.
     worked_at: Duration,
     /// The time of the latest warning or error that has named its path and a cause.
     explained_at: Option<Duration>,
@@ -75,7 +79,9 @@ impl Observer {
             if idle > self.pause_max {
                 self.steady_since = now;
             }
-            // A service does not repeat a warning at once, even if the job has run in between.
+            // An explanation counts if it has come since the job's last work, or is recent. The
+            // latter is needed because a service does not repeat a warning at once, even if the job
+            // has run in between.
             let relevant_from = progress.worked_at.min(now.saturating_sub(WARNING_AGE_MAX));
             let is_explained = progress.explained_at.is_some_and(|at| at >= relevant_from);
             if idle > silence_max && !is_explained {
@@ -149,7 +155,8 @@ impl fmt::Display for Observer {
 /// The value of `pause_max` on short links. It is more than the intervals of the schedules and of
 /// the calls of a lock.
 const PAUSE_MIN: Duration = Duration::from_secs(4);
-/// The handover of a schedule takes about ten writes.
+/// The round trips that a handover may take. That of a schedule takes about ten writes, each of two
+/// round trips.
 const HANDOVER_ROUND_TRIPS: u32 = 20;
 /// The time for which an explanation counts, even if the job has worked since: the interval at
 /// which a warning is repeated, plus the longest delay between two attempts.

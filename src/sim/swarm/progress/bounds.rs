@@ -45,6 +45,13 @@
 //!
 //! The probes use the shortest TTL for a steady leader, the shortest for a failover, and longer
 //! ones. Both allow for the log's maintenance, which the swarm's segments of 64 KiB make frequent.
+//!
+//! # Terms
+//!
+//! A fault *excuses* a client for a time, in which the client is not checked. The *probes* are the
+//! clients that the check observes, and a *world* is the set of round trips and disks of a run.
+//! A *guarantee* is the time until which a keep-alive has confirmed a lease. The
+//! log's *maintenance* is the start of new segments and the writing of snapshots.
 
 use std::time::Duration;
 
@@ -73,7 +80,7 @@ impl Bounds {
         }
     }
 
-    /// Returns the sum of a fixed time and of numbers of round trips and commits.
+    /// Returns `fixed_ms` milliseconds, plus `round_trips` times R, plus `commits` times C.
     pub(in crate::sim) fn sum(self, fixed_ms: u64, round_trips: u32, commits: u32) -> Duration {
         Duration::from_millis(fixed_ms) + self.round_trip * round_trips + self.commit * commits
     }
@@ -129,13 +136,16 @@ impl Bounds {
 
     /// Returns the TTL whose [`margin`] is just enough for a renewal.
     fn renewal_ttl(self) -> Duration {
+        // A keep-alive has about two thirds of a TTL (see `margin`), so any further delay needs 1.5
+        // times as much TTL. The same factor applies in `failover_ttl`.
         self.sum(1_000, 4, 20) + 2 * self.client_trip() + self.keep_alive_retry * 3 / 2
     }
 
     /// Returns the shortest TTL that is held without a gap while one member fails, if the
     /// election has `split_votes`.
     pub(super) fn failover_ttl(self, split_votes: u32) -> Duration {
-        // A remote client notices an unanswered keep-alive before the election is over.
+        // A remote client notices an unanswered keep-alive before the election is over, so only the
+        // time for its dial counts, with one silent address.
         let relocation = self.is_remote.then(|| self.relocation(Failure::Closed, 1));
         let pause = self.sum(1_500, 3, 3) * split_votes + relocation.unwrap_or_default();
         self.sum(2_700, 10, 17) + 2 * self.client_trip() + pause * 3 / 2
@@ -151,8 +161,9 @@ pub(in crate::sim) enum Failure {
     Silent,
 }
 
-/// Returns the time from the moment at which a keep-alive is due to the end of the last guarantee:
-/// two thirds of the TTL, less the allowance for drift.
+/// Returns the time from the moment at which a keep-alive is due to the end of the last guarantee.
+/// A keep-alive is due after a third of the TTL, so this is two thirds of the TTL, less the
+/// allowance for drift.
 pub(super) fn margin(ttl: Duration) -> Duration {
     ttl * MARGIN_PERCENT / 100
 }

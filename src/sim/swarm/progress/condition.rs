@@ -35,6 +35,10 @@ pub(super) fn conditions(cluster: &Cluster, reference: &Status) -> Vec<Condition
     let electable: Vec<NodeId> = voters.iter().copied().filter(|id| reaches_quorum(*id)).collect();
     let condition = |machine: &Machine| {
         let id = machine.id;
+        // The peers see the connections of an ended process close, unless its machine has lost
+        // power (`is_silent`). A machine that reaches a quorum is `Impaired` if a fault affects all
+        // links, it lacks a link to a possible leader, it is not in the membership, or
+        // `awaits_vote` or `is_damaged` applies.
         if machine.process().is_none() && !cluster.network.is_silent(id) {
             Condition::Failed(Failure::Closed)
         } else if !runs(cluster, machine) || !reaches_quorum(id) {
@@ -58,9 +62,11 @@ fn runs(cluster: &Cluster, machine: &Machine) -> bool {
     machine.node().is_some() && machine.paused_until <= cluster.now
 }
 
-/// Returns whether a founder has rejoined under a new id after the loss of its data, and that id is
-/// not yet its only member and a voter. It is not ready until then.
+/// Returns whether a permanent machine has rejoined under a new member id after the loss of its
+/// data, and the replacement is not complete. The machine is ready only once the new member votes,
+/// and the old one has been removed.
 fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool {
+    // `homes` has the machine on which each member has run. All machines but plain hosts `heal`.
     let is_own = |member: &&NodeId| cluster.homes.get(*member) == Some(&machine.id);
     machine.heals()
         && !cluster.is_temporary(machine.id)
@@ -69,6 +75,7 @@ fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool
 
 /// Returns whether a member cannot be expected to serve clients, whatever the network does.
 fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
+    // A new `Member` announces no address while its probe of a silent founder has no result.
     #[cfg(feature = "tcp")]
     if machine.awaits_address() {
         return true;
@@ -77,7 +84,8 @@ fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
         || machine.disk.is_full()
         || machine.disk.is_slow()
         || cluster.is_leaving(machine.id)
-        // It can catch up only with a leader.
+        // A member abstains after it has truncated an incomplete write from its log. That ends only
+        // when it catches up, for which it needs a leader.
         || (cluster.leader().is_none() && cluster.abstains(machine.id))
         || machine.member.is_some_and(|member| cluster.histories.may_be_corrupt(member))
 }

@@ -6,6 +6,10 @@
 //! An *excused* client is not checked, and a client without an excuse is *calm*. Each machine has a
 //! `Timeline` with the times at which its excuses end. A fault moves them into the future, by the
 //! times in `Bounds`.
+//!
+//! A *remote client* here is also a worker, and its `server` is the member that it uses. `at` is
+//! the position of a machine. A `Failure` is `Closed` if the others see the connections close, and
+//! `Silent` if the machine only stops responding.
 
 use std::time::Duration;
 
@@ -25,13 +29,14 @@ pub(super) struct Health {
     bounds: Bounds,
     /// In the order of [`Cluster::nodes`].
     pub(super) timelines: Vec<Timeline>,
-    /// The position of the last member that was seen to lead.
+    /// The position of the last machine that was seen to lead.
     leader: Option<usize>,
     /// The term in which it led.
     term: u64,
     /// The term of the last leader that has failed.
     failed_term: u64,
-    /// Whether that leader could still send. The others then wait until it has stepped down.
+    /// Whether that leader could still send. The others then start an election only after it has
+    /// stepped down, which takes about as long as a split vote.
     was_heard: bool,
     /// The number of terms since then that have had no leader, plus one if it `was_heard`.
     pub(super) split_votes: u32,
@@ -84,9 +89,11 @@ impl Health {
     pub(super) fn update(&mut self, cluster: &Cluster) -> bool {
         let now = cluster.now();
         self.timelines.resize(cluster.machines.len(), Timeline::NEW);
+        // The longer of the two bounds for a failover.
         let election = self.bounds.failover(Failure::Silent);
-        // Everyone is excused until there is a cluster. A sole founder first listens for other
-        // members, which takes longer than an election.
+        // `reference` is the status whose membership counts. All clients are excused until there is
+        // a cluster. A sole founder first listens for other members (`Waiting::Calls`), which takes
+        // longer than an election.
         let reference = cluster.reference().filter(|status| status.waiting != Some(Waiting::Calls));
         let Some(reference) = reference else {
             let until = now + self.bounds.catch_up() + election;
@@ -107,7 +114,7 @@ impl Health {
             self.was_heard = self.leader.is_some_and(|at| is_heard(cluster, &cluster.machines[at]));
         }
         // The first term after the failure is the regular election, and each further one a split
-        // vote.
+        // vote, of which at most nine count.
         if now < self.elected_by {
             let nodes = cluster.machines.iter().filter_map(Machine::node);
             let term = nodes.map(|node| node.basic_status().term).max();
@@ -121,11 +128,13 @@ impl Health {
             self.term = reference.term;
         }
 
+        // A voter counts towards a quorum only once it has had time to catch up.
         let voters = cluster.machines.iter().zip(&self.timelines).filter(|(m, _)| is_voter(m));
         let ready = voters.filter(|(_, timeline)| timeline.caught_up <= now);
         let has_quorum =
             2 * ready.count() > reference.members.values().filter(|entry| entry.voter).count();
         let is_transferring = cluster.operator.transferred_at.is_some_and(|at| now < at + election);
+        // A second voter has failed during the election.
         let spoils_election = has_lost_voter && now < self.elected_by;
         // The conditions under which no election can be expected to have ended.
         if !has_quorum || is_transferring || spoils_election || self.is_deposed(cluster) {
@@ -139,6 +148,7 @@ impl Health {
         self.elected_by = self.elected_by.max(now + failover.unwrap_or_default());
         for at in 0..self.timelines.len() {
             let relocation = self.follow_server(cluster, at);
+            // If the leader and the client's member fail together, their times add up.
             if let Some(pause) = failover.into_iter().chain(relocation).reduce(|a, b| a + b) {
                 // A client that moves during an election is served only after it.
                 self.timelines[at].tolerate((now + pause).max(self.elected_by));
@@ -153,7 +163,8 @@ impl Health {
         let Some(leader) = self.leader.map(|at| cluster.machines[at].id) else {
             return false;
         };
-        // The link may have failed since the leader has heard of that term.
+        // The later term deposes the leader if it can reach the leader now, or has already done so.
+        // The link may have failed since then.
         let has_heard =
             cluster.node(leader).is_some_and(|node| node.basic_status().term > self.term);
         cluster.machines.iter().zip(&self.timelines).any(|(machine, timeline)| {
@@ -171,6 +182,7 @@ impl Health {
         let Some(leader) = self.leader.map(|at| self.timelines[at]) else {
             return;
         };
+        // A healthy leader excuses no client, and a failed one is replaced, which `update` handles.
         if leader.caught_up <= now || matches!(leader.condition, Condition::Failed(_)) {
             return;
         }
@@ -186,10 +198,13 @@ impl Health {
         let own = &cluster.machines[at];
         let client = own.process()?.outside.as_ref()?;
         let breaks = std::mem::replace(&mut self.timelines[at].breaks, client.breaks());
+        // The simulator also breaks connections at random, without any fault of a machine.
         let broken = (breaks < client.breaks()).then_some(Failure::Closed);
         let bounds = self.bounds;
         let machines = cluster.machines.iter().zip(&self.timelines);
-        // The addresses that a dial may try first and get no response from. Each delays it.
+        // The addresses that a dial may try first and get no response from. Each delays the dial. A
+        // worker has no connections, so every failed machine is silent to it. A temporary learner
+        // is tried early only if the client was configured with its address.
         let silent = machines.clone().enumerate().filter(|(position, (machine, timeline))| {
             let is_silent = match timeline.condition {
                 Condition::Failed(_) if cluster.clients == ClientKind::Worker => true,
@@ -207,7 +222,8 @@ impl Health {
             // The load balancer may choose the faulty member again and again.
             self.timelines[at].interrupt(may_stay);
         }
-        // A client may leave a member in the very step in which that fails.
+        // The previous member is examined as well as the current one, because a client may leave a
+        // member in the very step in which that member fails.
         let before = self.timelines[at].server;
         let mut failure = None;
         for server in before.map(|(server, _)| server).into_iter().chain(client.server()) {
@@ -223,7 +239,8 @@ impl Health {
                 _ => None,
             };
             if found.is_none() && timeline.caught_up > now {
-                // The member responds, so the client may stay with it.
+                // The member is faulty or catching up, but it responds, so the client may stay with
+                // it.
                 self.timelines[at].interrupt(may_stay);
             }
             // A failure excuses the client only once, when it is first seen.
@@ -283,7 +300,8 @@ impl Timeline {
         }
         let is_ready = machine.node().is_some_and(|node| node.is_ready());
         let was_ready = std::mem::replace(&mut self.is_ready, is_ready);
-        // A fault may have lasted until now, because a paused cluster takes no steps.
+        // The previous condition must be healthy too. A fault may have lasted until now, because a
+        // paused cluster takes no steps, and so has no updates.
         if condition == Condition::Healthy && before == Condition::Healthy {
             self.ready_since = self.ready_since.or((is_ready && !was_ready).then_some(now));
             return None;
@@ -302,6 +320,7 @@ impl Timeline {
     /// Excuses the client until `until`, for the failure of one other member.
     fn tolerate(&mut self, until: Duration) {
         self.disturbed_until = self.disturbed_until.max(until);
+        // From the end of the earlier excuses on, this failure is the only one.
         self.one_failure_from = self.calm_from;
         self.calm_from = self.calm_from.max(until);
     }

@@ -6,6 +6,10 @@
 //!
 //! A client is *excused*, and not checked, while a fault may affect it. A *hold* is a session, a
 //! lease or a job's term that a probe keeps alive. `bounds.rs` lists the checks and the excuses.
+//!
+//! The fields of a `Timeline` give the ends of a machine's excuses: `calm_from` for its client, and
+//! `caught_up` for its member. From `one_failure_from` on, at most one failure of another member
+//! has disturbed the client.
 
 mod bounds;
 mod condition;
@@ -34,6 +38,7 @@ use crate::{
 pub(in crate::sim) struct Progress {
     bounds: Bounds,
     health: Health,
+    /// The check that a ready member has a recent tree.
     freshness: Freshness,
     /// The journal of the latest process on each machine.
     journals: BTreeMap<NodeId, Rc<RefCell<Journal>>>,
@@ -41,6 +46,7 @@ pub(in crate::sim) struct Progress {
     /// The number of faults that had been injected at the last check.
     faults: usize,
     is_stopped: bool,
+    /// Statistics of how much the check has covered, and how much was excused.
     pub(in crate::sim) coverage: Coverage,
 }
 
@@ -100,6 +106,7 @@ impl Progress {
         self.coverage.time += elapsed;
         if self.health.timelines.iter().any(|timeline| timeline.calm_from <= now) {
             self.coverage.in_force += elapsed;
+            // A member that the operator is removing does not count as a fault.
             let is_faulty = |(at, timeline): (usize, &Timeline)| {
                 timeline.caught_up > now && !cluster.is_leaving(cluster.machines[at].id)
             };
@@ -115,6 +122,7 @@ impl Progress {
                 let calm = timeline.calm_from;
                 (check, format!("{why} on machine {}, undisturbed from {calm:.3?}", machine.id))
             };
+            // A member that is ready must be recent, and one without an excuse must be ready.
             if timeline.is_ready {
                 self.freshness.check(now, machine).map_err(|why| ("readiness", why))?;
             } else if now > timeline.calm_from + self.bounds.call() {
@@ -139,6 +147,7 @@ impl Progress {
     fn check_calls(&mut self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         // The readiness of the member on its machine means nothing to a remote client.
         let is_remote = self.bounds.is_remote;
+        // The time from which a call that began at `since` is not excused.
         let owed_from =
             |since| if is_remote { timeline.calm_from } else { timeline.serves_from(since) };
         for (call, since, error) in journal.results.drain(..) {
@@ -172,7 +181,8 @@ impl Progress {
             // A TTL with the margin for an election must survive the failure of one other member.
             let is_tolerant = hold.ttl >= self.bounds.failover_ttl(self.health.split_votes);
             let excused = if is_tolerant { timeline.one_failure_from } else { timeline.calm_from };
-            // The next keep-alive may have been due slightly earlier, because of drift.
+            // The loss is a violation if the excuses had ended when the keep-alive was due. Drift
+            // may have made it due slightly earlier, for which 2% of the TTL are allowed.
             if excused + hold.ttl / 50 <= due(&hold).min(now) {
                 return Err(format!("{hold} is lost"));
             }

@@ -4,6 +4,9 @@
 //! A probe checks nothing itself. It records its calls and its holds in a `Journal`, which
 //! `Progress` compares with the bounds. Its paths are its own, so no other client can delay it by
 //! holding its lock.
+//!
+//! A *hold* is a session, a lease or the term of a job. Each acknowledged keep-alive gives its
+//! holder a *guarantee*: a time until which the hold is sure to last.
 
 use std::{
     cell::RefCell,
@@ -89,6 +92,7 @@ impl Probe {
     }
 
     fn start(&self, at: &mut Instance<'_>) -> Vec<Program> {
+        // `life` is the start count of the process, so a restart gets new paths.
         let prefix = format!("/probe-{}-{}", at.node, at.life);
         let holder = Task { journal: Rc::clone(&self.journal), client: at.client.clone(), prefix };
         let worker = holder.clone();
@@ -110,6 +114,7 @@ impl Probe {
     fn draw_ttl(&self, rng: &mut Rng) -> Duration {
         match rng.below(3) {
             0 => self.bounds.steady_ttl(),
+            // The argument is the number of split votes.
             1 => self.bounds.failover_ttl(0),
             _ => rng.between(self.bounds.steady_ttl(), TTL_MAX),
         }
@@ -139,6 +144,8 @@ impl Task {
             let granted = self.call(Call::Write, session.grant_lease(lease_ttl)).await;
             let Some(lease) = granted else { continue };
             let mut calls = Box::pin(self.make_calls(&session, &mut rng));
+            // A `Program` is polled whether or not it was woken, so this samples both states at
+            // each poll.
             poll_fn(|context| {
                 let has_session = self.observe(Holding::Session, session_ttl, session.state());
                 let has_lease = self.observe(Holding::Lease, lease_ttl, lease.state());
@@ -227,14 +234,16 @@ impl Task {
                 // Convert the deadline from the client's clock to virtual time.
                 let until = journal.now + until.saturating_sub(self.client.now());
                 match hold {
-                    // A small step may come from the conversion to virtual time, so it does not
-                    // count as a renewal. It may also be one, which postpones the next keep-alive.
+                    // A step of up to 5% of the TTL may come from the conversion to virtual time,
+                    // so it does not count as a renewal. The deadline still moves, because the step
+                    // may be a real renewal, which postpones the next keep-alive.
                     Some(hold) if until <= hold.until + ttl / 20 => {
                         hold.until = hold.until.max(until);
                     }
                     _ => *hold = Some(Hold { holding, ttl, renewed: journal.now, until }),
                 }
             }
+            // The guarantee has run out, which `Progress` sees from the recorded deadline.
             LeaseState::Suspended => {}
             LeaseState::Lost => journal.losses.extend(hold.take()),
         }
@@ -269,5 +278,6 @@ impl fmt::Display for Hold {
 
 /// The longest pause between two calls.
 const PAUSE_MAX: Duration = Duration::from_millis(600);
-/// Long enough that a keep-alive which is not repeated delays the renewal beyond every excuse.
+/// The longest TTL. If a lost keep-alive were not repeated, the next one would follow only after a
+/// third of this. That is later than any fault excuses, so the check would detect it.
 const TTL_MAX: Duration = Duration::from_secs(30);

@@ -31,8 +31,8 @@ impl Freshness {
 
     /// Checks a member that reports that it is ready.
     pub(super) fn check(&self, now: Duration, machine: &Machine) -> Result<(), String> {
-        // A node learns the time only from its ticks, so one that cannot take a turn is not
-        // checked.
+        // A node learns the time only from its ticks, so it cannot notice its lag while it is
+        // paused, in a long turn, or blocked on its disk. It is not checked then.
         let is_running =
             |process: &Process| machine.paused_until <= now && !process.is_in_turn(now);
         let node = machine.process().filter(|process| is_running(process)).and_then(Process::node);
@@ -50,5 +50,6 @@ impl Freshness {
     }
 }
 
-/// Ten election timeouts, and two ticks for the member to notice.
+/// The longest time for which a ready member may be behind: ten election timeouts of 500 ms, and
+/// two ticks of 50 ms for the member to notice.
 const LAG_MAX: Duration = Duration::from_millis(10 * 500 + 2 * 50);

@@ -3,6 +3,10 @@
 //! The clusters run only the probes. The first two tests make a cluster slower than its bounds
 //! assume, so the check must fail. In the others, each `run_for` that succeeds shows that it has
 //! found nothing.
+//!
+//! A *probe* is the application whose calls and leases the check times. A fault *excuses* the
+//! clients that it may affect, until the time `calm_from`. `Bounds::new` takes the round trips and
+//! disks to allow for (`World::IDEAL` has no latency), and whether the clients are remote.
 
 use testkit::length;
 
@@ -36,6 +40,7 @@ fn calls_that_take_longer_than_their_bound_are_reported() {
 
 #[test]
 fn keep_alives_that_take_longer_than_their_bound_are_reported() {
+    // The leader renews sessions once per interval, which is 0.5 s by default.
     let slow = Cluster::builder().config(|config| config.renewal_interval(SECOND));
     let (mut cluster, _) = probed(slow);
     let violation = cluster.run_for(60 * SECOND).expect_err("the bounds allow for 0.5 s");
@@ -67,6 +72,7 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
     assert!((SECOND..2 * SECOND).contains(&excused), "{excused:?}");
     let coverage = progress.borrow().coverage;
     assert_eq!(coverage.failovers, 1);
+    // The check must have timed calls while members were dead: for 4 s, less the leader's excuse.
     assert!(coverage.beside_faults > 2 * SECOND && coverage.calls > 10, "{coverage:?}");
 }
 
@@ -74,8 +80,8 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
 #[ignore = "slow"]
 fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
     let world = World::apart(Duration::from_millis(80));
-    // The bounds allow for no loss, and a lost message is repeated after about 300 ms. Those of the
-    // longest supported round trip cover two repetitions.
+    // The bounds allow for no loss, and a lost message is repeated after about 300 ms. The bounds
+    // for the longest supported round trip are therefore used, which cover two repetitions.
     let mut bounds = Bounds::new(&World::apart(Duration::from_millis(300)), false);
     // A lost keep-alive waits longer: for up to a renewal interval and an election timeout.
     bounds.keep_alive_retry = Duration::from_millis(1_500);
@@ -83,6 +89,8 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
         let builder = world.configure(Cluster::builder()).seed(seed);
         let (mut cluster, progress) =
             probed_with(bounds, builder.config(|config| config.frame_bytes_max(1_200)));
+        // Wait until the excuses for the start have ended, before the network begins to lose
+        // messages.
         cluster.run_for(6 * SECOND).expect("nothing breaks");
         let jitter = Duration::from_millis(1);
         cluster.network.datagrams = Some(Datagrams { loss_ppm: 10_000, jitter, late_copy_ppm: 0 });
