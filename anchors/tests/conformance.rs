@@ -1,4 +1,7 @@
 //! The conformance check accepts correct anchors, and names the fault of others.
+//!
+//! `check` runs a sequence of named steps on anchors that share one record. Its arguments open
+//! another anchor, and delete the record. An error begins with the name of the failed step.
 
 use std::{future::pending, io, mem, sync::Arc};
 
@@ -17,6 +20,7 @@ async fn correct_anchors_pass_and_leave_no_record() {
 
 #[tokio::test(start_paused = true)]
 async fn each_fault_is_found_by_its_step() {
+    // `expected` is a part of the error. The check lets 8 calls race, of which only one may win.
     for (behavior, expected) in [
         (Behavior::Fails, "a missing record: `read` failed: no route"),
         (Behavior::Upserts, "a missing record: `replace` of \"never written\""),
@@ -56,21 +60,35 @@ async fn check_with(
     check(async || Ok(anchor.clone()), delete).await
 }
 
+/// The way in which an `InMemory` anchor deviates from a plain compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Behavior {
     Correct,
+    /// A read returns the record as of the previous read, which the contract allows.
     ReadsStale,
+    /// Every read fails.
     Fails,
+    /// A write creates a missing record, even if the caller has expected an existing one.
     Upserts,
+    /// A write removes the whitespace around the record.
     Trims,
+    /// A write keeps only 4,096 characters.
     Truncates,
+    /// A write takes effect, but returns `false`.
     NeverConfirms,
+    /// A write that expects no record overwrites an existing one.
     CreatesOverRecord,
+    /// The comparison with the expected record ignores case.
     IgnoresCase,
+    /// An update compares first and writes later, so that another write can come between.
     UpdatesInTwoSteps,
+    /// The same for the creation of the record.
     CreatesInTwoSteps,
+    /// After a deletion, a write is compared with the record that the anchor has last read.
     RevivesLastRead,
+    /// A write succeeds although the record was deleted while the call was in flight.
     RevivesDuringCall,
+    /// The read after a dropped read never returns.
     HangsAfterDrop,
 }
 
@@ -79,12 +97,14 @@ struct InMemory {
     behavior: Behavior,
     record: Arc<Mutex<Option<String>>>,
     last_read: Option<String>,
+    /// Whether a read is in flight. It stays set if that read is dropped.
     is_reading: bool,
 }
 
 impl Anchor for InMemory {
     async fn read(&mut self) -> io::Result<Option<String>> {
         let was_dropped = mem::replace(&mut self.is_reading, true);
+        // The check can drop the call here.
         yield_now().await;
         self.is_reading = false;
         let current = self.record.lock().await.clone();
@@ -99,6 +119,7 @@ impl Anchor for InMemory {
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
         let matched_earlier = self.record.lock().await.as_deref() == old;
+        // Other writes and deletions can come between the early comparison and the write.
         yield_now().await;
         let mut record = self.record.lock().await;
         let matches = match (self.behavior, record.as_deref(), old) {

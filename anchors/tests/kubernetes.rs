@@ -1,4 +1,13 @@
 //! `KubernetesLease` against the API server that tests/deploy/test_anchors.py starts.
+//!
+//! The anchor keeps its record in an annotation of a Lease, and writes it with a PUT. Each test
+//! uses a Lease with a name of its own. `check` is the conformance check, whose arguments open an
+//! anchor and delete the record. The *manifest* is docs/deploy/anchored.yaml, whose role allows
+//! only the Lease `orders`.
+//!
+//! `Proxy` counts and delays round trips. Its `freeze` makes all open connections lose their bytes
+//! for good, and after `thaw` new ones work again. A member drops each call after 5 s. The delay
+//! `SLOW` is 3 s, so a handshake and a request do not fit into one call.
 #![cfg(test)]
 
 mod proxy;
@@ -25,6 +34,7 @@ async fn it_conforms() {
     create(&leases, "conforms").await;
     let open = async || Ok(KubernetesLease::from_config(config().await, "conforms").unwrap());
     let delete = async || {
+        // This anchor does not create its Lease, so a new one without a record takes its place.
         leases.delete("conforms", &Default::default()).await.unwrap();
         create(&leases, "conforms").await;
         Ok(())
@@ -35,6 +45,7 @@ async fn it_conforms() {
 #[tokio::test]
 async fn a_lease_that_is_deleted_just_before_the_update_stays_deleted() {
     let leases = Api::default_namespaced(client().await);
+    // This client deletes the Lease between the anchor's read and its write.
     let deleting = tower::service_fn(|request: Request<Body>| async move {
         let client = client().await;
         if request.method() == Method::PUT {
@@ -73,6 +84,7 @@ async fn the_role_of_the_manifest_refuses_a_mistyped_name() {
 
 #[tokio::test]
 async fn the_second_of_two_creators_is_refused() {
+    // This client lets another anchor create the Lease just before its own write.
     let overtaken = tower::service_fn(|request: Request<Body>| async move {
         let client = client().await;
         if request.method() == Method::PUT {
@@ -103,6 +115,7 @@ async fn a_write_keeps_the_other_fields() {
 async fn a_write_after_a_read_or_a_write_is_one_request() {
     let (proxy, anchor) = through_proxy("requests", Duration::ZERO).await;
     let mut anchor = anchor.create_if_missing(true);
+    // The first read also connects, so its round trips are not counted.
     assert_eq!(anchor.read().await.unwrap(), None);
     proxy.take_round_trips();
     assert!(anchor.replace(None, "first").await.unwrap());
@@ -116,6 +129,7 @@ async fn a_write_after_a_read_or_a_write_is_one_request() {
     assert_eq!(proxy.take_round_trips(), 1);
     assert_eq!(anchor.read().await.unwrap().unwrap(), "third");
     assert!(anchor.replace(Some("third"), "fourth").await.unwrap());
+    // One is the read, and the other the write.
     assert_eq!(proxy.take_round_trips(), 2);
 }
 
@@ -139,6 +153,7 @@ async fn a_new_label_costs_at_most_one_write_and_is_kept() {
     lease.labels_mut().insert("backup".to_owned(), "no".to_owned());
     leases.replace("labelled", &Default::default(), &lease).await.unwrap();
 
+    // The label has changed the version of the Lease, so the first attempt may be refused.
     let mut write = async || anchor.replace(Some("first"), "second").await.unwrap();
     assert!(write().await || write().await);
     assert_eq!(leases.get("labelled").await.unwrap().labels(), lease.labels());
@@ -148,7 +163,8 @@ async fn a_new_label_costs_at_most_one_write_and_is_kept() {
 async fn silent_connections_cost_one_call() {
     create(&Api::default_namespaced(client().await), "silent").await;
     let (proxy, mut anchor) = through_proxy("silent", Duration::from_millis(100)).await;
-    // If the clones shared a client, these calls would fill its pool.
+    // If the clones shared a client, these concurrent calls would fill its pool with connections,
+    // each of which would cost a call once it is silent. The proxy's delay makes the calls overlap.
     let mut clones = vec![anchor.clone(); 4];
     join_all(clones.iter_mut().map(Anchor::read)).await;
     anchor.read().await.unwrap();
@@ -199,12 +215,14 @@ async fn a_missing_permission_names_its_remedy() {
 #[tokio::test]
 async fn a_failed_connection_names_its_cause() {
     let mut config = config().await;
+    // Nothing listens at this address.
     config.cluster_url = format!("https://{}", testkit::ports::socket_address()).parse().unwrap();
     let error = KubernetesLease::from_config(config, "any").unwrap().read().await.unwrap_err();
     assert!(error.to_string().contains("Connection refused"), "{error}");
 }
 
-/// Ignores `KUBECONFIG`, which may lead to a cluster that is in use.
+/// Returns the configuration of the test's API server. It ignores `KUBECONFIG`, which may lead to a
+/// cluster that is in use.
 async fn config() -> Config {
     let path = env::var("TEST_KUBECONFIG").expect("run this through tests/deploy/test_anchors.py");
     let file = Kubeconfig::read_from(path).unwrap();
@@ -217,12 +235,14 @@ async fn client() -> Client {
     config().await.try_into().unwrap()
 }
 
+/// Returns an anchor for the Lease `name` that acts as the service account of the manifest.
 async fn with_role_of_manifest(name: &str) -> KubernetesLease {
     let mut config = config().await;
     config.auth_info.impersonate = Some("system:serviceaccount:default:orders".to_owned());
     KubernetesLease::from_config(config, name).unwrap().create_if_missing(true)
 }
 
+/// Returns an anchor for the Lease `name`, behind a proxy that adds `delay` to each round trip.
 async fn through_proxy(name: &str, delay: Duration) -> (Proxy, KubernetesLease) {
     let mut config = config().await;
     let proxy = Proxy::start(config.cluster_url.port_u16().unwrap(), delay).await;
@@ -230,6 +250,7 @@ async fn through_proxy(name: &str, delay: Duration) -> (Proxy, KubernetesLease) 
     (proxy, KubernetesLease::from_config(config, name).unwrap())
 }
 
+/// Creates a Lease without a record. It has a holder and an annotation that the anchor must keep.
 async fn create(leases: &Api<Lease>, name: &str) -> Lease {
     let spec = LeaseSpec { holder_identity: Some("other".to_owned()), ..Default::default() };
     let mut lease = Lease { spec: Some(spec), ..Default::default() };

@@ -1,5 +1,11 @@
 //! A `Lifecycle` stops its servers, its jobs and its member in order, and shuts down only at the
 //! signal.
+//!
+//! `serve` adds a *server*, a task such as an HTTP server that gets a future which resolves when it
+//! must stop. `spawn` adds a task that runs a job. The *signal* stands for SIGTERM, and
+//! the *shutdown* is that of the member. `drain_timeout` is the time that the servers get to
+//! finish. `NEVER` is a time that no test reaches, so a test fails at `DEADLINE` if the code waits
+//! for it.
 
 use std::{future::pending, io, sync::Arc, time::Duration};
 
@@ -42,6 +48,7 @@ async fn a_failed_job_gives_the_others_notice_but_causes_no_shutdown() {
     let (events, mut received) = mpsc::unbounded_channel();
     lead(&member, &mut lifecycle, events);
     assert_eq!(received.recv().await, Some("leading"));
+    // The error must name the place of the `spawn`, which is the next line.
     let place = format!("{}:{}:", file!(), line!() + 1);
     lifecycle.spawn(async { Err::<(), _>(anyhow::anyhow!("refused").context("no database")) });
 
@@ -58,6 +65,7 @@ async fn any_end_of_a_job_or_a_server_is_an_error_without_a_shutdown() {
         panic!("out of tea")
     }
     type Spawn = fn(&mut Lifecycle);
+    // Each case adds one task, and has a part of the reason that `run` must report.
     let cases: [(Spawn, &str); 4] = [
         (|lifecycle| lifecycle.spawn(async { io::Result::Ok(()) }), "has returned"),
         (|lifecycle| lifecycle.serve(|_| async { io::Result::Ok(()) }), "has returned"),
@@ -79,6 +87,7 @@ async fn a_job_that_ignores_its_long_notice_does_not_delay_the_exit_after_a_fail
     let member = start().await;
     let (_signal, mut lifecycle) = with_signal();
     let (events, mut received) = mpsc::unbounded_channel();
+    // The job never ends, and its notice outlasts the test.
     let times = Schedule::every(Duration::from_secs(1)).notice(NEVER);
     lifecycle.spawn(member.schedule("/report", times, move |_, _| async move {
         events.send("running").unwrap();
@@ -134,18 +143,21 @@ async fn a_service_without_tasks_waits_for_the_signal() {
     let owner = Arc::clone(&member);
     let running = tokio::spawn(async move { run(lifecycle, &owner).await });
     sleep(Duration::from_millis(200)).await;
+    // The sleep has given a lifecycle that ends too early the time to do so.
     assert!(!running.is_finished());
     signal.send(()).unwrap();
     running.await.unwrap().unwrap();
     assert!(!is_running(&member).await);
 }
 
+/// Starts a member that is a cluster of its own, and whose session never expires.
 async fn start() -> Arc<Member> {
     let member = Member::standalone().session_ttl(NEVER).start().expect("it needs no resources");
     member.ready().await.expect("it elects itself");
     Arc::new(member)
 }
 
+/// Returns the sender of the signal, and a lifecycle that runs until it is sent.
 fn with_signal() -> (oneshot::Sender<()>, Lifecycle) {
     let (signal, received) = oneshot::channel();
     let lifecycle = Lifecycle::until(async { received.await.expect("the test keeps the sender") });

@@ -1,4 +1,13 @@
 //! `PostgresRow` against the server that tests/deploy/test_anchors.py starts.
+//!
+//! The anchor keeps its record in the row with its name, in the table `quorate_anchors`.
+//! `Schema::create` gives each test a table and a user of its own. Each further `host` and `port`
+//! of a `Config` adds a server to try. Nothing listens at a `ports::socket_address`.
+//!
+//! `Proxy` counts and delays round trips. Its `freeze` makes connections lose their bytes for good,
+//! and after `thaw` new ones work again. A member drops each call after `CALL_TIMEOUT` (5 s), and
+//! `read_until` repeats a read in that way. The delay `SLOW` is 3 s, so a handshake and a query do
+//! not fit into one call.
 #![cfg(test)]
 
 mod proxy;
@@ -54,6 +63,7 @@ async fn it_conforms_over_tls() {
 #[tokio::test]
 async fn it_conforms_and_commits_synchronously_under_other_defaults() {
     let schema = Schema::create("other_defaults").await;
+    // The constraint fails every write for which the anchor has not turned synchronous commits on.
     let setup = "ALTER ROLE other_defaults SET default_transaction_isolation = serializable;
         ALTER ROLE other_defaults SET standard_conforming_strings = off;
         ALTER ROLE other_defaults SET synchronous_commit = off;
@@ -66,6 +76,7 @@ async fn it_conforms_and_commits_synchronously_under_other_defaults() {
 async fn it_conforms_through_pgbouncer_in_each_pool_mode() {
     let schema = Schema::create("pooled").await;
     let mut config = schema.config(variable("TEST_PGBOUNCER_PORT").parse().unwrap());
+    // The script gives PgBouncer one database for each pool mode, with the name of that mode.
     for mode in ["session", "transaction", "statement"] {
         config.dbname(mode);
         schema.check(|| PostgresRow::new(config.clone(), NoTls, mode)).await;
@@ -74,6 +85,8 @@ async fn it_conforms_through_pgbouncer_in_each_pool_mode() {
 
 #[tokio::test]
 async fn a_pool_of_its_own_is_not_starved_by_the_application() {
+    // PgBouncer's databases `application` and `anchor` each have a pool of one connection. The open
+    // transaction occupies that of `application`.
     let schema = Schema::create("crowded").await;
     let mut config = schema.config(variable("TEST_PGBOUNCER_PORT").parse().unwrap());
     let (application, connection) = config.dbname("application").connect(NoTls).await.unwrap();
@@ -119,6 +132,7 @@ async fn a_slow_host_is_not_given_up_because_another_refuses() {
 
 #[tokio::test]
 async fn a_refusal_is_reported_even_if_it_outlasts_a_call() {
+    // With this delay, not even the server's first response fits into a call.
     let proxy = Proxy::start(port(), 2 * SLOW).await;
     let mut anchor = PostgresRow::new(config("unknown", proxy.port), NoTls, "orders");
     read_until(&mut anchor, |result| {
@@ -159,6 +173,7 @@ async fn each_connection_gets_the_current_password() {
     schema.run("ALTER ROLE with_password PASSWORD 'second'").await;
     anchor.read().await.unwrap();
 
+    // This ends the anchor's one connection, and waits up to 60 s until it is gone.
     let end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
     assert_eq!(schema.admin.execute(end, &[&"with_password"]).await.unwrap(), 1);
     // This call may still use the lost connection.
@@ -180,6 +195,7 @@ async fn it_gets_past_hosts_that_hang_or_refuse() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hangs = frozen.local_addr().unwrap().port();
     let refuses = testkit::ports::socket_address().port();
+    // The first host always hangs, and the real server comes last, after `others`.
     for others in [vec![], vec![hangs, refuses, hangs, hangs]] {
         let mut config = schema.config(hangs);
         for port in others.into_iter().chain([port()]) {
@@ -217,6 +233,8 @@ async fn it_keeps_its_connection_and_replaces_a_lost_one() {
     let schema = Schema::create("lost").await;
     let mut anchor = schema.anchor();
     assert!(anchor.replace(None, "first").await.unwrap());
+    // This ends the anchor's connection, and waits up to 60 s until it is gone. The count of 1
+    // shows that the connection was kept after the call.
     let end = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
     assert_eq!(schema.admin.execute(end, &[&"lost"]).await.unwrap(), 1);
     // This call fails if the anchor has not noticed the loss yet.
@@ -230,8 +248,10 @@ async fn a_dropped_call_closes_its_silent_connection() {
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = schema.config(proxy.local_addr().unwrap().port());
     let mut anchor = PostgresRow::new(config, NoTls, "orders");
+    // After the read, nothing forwards this connection, so the next call gets no response.
     let mut silent = read_through(&proxy, &mut anchor).await;
     assert!(timeout(Duration::from_millis(100), anchor.read()).await.is_err());
+    // The anchor must close it, and make a new connection for the next call.
     timeout(DEADLINE, silent.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
     read_through(&proxy, &mut anchor).await;
 }
@@ -250,6 +270,7 @@ async fn the_server_ends_a_wait_for_a_lock() {
 #[tokio::test]
 async fn a_wrong_setup_is_an_error_with_its_cause() {
     let schema = Schema::create("setup").await;
+    // The changes accumulate. The second restores the unique index that the first has dropped.
     for (change, kind, cause) in [
         (
             "ALTER TABLE quorate_anchors DROP CONSTRAINT quorate_anchors_pkey",
@@ -293,6 +314,7 @@ async fn a_member_finds_its_cluster_through_the_row_and_takes_it_over() {
     first.put("/setting", "kept").await.unwrap();
     let second = start("second");
     timeout(DEADLINE, second.ready()).await.unwrap().unwrap();
+    // The stopping member hands its vote and its data over to the second.
     first.shutdown().await.unwrap();
     assert_eq!(second.get("/setting").await.unwrap().unwrap(), "kept");
     second.shutdown().await.unwrap();
@@ -361,6 +383,7 @@ fn config(user: &str, port: u16) -> Config {
     format!("host=127.0.0.1 port={port} user={user} dbname=postgres").parse().unwrap()
 }
 
+/// Returns the port of the server itself, without a proxy or a pooler.
 fn port() -> u16 {
     variable("TEST_POSTGRES_PORT").parse().unwrap()
 }

@@ -1,4 +1,8 @@
 //! The routes of the probes and of the metrics.
+//!
+//! `/alive` fails once the member has stopped. `/ready` stays successful while a member that has
+//! been ready lacks a quorum, and `/quorum` does not. `/may_stop` reserves the right to stop, which
+//! one voter at a time can have. A failure has the status 503, with the reason as its body.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,6 +19,7 @@ use tower::ServiceExt as _;
 
 #[tokio::test]
 async fn a_member_without_a_quorum_stays_alive_and_ready() {
+    // The three members have the indexes 0 to 2.
     let cluster = TestCluster::start(3).await.unwrap();
     let routes = probes(&cluster.member(0));
     until(&routes, "/ready", |status, _| status == 200).await;
@@ -22,6 +27,7 @@ async fn a_member_without_a_quorum_stays_alive_and_ready() {
 
     cluster.stop(1).await.unwrap();
     cluster.stop(2).await.unwrap();
+    // The body must have more than its line break.
     until(&routes, "/quorum", |status, reason| status == 503 && reason.len() > 1).await;
     assert_eq!(request(&routes, "GET", "/alive").await.0, 200);
     assert_eq!(request(&routes, "GET", "/ready").await.0, 200);
@@ -47,12 +53,14 @@ async fn the_exporter_has_the_buckets_of_the_alerts_and_is_installed_once() {
     let routes = prometheus().unwrap();
     let member = Member::standalone().start().unwrap();
     member.put("/price", "3").await.unwrap();
+    // The alerts need histograms with buckets, such as this one of 0.1 s, and not summaries.
     let is_bucket =
         |line: &str| line.starts_with("quorate_apply_seconds_bucket") && line.contains("\"0.1\"");
     until(&routes, "/metrics", |_, text| text.lines().any(is_bucket)).await;
     assert!(matches!(prometheus(), Err(SetupError::Metrics { .. })));
 }
 
+/// Repeats a GET of `path` until `is_expected` accepts the status and the body.
 async fn until(routes: &Router, path: &str, is_expected: impl Fn(u16, &str) -> bool) {
     let poll = async {
         loop {

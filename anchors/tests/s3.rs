@@ -1,4 +1,13 @@
 //! `BucketObject` against the S3 server that tests/deploy/test_anchors.py starts.
+//!
+//! `check` is the conformance check, whose arguments open an anchor and delete the record. Before
+//! its first call, an anchor *tests* with several round trips that the server enforces the
+//! conditions of writes.
+//!
+//! `Proxy` counts and delays round trips. Its `freeze` makes connections lose their bytes for good,
+//! and after `thaw` new ones work again. A member drops each call after `CALL_TIMEOUT` (5 s), and
+//! `read_until` repeats a read in that way. The delay `SLOW` is 3 s, so only one round trip fits
+//! into a call.
 #![cfg(test)]
 
 mod proxy;
@@ -33,6 +42,7 @@ async fn it_conforms_with_any_name() {
 async fn each_call_is_one_round_trip() {
     let proxy = Proxy::start(port(), Duration::ZERO).await;
     let mut anchor = BucketObject::new(store(proxy.port), "round-trips").unwrap();
+    // The first call includes the test of the server, so its round trips are not counted.
     anchor.read().await.unwrap();
     proxy.take_round_trips();
     assert!(anchor.replace(None, "first").await.unwrap());
@@ -66,6 +76,7 @@ async fn an_emptied_object_is_replaced_and_a_huge_one_is_left_alone() {
     assert_eq!(anchor.read().await.unwrap().unwrap(), "");
     assert!(anchor.replace(Some(""), "first").await.unwrap());
 
+    // A record has at most 16 KiB.
     store(port()).put(&"edited".into(), vec![b'x'; 4 << 20].into()).await.unwrap();
     let error = anchor.read().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData);
@@ -76,6 +87,8 @@ async fn an_emptied_object_is_replaced_and_a_huge_one_is_left_alone() {
 #[tokio::test]
 async fn a_wrong_configuration_is_an_error_with_a_remedy() {
     let valid = || builder(port());
+    // `remedy` is a part of the advice in the error. The last one continues with "store that
+    // enforces conditional writes".
     for (builder, kind, remedy) in [
         (valid().with_secret_access_key("wrong"), ErrorKind::PermissionDenied, "must allow"),
         (valid().with_bucket_name("missing"), ErrorKind::PermissionDenied, "bucket must exist"),
@@ -90,6 +103,8 @@ async fn a_wrong_configuration_is_an_error_with_a_remedy() {
 
 #[tokio::test]
 async fn a_member_behind_a_proxy_that_drops_conditions_says_why_it_does_not_start() {
+    // The script runs a proxy at this port that removes the conditions from writes. That works only
+    // for the bucket `public`, which also accepts unsigned requests.
     let careless = variable("TEST_S3_CARELESS_PORT").parse().unwrap();
     let bucket = |port| builder(port).with_bucket_name("public").build().unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -107,6 +122,7 @@ async fn a_member_behind_a_proxy_that_drops_conditions_says_why_it_does_not_star
         }
     };
     timeout(DEADLINE, reason).await.unwrap();
+    // The member must not have written a record to a store that it cannot trust.
     let record = bucket(port()).head(&"careless".into()).await;
     assert!(matches!(record, Err(object_store::Error::NotFound { .. })), "{record:?}");
 }
@@ -127,6 +143,7 @@ fn builder(port: u16) -> AmazonS3Builder {
         .with_endpoint(format!("http://127.0.0.1:{port}"))
         .with_allow_http(true)
         .with_bucket_name("anchors")
+        // `BucketObject` recommends this time, so that a failing call ends before it is dropped.
         .with_retry(RetryConfig { retry_timeout: Duration::from_secs(2), ..Default::default() })
 }
 

@@ -37,6 +37,8 @@ fn a_job_runs_without_proc() {
     let server = Server::start();
     let directory = Path::new(PROGRAM).parent().unwrap();
     let path = format!("{}:{}", directory.display(), env::var("PATH").unwrap());
+    // `lock` starts the supervisor from its own program. Without `/proc`, it must find that by the
+    // name with which it was called.
     for name in [PROGRAM, "./quorate", "quorate"] {
         let mut command = with_empty_mount(Path::new("/proc"), name);
         command.current_dir(directory).env("PATH", &path);
@@ -49,6 +51,8 @@ fn a_job_runs_without_proc() {
 #[test]
 fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     let server = Server::start();
+    // Returns a `lock` that runs `script`. It is started by the program `prefix`, where `env`
+    // stands for none.
     let lock = |prefix: &str, script: &str| {
         let mut command = with_empty_mount(Path::new("/proc"), prefix);
         command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
@@ -58,6 +62,8 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     assert_exit(&lock("nohup", "kill -HUP $$").output().unwrap(), 0, "/proc is missing");
 
     let file = server.path("child");
+    // The job leaves a child behind, and writes its id to `file`. That child must end with the
+    // lock.
     let script = r#"sleep 100 >/dev/null 2>&1 & echo $! > "$0""#;
     let terminal = fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     assert_exit(&lock("env", script).arg(&file).stdin(terminal).output().unwrap(), 0, "");
@@ -78,6 +84,7 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
 fn a_full_disk_is_named_by_import() {
     let source = tempfile::tempdir().unwrap();
     let large = |path| Znode { data: Some(&[7; VALUE_BYTES]), ..znode(path) };
+    // These are ZooKeeper's files: a snapshot at zxid 1, and an empty log from zxid 2.
     Snapshot { znodes: &PATHS.map(large), ..Snapshot::default() }.write(source.path(), 1);
     write_log(source.path(), 2, &[]);
     let small = tempfile::tempdir().unwrap();
@@ -139,6 +146,7 @@ fn with_empty_mount(target: &Path, program: &str) -> Command {
         command.arg(target).arg(program).stdin(Stdio::null());
         command
     };
+    // A trial run tells a missing ability from a failure of the program under test.
     let trial = command("true").output();
     assert!(
         trial.as_ref().is_ok_and(|output| output.status.success()),

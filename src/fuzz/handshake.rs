@@ -4,8 +4,11 @@ use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::readers::{Reader, Reading};
 
-/// The decoders of the handshake and of certificates. The dense input repeats 0x30, the DER tag of
-/// a sequence.
+/// The decoders of the handshake and of certificates, for the test that measures allocations.
+///
+/// They may allocate `times` bytes for each byte of input, and `beside` bytes in addition. `dense`
+/// builds the input of a given size with the most elements: it repeats 0x30, the DER tag of a
+/// sequence.
 pub(super) const GREETING: Reader = Reader {
     name: "greeting",
     target: "greeting",
@@ -22,12 +25,14 @@ pub(super) const GREETING: Reader = Reader {
 /// Checks that arbitrary bytes never authenticate, and that a parsed name is not much longer than
 /// its certificate.
 pub(super) fn greeting(data: &[u8]) {
+    // This panics if the bytes pass as a proof of the cluster's secret.
     crate::tcp::read_handshake(data);
     let subject = crate::tls::subject(&CertificateDer::from(data));
     // Escapes and the names of attributes make the text longer than its encoding.
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
 }
 
+/// Returns real certificates, and a handshake whose proof is for another secret.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let certificates = CertificateDer::pem_slice_iter(include_bytes!("../tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());

@@ -27,6 +27,7 @@ impl Input {
         usize::from(self.byte()) % end
     }
 
+    /// Consumes two bytes, and returns any 16-bit number.
     pub(super) fn short(&mut self) -> u16 {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
@@ -44,6 +45,7 @@ impl Input {
             2 => (1 << 62) - 4 + by,
             3 => u64::from(self.short()),
             4 => 1 << (by * 4),
+            // The other three kinds give a number from 4 below to 11 above an element of `near`.
             _ if near.is_empty() => by,
             _ => near[self.below(near.len())].saturating_add(by).saturating_sub(4),
         }

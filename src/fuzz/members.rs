@@ -70,8 +70,9 @@ pub(super) enum NodeInput {
 pub(super) struct Disk {
     /// The byte that its store id repeats.
     store: u8,
+    /// The number of times that it has been opened.
     boots: u64,
-    /// The node's local record.
+    /// The record in which the node keeps its own state beside the log. It is opaque to the disk.
     pub(super) local: Option<Bytes>,
     pub(super) hard_state: Option<HardState>,
     pub(super) entries: Vec<LogEntry>,
@@ -94,6 +95,7 @@ impl Disk {
         }
     }
 
+    /// Applies a node's write as a real log would.
     fn persist(&mut self, write: &Write) {
         for step in &write.snapshot {
             match step {
@@ -115,6 +117,7 @@ impl Disk {
         }
         self.local = write.local.clone().or(self.local.take());
         if let Some(first) = write.entries.first() {
+            // New entries replace those at and after their first index.
             self.entries.retain(|entry| entry.index < first.index);
             self.entries.extend(write.entries.iter().cloned());
         }
@@ -127,6 +130,7 @@ impl Disk {
     /// Returns the state that the next boot recovers.
     pub(super) fn open(&mut self) -> Restored {
         self.boots += 1;
+        // A real nonce is random. This one only has to differ between boots.
         let boot = Boot { counter: self.boots, nonce: self.boots + 1_000 };
         let mut restored = Restored::new(StoreId::from_bytes([self.store; 16]), boot);
         restored.local = self.local.clone();
@@ -198,7 +202,7 @@ impl Members {
         this
     }
 
-    /// Adds a member that waits to be admitted.
+    /// Starts an empty member, which waits until a leader adds it to the cluster.
     pub(super) fn add(&mut self, member: u8) {
         self.start(id(member.into()), Disk::new(member));
     }
@@ -210,6 +214,7 @@ impl Members {
     }
 
     fn start(&mut self, member: NodeId, disk: Disk) {
+        // The frames of the member's previous boot are lost with its connections.
         self.network.retain(|(from, to, _)| *from != member && *to != member);
         self.lives.insert(member, Recording { member, disk: disk.clone(), inputs: Vec::new() });
         let (started, messages) = Member::start(member, disk);
@@ -301,6 +306,7 @@ impl Members {
         leaders.max_by_key(|(_, it)| it.node.status().term).map(|(id, _)| *id)
     }
 
+    /// Submits a request through the member `at`. Returns `None` if that is missing or refuses it.
     pub(super) fn submit(&mut self, at: NodeId, request: Request) -> Option<Ticket> {
         self.all.get_mut(&at)?.node.submit(request).ok()
     }
@@ -352,6 +358,7 @@ pub(super) fn config(member: NodeId) -> Config {
         log_tail_bytes_max: 2_000,
         snapshot_log_bytes: 1_024,
         snapshot_chunk_bytes: 512,
+        // The members compare the digests of their states every four entries.
         compare_entries_max: 4,
         ..Limits::default()
     };
@@ -366,4 +373,5 @@ pub(super) fn id(id: u64) -> NodeId {
     NodeId::new(id).unwrap_or(NODE)
 }
 
+/// The time that passes with each tick.
 pub(super) const TICK: Duration = Duration::from_millis(50);

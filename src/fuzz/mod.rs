@@ -96,7 +96,8 @@ const fn target(
     Target { name, run, seeds, inputs, random_max }
 }
 
-/// Returns inputs that select commands; see `namespace::tests::model`.
+/// Returns inputs for the target `model`, which compares the state machine with a simple model
+/// (`namespace::tests::model`). Any bytes select valid commands, so these are arbitrary patterns.
 #[cfg(any(test, fuzzing))]
 fn model_seeds() -> Vec<Vec<u8>> {
     let bytes = |seed: u8| (0..200_u8).map(move |at| at.wrapping_mul(seed).rotate_left(3) ^ seed);
@@ -109,6 +110,7 @@ mod tests {
 
     use super::*;
 
+    // Defines one test for each named target.
     macro_rules! takes_mutated_inputs {
         ($($(#[$attribute:meta])* $name:ident)*) => {$(
             #[test]

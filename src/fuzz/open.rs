@@ -2,6 +2,10 @@
 //!
 //! The first byte of an input selects the layer. `Consensus` is opened on a state that the input
 //! describes from scratch, and a `Node` on the disk of a real member that the input mutates.
+//!
+//! Each call of `Input` consumes bytes: `below(n)` chooses a number below `n`, and `number(near)`
+//! an edge case or a number close to one in `near`. An input is *spent* at its end, and then yields
+//! zeros. A *sound* disk is one without a change.
 
 use std::sync::OnceLock;
 
@@ -31,7 +35,8 @@ pub(super) fn open(data: &[u8]) {
 }
 
 /// Returns inputs for both layers. Those that begin with 0 open `Consensus`, and those with 1 make
-/// one kind of `change` to the disk of a node.
+/// one kind of `change` to the disk of a node. The other bytes are only a starting point for the
+/// fuzzer's mutations.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let founder = [0, 5, 1, 1, 0, 5, 1, 1, 5, 1, 1, 5, 1, 1, 3, 1, 2, 3, 0, 0];
     let joiner = [0; 24];
@@ -60,6 +65,7 @@ fn consensus(input: &mut Input) {
         entries.push(entry(input, &mut next, &mut entry_term));
     }
     let snapshot = SnapshotMeta { index, term, voters, learners };
+    // A node may not vote after a recovery has truncated its log.
     let may_vote = input.below(4) > 0;
     let restored = RestoredLog { hard_state, snapshot, entries, may_vote };
     let last_term = restored.entries.last().map_or(term, |entry| entry.term);
@@ -70,7 +76,8 @@ fn consensus(input: &mut Input) {
     }
 }
 
-/// Generates an entry, which usually follows the previous one.
+/// Generates an entry, which usually follows the previous one. `next` is the index for this entry
+/// and `term` the term of the previous one. Both are updated for the next call.
 fn entry(input: &mut Input, next: &mut u64, term: &mut u64) -> LogEntry {
     match input.below(16) {
         0 => *next = input.number(&[*next]),
@@ -177,6 +184,7 @@ fn change(disk: &mut Disk, input: &mut Input) {
             1 => disk.entries.clear(),
             _ => disk.local = None,
         },
+        // The last two choices change an entry: 6 mutates its data, and 7 replaces it.
         choice => {
             let at = usize::from(input.short()) % disk.entries.len().max(1);
             let Some(entry) = disk.entries.get_mut(at) else {
@@ -198,6 +206,7 @@ fn real_disk() -> Disk {
     let make = || {
         let mut members = Members::founded();
         members.run_until(400, "the first leader", |it| it.leader().is_some());
+        // With the small limits of `config`, these writes are enough for a snapshot.
         for n in 0..40 {
             members.create(id(1), &format!("/n{n}"));
             members.run(1);

@@ -2,7 +2,12 @@
 //!
 //! Packets are written out in ZooKeeper's format: integers are big-endian, and a string has its
 //! length in four bytes, so `\0\0\0\x01/` is the path `/`. A request begins with its xid and its
-//! opcode. `readers.rs` explains the fields of a `Reader`.
+//! opcode. The xid numbers a client's requests, and the 7 used here is arbitrary. A *multi* is a
+//! transaction of several operations.
+//!
+//! A `Reader` describes a decoder for the test that measures allocations. It may allocate `times`
+//! bytes for each byte of input, and `beside` bytes in addition. A `Reading` is a prepared run of
+//! the decoder, and a *dense* input has as many small elements as fit.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -39,7 +44,8 @@ pub(super) fn round_trips(data: &[u8]) {
     let Some((&kind, packet)) = data.split_first() else {
         return;
     };
-    // The extra kind is that of a watch event.
+    // A response does not name its opcode, so the first byte selects one. The extra kind, without
+    // an opcode, is that of a watch event.
     let op = OpCode::ALL.get(usize::from(kind) % (OpCode::ALL.len() + 1)).copied();
     if let Ok((header, response)) = Response::decode(op, packet) {
         again.clear();
@@ -116,6 +122,7 @@ fn packets(bytes: usize) -> Vec<Vec<u8>> {
     let delete = [&part(OpCode::Delete)[..], b"\0\0\0\x01/\xff\xff\xff\xff"].concat();
     let end = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff";
     let (_, multi) = many(&header(OpCode::Multi), &delete, end);
+    // A read of `/` without a watch.
     let get = [&part(OpCode::GetData)[..], b"\0\0\0\x01/\0"].concat();
     let (_, reads) = many(&header(OpCode::MultiRead), &get, end);
     // A packet with a list, whose length follows `before`.
@@ -126,7 +133,9 @@ fn packets(bytes: usize) -> Vec<Vec<u8>> {
         packet[head.len() - 4..head.len()].copy_from_slice(&count);
         packet
     };
+    // An ACL entry is its permissions and two empty strings, and a version follows the list.
     let acl = counted(OpCode::SetAcl, b"\0\0\0\x01/", &[0; 12], &[0; 4]);
+    // The list of data watches follows a zxid, and the two other lists are empty.
     let watches = counted(OpCode::SetWatches, &[0; 8], b"\0\0\0\x01/", &[0; 8]);
     vec![multi, reads, acl, watches]
 }
@@ -145,6 +154,8 @@ fn connection(data: &[u8]) -> Reading {
 fn dense_connections(bytes: usize) -> Vec<Reading> {
     let mut streams: Vec<Vec<u8>> = packets(bytes).iter().map(|it| framed(it)).collect();
     let short = [OpCode::Ping, OpCode::WhoAmI, OpCode::Sync, OpCode::Exists].map(|op| {
+        // Each has the xid 0, the path `/` and no watch. The first two requests have no use for
+        // these.
         let packet = [&[0; 4][..], &op.number().to_be_bytes(), b"\0\0\0\x01/\0"].concat();
         let packet = framed(&packet);
         packet.repeat((bytes / packet.len()).max(1))
@@ -158,6 +169,7 @@ fn read_stream(stream: &[u8]) -> Reading {
     let stream = stream.to_vec();
     Reading::new(stream.len(), move || {
         let (mut connection, mut watches) = serving();
+        // The requests for the member are kept, so that their memory is measured too.
         let mut asks = Vec::new();
         for piece in stream.chunks(64 << 10) {
             if connection.wants_input() {
@@ -172,12 +184,15 @@ fn read_stream(stream: &[u8]) -> Reading {
 fn serving() -> (Connection, Watches) {
     let (options, peer) = (Arc::new(ConnectionOptions::default()), IpAddr::from([127, 0, 0, 1]));
     let secret = Secret::from_bytes([7; 16]);
+    // The 2 is an arbitrary id of the connection.
     let mut connection = Connection::new(options, (2, peer), secret, Duration::ZERO);
     let mut watches = Watches::default();
     let mut packet = Vec::new();
     hello(0, &[0; 16]).encode(&mut packet);
     connection.receive(&framed(&packet), &mut watches, Duration::ZERO);
     connection.take_asks(drop);
+    // This is the member's answer that the session is open. The id is valid, so the error is
+    // unused.
     let session = SessionId::new(1).ok_or(Error::Taken);
     let (ttl, until, lineage) = (Duration::from_secs(9), Duration::ZERO, Lineage::NONE);
     let attached = |session| Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
@@ -186,7 +201,7 @@ fn serving() -> (Connection, Watches) {
     (connection, watches)
 }
 
-/// Returns the first packet of a client.
+/// Returns the first packet of a client. The session 0 asks for a new session.
 pub(super) fn hello(session: i64, password: &[u8]) -> ConnectRequest<'_> {
     let (protocol_version, last_zxid_seen, timeout) = (0, 0, 9_000);
     let (password, read_only) = (Some(password), Some(false));

@@ -1,4 +1,8 @@
 //! Fuzzes the decoders of frames, log entries, snapshots and paths.
+//!
+//! `sealed` builds a frame with a valid length and checksum, and byte 6 of a frame is the low byte
+//! of its kind. `populated` is a small state with a session and some znodes. `edited` treats an
+//! input as a list of changes to single bytes.
 
 use bytes::Bytes;
 
@@ -66,6 +70,8 @@ pub(super) fn snapshot(data: &[u8]) {
         // A small, odd size makes records span the chunks.
         let fed = bytes.chunks(97).try_for_each(|it| decoder.feed(Bytes::copy_from_slice(it)));
         if let (Ok(()), Ok((mut namespace, ..))) = (fed, decoder.finish()) {
+            // The times of the entry are arbitrary. 99 is a counter that the state has not seen, so
+            // the command does not count as a repeat.
             namespace.begin_entry(1_000, 5);
             namespace.apply(create("/after", 99));
             round_trip(&namespace);
@@ -84,7 +90,8 @@ pub(super) fn path(data: &[u8]) {
     let text = std::str::from_utf8(data);
     let taken = Path::from_bytes(data);
     assert_eq!(taken.is_ok(), text.is_ok_and(is_path), "{text:?}");
-    // Any bytes are also a key, whose name must be valid, decode to that key, and sort like it.
+    // `encode_key` turns any bytes, a *key*, into the name of a znode. That name must be valid
+    // unless it is too long, must decode to the key, and must sort like it.
     let name = Path::encode_key(data);
     assert!(is_path(&format!("/{name}")) || name.len() >= Path::BYTES_MAX, "{name}");
     assert_eq!(Path::decode_key(&name).as_deref(), Some(data));
@@ -103,7 +110,8 @@ pub(super) fn path(data: &[u8]) {
 /// An independent implementation of ZooKeeper's rules for paths.
 fn is_path(text: &str) -> bool {
     let control = |c| matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}');
-    // Java represents characters above U+FFFF as surrogates.
+    // ZooKeeper forbids U+D800 to U+F8FF and U+FFF0 to U+FFFF. Java represents characters above
+    // U+FFFF as surrogates, which are in the first range.
     let strange = |c| matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let bad = |c: char| control(c) || strange(c);
     let name = |name: &str| !name.is_empty() && name != "." && name != ".." && !name.contains(bad);

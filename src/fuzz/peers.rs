@@ -2,6 +2,11 @@
 //!
 //! The first byte of an input selects the member's role (`roles.rs`). The rest selects ticks and
 //! messages. Byte 6 of an encoded frame is the kind of its body.
+//!
+//! A `RoleFixture` has a `member` in one role, and its `life`, a recording whose replay (`again`)
+//! yields a new node in that role. `later` has the disks of its peers after they have written
+//! `/after` without it. An *incarnation* is a member's store and boot. `Input::below(n)` consumes a
+//! byte, and chooses a number below `n`.
 
 use std::sync::OnceLock;
 
@@ -23,6 +28,7 @@ use crate::{
 pub(super) fn peer_message(data: &[u8]) {
     let mut input = Input::new(data);
     let role_fixture = role_fixture(input.below(ROLES));
+    // `refused` stays set as long as the member has rejected every message.
     let (mut target, mut now, mut refused) = (role_fixture.life.again(), role_fixture.now, true);
     let mut before = target.node.status();
     for _ in 0..MESSAGES_MAX {
@@ -63,7 +69,8 @@ fn comes_back(role_fixture: &RoleFixture, target: Member) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // For each role: unchanged messages, and each kind of mutation.
+    // For each role: a repeated short pattern, and one that varies all choices. The first byte of
+    // each group is 1, which selects a message and not a tick.
     let plain = |role: u8| [vec![role], [1, 0, 0, 0, 1, 0, 9].repeat(12)].concat();
     let changed = |role: u8| {
         let messages = (0..24_u8).flat_map(|nth| {
@@ -89,6 +96,8 @@ fn message(role_fixture: &RoleFixture, status: &Status, input: &mut Input) -> No
     }
     let bytes = frame.encode();
     let (head, body) = bytes.split_at(samples::HEADER_BYTES);
+    // The body gets up to three mutations, and one frame in 16 also gets an arbitrary kind.
+    // `sealed` then corrects the length and the checksum, so that the frame reaches its decoder.
     let near = [status.term, status.last_index, status.commit];
     let mut body = body.to_vec();
     for _ in 0..input.below(4) {
@@ -193,6 +202,7 @@ mod tests {
     fn there_is_a_frame_of_each_kind() {
         let kinds: std::collections::BTreeSet<u8> =
             real_frames().iter().map(|frame| frame.encode()[6]).collect();
+        // Frames have 20 kinds of bodies.
         assert_eq!(kinds, (1..=20).collect());
         let sent: std::collections::BTreeSet<u8> =
             recorded().iter().map(|frame| frame.encode()[6]).collect();
@@ -204,6 +214,8 @@ mod tests {
             _ => None,
         });
         let raft: std::collections::BTreeSet<u32> = raft.collect();
+        // Peers may send ten kinds of Raft messages. The run has no leadership transfer, which
+        // would send the tenth.
         assert!(raft.len() >= 9, "{raft:?}");
     }
 }

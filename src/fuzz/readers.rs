@@ -3,6 +3,10 @@
 //! `tests/allocation.rs` runs each `Reader`, and checks its allocations against `times` and
 //! `beside`. A *dense* input has as many small elements as fit, which is the worst case for a
 //! decoder. Bytes 6 and 7 of a frame are the kind of its body.
+//!
+//! `sealed` builds a frame with a valid length and checksum. `edited` and `damage` treat an input
+//! as a list of changes to single bytes of a real snapshot or store, so the seeds of those two
+//! readers are such lists. A *pin* is an entry of a hello that names the store of one member.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -143,6 +147,7 @@ fn read_frame(bytes: Bytes) -> Reading {
 
 /// Prepares each kind of frame with a body of zeros, and a hello with many pins.
 fn dense_frames(bytes: usize) -> Vec<Reading> {
+    // A pin takes roughly 24 bytes.
     let pins = vec![Pin { node: NODE, incarnation: incarnation() }; just_grown(bytes / 24)];
     let kinds = frames().into_iter().map(|frame| u16::from_le_bytes([frame[6], frame[7]]));
     let zeros = |kind| sealed(&head(), kind, &vec![0; bytes]);
@@ -171,7 +176,9 @@ fn message(data: &[u8]) -> Reading {
 }
 
 fn dense_messages(bytes: usize) -> Vec<Reading> {
-    // Empty entries, entries with only an index and a term, and entries of one byte.
+    // Empty entries, entries with only an index and a term, and entries of one byte. Each starts
+    // with its length, and the protobuf keys 16, 24 and 34 precede the term, the index and the
+    // data.
     let records: [&[u8]; 3] = [&[0], &[4, 16, 1, 24, 1], &[7, 16, 1, 24, 1, 34, 1, 9]];
     records.map(|record| message(&record.repeat(bytes / record.len()))).into()
 }
@@ -206,10 +213,13 @@ fn dense_entries(bytes: usize) -> Vec<Reading> {
         short_ttl_us: None,
     };
     let beats = |count| session.clone().map(beat).cycle().take(count).collect();
+    // The first list is the longest valid one. The second fills the input, at about three bytes for
+    // each keep-alive.
     let many_beats = [KEEP_ALIVES_MAX, bytes / 3].map(|count| Command::KeepAlives(beats(count)));
     let [few, more] = many_beats;
     let commands = [many, create("/a", 1), few, more].map(|it| it.encode());
     let repeated = commands.map(|it| vec![it.clone(); (bytes / it.len()).max(1)]);
+    // The two times of the entry are arbitrary.
     repeated.map(|it| entry(&Entry::encode(1, 2, &it))).into()
 }
 
@@ -230,6 +240,7 @@ fn read_snapshot(bytes: Vec<u8>) -> Reading {
 
 /// Prepares snapshots with many znodes, many sessions, and many znodes without data.
 fn dense_snapshots(bytes: usize) -> Vec<Reading> {
+    // This allows 100 bytes for each znode or session.
     let count = bytes as u64 / 100;
     let of = |more: fn(&mut Namespace, u64)| {
         let mut namespace = populated();
@@ -237,6 +248,7 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
         read_snapshot(snapshot_of(&namespace))
     };
     let nodes = of(|namespace, number| {
+        // The counters start above those that `populated` has used.
         namespace.apply_and_notify(&create(&format!("/b/{number}"), 10 + number), |_, _| {});
     });
     let sessions = of(|namespace, number| {
@@ -281,6 +293,7 @@ fn read_store(fs: MemoryFs) -> Reading {
 }
 
 fn dense_logs(bytes: usize) -> Vec<Reading> {
+    // `stored` takes the number of entries, the size of their data, and the entries in each write.
     // An entry takes 24 bytes in addition to its data, so one with 90 bytes takes 114.
     let small = stored(just_grown(bytes / 24) as u64, 0, 4096).0;
     vec![read_store(small), read_store(stored(bytes as u64 / 114, 90, 1024).0)]

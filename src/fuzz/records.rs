@@ -1,4 +1,7 @@
 //! Structure-preserving mutations of protobuf records, in any field and at any depth.
+//!
+//! The fuzzer's `Input` makes all choices: `below(n)` gives a number below `n`, and `number(near)`
+//! an edge case or a number close to one in `near`.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
@@ -159,5 +162,5 @@ fn split_record(bytes: &mut &[u8]) -> Option<Vec<u8>> {
 
 /// The deepest nesting at which bytes are still treated as a record.
 const DEPTH_MAX: usize = 4;
-/// The highest field number worth trying.
+/// The highest field number that a mutation adds to a record.
 const TAGS: u32 = 14;

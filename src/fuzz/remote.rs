@@ -11,7 +11,9 @@ use crate::{
     request::Request,
 };
 
-/// The decoder of the frames that a member gets from its clients.
+/// The decoder of the frames that a member gets from its clients, for the test that measures
+/// allocations. It may allocate `times` bytes for each byte of input, and `beside` bytes in
+/// addition. `dense` builds the input of a given size with the most elements.
 pub(super) const REMOTE: Reader = Reader {
     name: "remote",
     target: "remote",
@@ -37,7 +39,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()
 }
 
-/// Returns a transaction with as many operations as fit.
+/// Returns a frame of about `bytes` bytes, with a transaction of as many operations as fit. Each is
+/// counted as 8 bytes.
 fn dense(bytes: usize) -> Bytes {
     let ops =
         std::iter::repeat_n(Op::Get { path: Path::root() }, (bytes / 8).min(TXN_OPS_MAX as usize));
@@ -64,6 +67,7 @@ pub(super) fn remote(data: &[u8]) {
     for tell in ServerMessage::all(frame.clone()).flatten() {
         let mut again = BytesMut::new();
         tell.put(&mut again);
+        // The page of a scan stays encoded in its message, so it needs a round trip of its own.
         if let ServerPayload::Found { outcome: ReadOutcome::Scanned { page, .. }, .. } = &tell.what
         {
             let page = page.clone().decode();
@@ -71,6 +75,7 @@ pub(super) fn remote(data: &[u8]) {
         }
         assert_eq!(ServerMessage::all(again.freeze()).next(), Some(Ok(tell)));
     }
+    // The same bytes arrive as a member's frame at a client, which must then keep running.
     let mut link = busy();
     let _ = link.receive(frame);
     // Twice the request timeout, so that all pending requests also time out.
@@ -80,6 +85,7 @@ pub(super) fn remote(data: &[u8]) {
         link.tick();
         link.send_throttled();
         while link.send(1 << 10).is_some() {}
+        // The client fails over to another member.
         if link.reason_to_leave().is_some() {
             link.connected();
         }
@@ -114,9 +120,12 @@ fn busy() -> crate::remote::Link {
     };
     let attachment = Attachment { session, epoch, ttl, until, last_seq: 0, lineage };
     let mut frame = BytesMut::new();
+    // A response repeats the number of its request. The state answers none, and the opening of the
+    // session was request 1.
     ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
     ServerMessage { number: 1, what: ServerPayload::Attached(attachment) }.put(&mut frame);
     let _ = link.receive(frame.freeze());
+    // Each round leaves a write, a read, a watch with a credit of 4 and a keep-alive unanswered.
     for seq in 1..=4 {
         let seq = Seq { session, epoch, seq, acked: 0 };
         let txn = Op::Get { path: Path::root() }.into();

@@ -3,6 +3,10 @@
 //! The roles are numbered: 0 is a follower, 1 a pre-candidate, 2 a candidate, 3 the leader, 4 a
 //! learner, and 5 a member that has not been added yet. The first four are one of the founders 1 to
 //! 3, and the last two are member 4.
+//!
+//! `Members` is a cluster in memory. Its `run` takes a number of ticks, `run_until` the most ticks
+//! to wait, and `settle` delivers all frames without a tick. `cut_off` partitions one member, and
+//! `lose` selects frames to drop. An *incarnation* is a member's store and boot.
 
 use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 
@@ -76,23 +80,26 @@ fn in_role(role: usize) -> (Members, NodeId) {
         members.run(2);
         if role == 4 {
             members.submit(leader, Request::AddLearner(id(4)));
+            // It has the cluster's data only once it was added and has caught up.
             let is_learner = |it: &Members| it.exists(id(4), "/before");
             members.run_until(100, "a learner", is_learner);
         }
         return (members, id(4));
     }
     let follower = [1, 2, 3].map(id).into_iter().find(|it| *it != leader).unwrap_or(leader);
-    // A shorter history is faster to replay.
+    // A restart begins a new recording, and a shorter one is faster to replay.
     members.restart(follower);
     members.run(2);
     match role {
         0 => {}
         1 => {
+            // Without an answer to its pre-vote, the member stays a pre-candidate.
             members.cut_off = Some(follower);
             members.campaign(follower);
         }
         _ => {
-            // A candidate stays one as long as no vote arrives.
+            // A leadership transfer makes the member a candidate at once. It becomes the leader
+            // unless the votes are lost.
             let is_vote = |frame: &Frame| matches!(&frame.body, Body::Raft(it) if it.kind == VOTE);
             members.lose = (role == 2).then_some(is_vote);
             let asked = members.all.get_mut(&leader).map(|it| it.node.transfer_leader(follower));
@@ -117,6 +124,7 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn each_role_is_reached_and_repeated() {
+        // A member that has not been added yet also reports itself as a learner.
         let roles = [
             Role::Follower,
             Role::PreCandidate,

@@ -1,4 +1,7 @@
 //! Valid frames, commands, states and stores, from which fuzz inputs are derived.
+//!
+//! The samples only have to be valid, so their indexes, terms, times and other numbers are
+//! arbitrary unless a comment explains them. An *incarnation* is a member's store and boot.
 
 use std::{
     path::Path as Directory,
@@ -62,6 +65,7 @@ pub(super) fn frame_of(body: Body) -> Frame {
 pub(super) fn bodies() -> [Body; 20] {
     let bytes = create("/seed", 1).encode();
     let entry = LogEntry::new(9, 2, EntryKind::Normal, bytes.clone());
+    // The kind 3 is raft's append.
     let message = RaftMessage { kind: 3, term: 2, entries: vec![entry], ..RaftMessage::default() };
     let promise = Promise::default();
     let change = MembershipChange::AddLearner(NODE).encode(Bytes::from_static(&[3; 16]));
@@ -105,7 +109,7 @@ pub(super) fn bodies() -> [Body; 20] {
     ]
 }
 
-/// Returns a hello with these pins.
+/// Returns a hello with these pins, each of which names the store of one member.
 pub(super) fn hello(pins: Vec<Pin>) -> Hello {
     Hello {
         bootstrap: 3,
@@ -125,6 +129,8 @@ pub(super) fn hello(pins: Vec<Pin>) -> Hello {
 
 /// Returns log entries: one for each command, and one with all commands.
 pub(super) fn entries() -> Vec<Vec<u8>> {
+    // This is the session that `populated` has opened. The ids and paths here are all valid, so no
+    // `Option` below is empty.
     let session = SessionId::new(1);
     let set = |path: Path| Op::Set { path, data: Bytes::from_static(b"new"), version: Some(0) };
     let mut commands = vec![create("/a/b", 7), create("/a/b/c", 8)];
@@ -228,6 +234,7 @@ pub(super) fn real_snapshot() -> &'static [u8] {
 }
 
 pub(super) fn snapshot_of(namespace: &Namespace) -> Vec<u8> {
+    // The encoder stores the members and the removed ids without interpreting them.
     let (members, removed) = (Bytes::from_static(b"members"), Bytes::new());
     let mut encoder = Encoder::new(namespace.freeze(), cluster(), members, removed);
     let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk(1 << 16)).collect();
@@ -261,6 +268,7 @@ pub(super) fn stored(entries: u64, bytes: usize, batch: usize) -> (MemoryFs, Vec
         Err(error) => panic!("an empty disk: {error}"),
     };
     for part in written.chunks(batch) {
+        // The term and the vote are 1, and each write commits the entries before it.
         let hard_state = Some(HardState::new(1, 1, part[0].index - 1));
         let write = Write { entries: part.to_vec(), hard_state, ..Write::default() };
         assert!(wal.persist(&write).is_ok(), "the disk is sound");
@@ -290,6 +298,7 @@ pub(super) fn damage(fs: &MemoryFs, edits: &[u8]) {
     }
 }
 
+/// The directory of the store.
 pub(super) const DIRECTORY: &str = "/log";
 pub(super) const HEADER_BYTES: usize = crate::wire::HEADER_BYTES;
 pub(super) const NODE: NodeId = match NodeId::new(1) {

@@ -1,4 +1,9 @@
 //! `BucketObject` against stores in memory, in simulated time. `s3.rs` uses a real server.
+//!
+//! A `Store` is a mock, and each `Habit` is a behavior or a bug of a real store. Before its first
+//! call, the anchor *tests the store*: it makes conditional writes to the object `PROBE`, which the
+//! store must refuse. Two of these writes *race* for the same version. `check` is the conformance
+//! check for anchors. A record has at most 16,384 bytes.
 #![cfg(test)]
 #![cfg(feature = "object-store")]
 
@@ -35,6 +40,7 @@ async fn it_conforms_with_the_versions_and_errors_of_each_cloud() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_ignores_a_condition_is_refused_before_the_record_is_used() {
+    // Each case has the store's bugs, and a part of the error that names the failed step.
     for (habits, reason) in [
         (&[Habit::IgnoresCreate][..], "the creation of an object that exists"),
         (&[Habit::IgnoresUpdate], "an update of an object that does not exist"),
@@ -49,7 +55,8 @@ async fn a_store_that_ignores_a_condition_is_refused_before_the_record_is_used()
     ] {
         let store = Store::with(habits);
         store.state().overwrite(PATH, "record".into());
-        // The second process finds the objects that the first has left.
+        // Each round stands for a new process. The second finds the objects that the test of the
+        // store has left in the first.
         for starts_with_read in [true, false] {
             let mut anchor = anchor(&store);
             let error = if starts_with_read {
@@ -68,6 +75,8 @@ async fn a_store_that_ignores_a_condition_is_refused_before_the_record_is_used()
 #[tokio::test(start_paused = true)]
 async fn a_store_that_passes_the_race_but_accepts_an_outdated_version_is_refused() {
     let store = Store::with(&[]);
+    // With `PROBE` in place, the race is the third round trip of the test. The store decides it
+    // after 5 s, and starts to ignore conditions half a second later, before the next write.
     store.state().round_trip = Duration::from_secs(2);
     store.state().overwrite(PROBE, "earlier".into());
     let mut anchor = anchor(&store);
@@ -115,6 +124,7 @@ async fn many_instances_test_a_store_at_once_and_leave_one_object() {
     for habits in [&[Habit::HashesContent][..], &[Habit::RepeatsWrites], &[Habit::Throttles]] {
         let store = Store::with(habits);
         store.state().round_trip = Duration::from_millis(300);
+        // The starts are closer together than a round trip, so the tests of the instances overlap.
         let starts = (0..20).map(async |instance| {
             sleep(Duration::from_millis(70) * instance).await;
             read_like_a_member(&mut anchor(&store)).await
@@ -127,6 +137,7 @@ async fn many_instances_test_a_store_at_once_and_leave_one_object() {
 #[tokio::test(start_paused = true)]
 async fn the_test_of_a_slow_store_outlasts_the_calls_that_are_dropped() {
     let store = Store::with(&[]);
+    // The test takes several round trips, but only one fits into `CALL_TIMEOUT`.
     store.state().round_trip = Duration::from_secs(3);
     let mut anchor = anchor(&store);
     assert_eq!(read_like_a_member(&mut anchor).await, None);
@@ -161,6 +172,7 @@ async fn each_call_is_one_request_also_after_an_error() {
     assert!(error.starts_with("cannot write the object anchors/orders in Mock"), "{error}");
     assert!(error.contains("status 429"), "{error}");
     assert_eq!(anchor.read().await.unwrap().unwrap(), "second");
+    // These are the three writes and the read since the list was cleared.
     assert_eq!(store.state().requests, [PATH; 4]);
 }
 
@@ -169,6 +181,7 @@ async fn a_write_that_the_client_has_repeated_is_found_by_the_next_read() {
     let store = Store::with(&[Habit::RepeatsWrites, Habit::HashesContent]);
     let mut anchor = anchor(&store);
     for (old, new) in [(None, "first"), (Some("first"), "second")] {
+        // The first attempt succeeds, but the caller sees only the refusal of the repetition.
         assert!(!anchor.replace(old, new).await.unwrap());
         assert_eq!(anchor.read().await.unwrap().unwrap(), new);
     }
@@ -179,6 +192,7 @@ async fn a_new_version_of_the_same_record_costs_one_write() {
     let store = Store::with(&[]);
     let mut anchor = anchor(&store);
     assert!(anchor.replace(None, "first").await.unwrap());
+    // The text stays the same, but the version that the anchor remembers becomes outdated.
     store.state().overwrite(PATH, "first".into());
     assert!(!anchor.replace(Some("first"), "second").await.unwrap());
     assert!(anchor.replace(Some("first"), "third").await.unwrap());
@@ -186,6 +200,7 @@ async fn a_new_version_of_the_same_record_costs_one_write() {
 
 #[tokio::test(start_paused = true)]
 async fn an_object_that_is_no_record_is_neither_loaded_nor_replaced() {
+    // The endless body repeats its 1,000 bytes, so the 17th chunk is the first beyond the limit.
     for (bytes, habits, reason) in [
         (vec![b'x'; 16385], &[][..], "it has 16385 bytes"),
         (vec![b'x'; 1000], &[Habit::EndlessBody], "it has at least 17000 bytes"),
@@ -227,12 +242,13 @@ fn anchor(store: &Store) -> BucketObject {
     BucketObject::new(store.clone(), PATH).unwrap()
 }
 
-/// Repeats a read until it succeeds.
+/// Repeats a read until it succeeds. Like a member, it drops each call after `CALL_TIMEOUT`.
 async fn read_like_a_member(anchor: &mut BucketObject) -> Option<String> {
     let reads = async {
         loop {
             match timeout(CALL_TIMEOUT, anchor.read()).await {
                 Ok(Ok(record)) => return record,
+                // Only a passing error may occur, and never a verdict against the store.
                 Ok(Err(error)) => assert_eq!(error.kind(), ErrorKind::Other, "{error}"),
                 Err(_) => continue,
             }
@@ -242,6 +258,9 @@ async fn read_like_a_member(anchor: &mut BucketObject) -> Option<String> {
     timeout(DEADLINE, reads).await.unwrap()
 }
 
+/// The object that has the record.
 const PATH: &str = "anchors/orders";
+/// The object with which all instances test the store.
 const PROBE: &str = "anchors/orders.probe";
+/// The time after which a member drops a call of its anchor.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

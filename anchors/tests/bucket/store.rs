@@ -1,4 +1,8 @@
 //! An object store in memory that has the habits of a real one, or one of their bugs.
+//!
+//! A conditional write is either a *create*, which requires that the object is missing, or
+//! an *update*, which requires that it has a given version. Stores name a version by an ETag or by
+//! a generation number.
 
 use std::{
     collections::BTreeMap,
@@ -20,11 +24,12 @@ use object_store::{
 };
 use tokio::time::{Instant, sleep};
 
+/// A way in which a store differs from the default, which enforces all conditions.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Habit {
     /// The ETag is a hash of the content, as in S3. Otherwise, it changes with every write.
     HashesContent,
-    /// Only the version counts, and the ETag is missing.
+    /// A generation number takes the place of the ETag, as in Google's store.
     ComparesGenerations,
     /// A write within a second of the last successful one fails, as it may in Google's store.
     Throttles,
@@ -34,17 +39,25 @@ pub(crate) enum Habit {
     RepeatsWrites,
     /// The response to a write has no version.
     OmitsNewVersion,
+    /// No response has an ETag or a generation number.
     OmitsVersions,
+    /// A create succeeds although the object exists.
     IgnoresCreate,
+    /// Every update succeeds.
     IgnoresUpdate,
+    /// An update of an existing object succeeds whatever its version is.
     IgnoresUpdateOfExisting,
+    /// An update of a missing object creates it.
     IgnoresUpdateOfMissing,
     /// The ETag is the size, so that it does not change with every content.
     TagsBySize,
     /// The condition is checked before the upload, and not again.
     ChecksEarly,
+    /// Every update is refused, even one of the current version.
     RefusesUpdates,
+    /// Updates fail as not supported.
     LacksUpdates,
+    /// Writes fail because the bucket does not exist.
     LacksBucket,
     /// The body of each object never ends, whatever size the response states.
     EndlessBody,
@@ -52,7 +65,7 @@ pub(crate) enum Habit {
     Hangs,
 }
 
-/// Its clones share their objects.
+/// A handle of a store. All clones share the same objects.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Store(Arc<Mutex<State>>);
 
@@ -63,6 +76,7 @@ pub(crate) struct State {
     /// The paths of all requests.
     pub(crate) requests: Vec<String>,
     pub(crate) objects: BTreeMap<String, Entry>,
+    /// The number of writes so far, which is the default ETag.
     writes: u64,
 }
 
@@ -70,6 +84,7 @@ pub(crate) struct State {
 pub(crate) struct Entry {
     bytes: Vec<u8>,
     version: UpdateVersion,
+    /// With `Habit::Throttles`, writes to this object fail before this time.
     throttled_until: Instant,
 }
 
@@ -89,6 +104,7 @@ impl Store {
         self.state().habits.contains(&habit)
     }
 
+    /// Waits for one direction of a round trip.
     async fn travel(&self) {
         if self.has(Habit::Hangs) {
             std::future::pending::<()>().await;
@@ -122,6 +138,7 @@ impl State {
         version
     }
 
+    /// Checks the condition of a write, and returns the error with which this store refuses it.
     fn admit(&self, path: &str, mode: &PutMode) -> Result<()> {
         let has = |habit| self.habits.contains(&habit);
         let current = self.objects.get(path);
@@ -163,6 +180,7 @@ impl ObjectStore for Store {
     async fn put_opts(&self, path: &Path, body: PutPayload, opts: PutOptions) -> Result<PutResult> {
         let path = path.as_ref();
         self.state().requests.push(path.to_owned());
+        // This verdict is used only with `Habit::ChecksEarly`.
         let early = self.state().admit(path, &opts.mode);
         self.travel().await;
         let admitted =
@@ -170,6 +188,7 @@ impl ObjectStore for Store {
         let bytes = body.iter().flatten().copied().collect();
         let mut written = admitted.map(|()| self.state().overwrite(path, bytes));
         if self.has(Habit::RepeatsWrites) {
+            // The first attempt has taken effect, but the caller gets the verdict on the second.
             written = self.state().admit(path, &opts.mode).and(written);
         }
         self.travel().await;
@@ -241,4 +260,5 @@ impl fmt::Display for Store {
     }
 }
 
+/// Users are told that the anchor needs no other permissions, so any other request is a bug.
 const ONLY_GET_AND_PUT: &str = "the manual grants the anchor only reads and writes";

@@ -1,4 +1,6 @@
-//! A TCP proxy on loopback that delays responses, counts requests and silences connections.
+//! A TCP proxy on loopback that delays responses, counts round trips and silences connections.
+//!
+//! A *silent* connection stays open but delivers nothing, as after the failure of a load balancer.
 
 use std::{
     io,
@@ -15,10 +17,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A member drops each call after this time.
+/// The time after which a member drops a call of its anchor.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One response in this time fits into a call, but two do not.
+/// A delay for each round trip, with which one round trip fits into `CALL_TIMEOUT` but two do not.
 pub(crate) const SLOW: Duration = Duration::from_secs(3);
 
 pub(crate) struct Proxy {
@@ -30,8 +32,9 @@ pub(crate) struct Proxy {
 struct State {
     delay: Duration,
     round_trips: usize,
-    /// Connections of an earlier generation are silent.
+    /// The number of thaws so far. A connection that was opened before the last thaw stays silent.
     generation: usize,
+    /// Whether all connections are silent.
     is_frozen: bool,
 }
 
@@ -56,6 +59,7 @@ impl Proxy {
         self.state.lock().unwrap().is_frozen = true;
     }
 
+    /// Lets the connections that are opened from here on work.
     pub(crate) fn thaw(&self) {
         let mut state = self.state.lock().unwrap();
         state.is_frozen = false;
@@ -78,6 +82,7 @@ pub(crate) async fn read_until(
             match timeout(CALL_TIMEOUT, anchor.read()).await {
                 Ok(result) if is_expected(&result) => return,
                 Ok(_) => sleep(Duration::from_millis(100)).await,
+                // The call has timed out, so no further pause is needed.
                 Err(_) => {}
             }
         }
@@ -85,11 +90,14 @@ pub(crate) async fn read_until(
     timeout(DEADLINE, reads).await.expect("no read has had the expected result");
 }
 
+/// Forwards one connection to the port `target`, until it is closed.
 async fn forward(mut client: TcpStream, target: u16, state: Arc<Mutex<State>>) -> io::Result<()> {
     let generation = state.lock().unwrap().generation;
     let mut server = TcpStream::connect(("127.0.0.1", target)).await?;
     let mut request = [0; 4096];
     let mut response = [0; 4096];
+    // A round trip is the first piece of a response after a request. Further pieces are neither
+    // counted nor delayed.
     let mut awaits_response = false;
     loop {
         let (is_request, length) = select! {
@@ -101,6 +109,7 @@ async fn forward(mut client: TcpStream, target: u16, state: Arc<Mutex<State>>) -
             (state.is_frozen || state.generation != generation, state.delay)
         };
         if is_silent {
+            // Discarding the client's bytes keeps its connection open, so it sees no error.
             return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop);
         }
         if length == 0 {

@@ -2,6 +2,11 @@
 //!
 //! The letters of an ACL entry are its permissions: read, write, create, delete and admin. Changing
 //! an ACL needs `a`, and the recursion of `-r` needs `r` to list children.
+//!
+//! `Server` is a single server with a file `password`. Its `say` runs a command that must succeed,
+//! and returns the output. `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error)
+//! and a part of standard error. The entry `password:USER:FILE:LETTERS` admits the user whose
+//! password is in that file.
 
 use std::fs;
 
@@ -14,15 +19,17 @@ fn a_recursive_change_that_would_lock_out_its_own_client_changes_nothing() {
     let server = Server::start();
     server.say(&["set", "/orders/database", "x"]);
     let password = server.path("password");
+    // The command is anonymous, so under this ACL it could no longer list `/orders`.
     let entry = format!("password:orders:{password}:rwcd");
     assert_exit(&server.run(&["acl", "-r", "/orders", &entry]), 1, "nothing was changed");
     assert_eq!(server.say(&["acl", "/orders"]), OPEN);
 
-    // The command need not list a znode without children.
+    // The same entry is accepted for a new znode and for a leaf, which the command need not list.
     server.say(&["acl", "-r", "/new", &entry]);
     server.say(&["set", "/leaf", "x"]);
     server.say(&["acl", "-r", "/leaf", &entry]);
 
+    // As the user `orders`, the command keeps its access. Anonymous clients then lose theirs.
     server.say(&["--user", "orders", "--password-file", &password, "acl", "-r", "/orders", &entry]);
     assert_exit(&server.run(&["set", "/orders/database", "y"]), 1, "permission");
 }

@@ -1,8 +1,9 @@
 //! `backup` and `restore`.
 //!
 //! `Server` is a single server, and `Servers` an ensemble of three whose commands run as the
-//! superuser. `assert_exit` takes the exit code and a part of standard error. The file name `-`
-//! stands for standard output or input.
+//! superuser. `say` and `succeed` run a command that must succeed, and `peers[2]` is the address of
+//! server 3. `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error, 5 for no
+//! leader) and a part of standard error. The file name `-` stands for standard output or input.
 
 use std::{
     fs::{self, File},
@@ -70,6 +71,7 @@ fn a_backup_touches_only_its_own_file() {
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt as _;
+        // A backup has all data regardless of ACLs, so only its owner may read it.
         assert_eq!(fs::metadata(&file).expect("it exists").permissions().mode() & 0o077, 0);
     }
 }
@@ -90,7 +92,7 @@ fn a_failed_restore_leaves_no_files_and_can_be_repeated() {
     };
     assert_exit(&restore(&backup.stdout[..backup.stdout.len() / 2]), 1, "cannot restore");
     assert_eq!(entries(&volume), ["lost+found"]);
-    // A restore that is killed leaves this.
+    // A killed restore leaves this directory behind, which the next one must remove.
     fs::create_dir(format!("{volume}/restore.tmp")).expect("it is new");
     fs::write(format!("{volume}/restore.tmp/MANIFEST"), "").expect("written");
     assert_exit(&restore(&backup.stdout), 0, "first member");
@@ -141,6 +143,7 @@ fn a_cluster_whose_root_is_not_readable_is_healthy_and_can_be_restored() {
 fn a_restore_and_an_inspection_wait_for_a_file_that_a_scanner_has_open() {
     use std::{os::windows::fs::OpenOptionsExt as _, thread, time::Duration};
 
+    // Keeps a file open for 2 s without sharing it, as a virus scanner does.
     let scan = |path: String| {
         let file = File::options().read(true).share_mode(0).open(path).expect("it exists");
         thread::spawn(move || {

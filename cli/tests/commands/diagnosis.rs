@@ -5,6 +5,11 @@
 //! A session's *record* is the znode below `/quorate/sessions` in which a service publishes its
 //! name and the state of its jobs. Restart delays of an hour keep a failed job from restarting
 //! during a test.
+//!
+//! `json` runs a command with `--json`, and returns one value for each line. `restrict` gives
+//! everyone exactly the named rights on a znode. `assert_exit` takes the exit code (1 for a
+//! refusal, 3 for a missing znode, 6 for a problem that `--check` has found) and a part of standard
+//! error.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{future::pending, process::Stdio, sync::mpsc, thread, time::Duration};
@@ -27,6 +32,7 @@ use crate::{
 };
 
 impl Operated {
+    /// Runs a command, and returns its standard output whatever its exit code is.
     fn text(&self, arguments: &[&str]) -> String {
         String::from_utf8(self.run(arguments).stdout).unwrap()
     }
@@ -53,12 +59,16 @@ impl Operated {
 #[test]
 fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
     let cluster = Operated::start();
+    // A bare session publishes no record, so the test can write one in its name.
     let session = cluster.member.client().open_session(wait::NEVER).wait().unwrap();
     let _guard = session.lock_with(Layout::Curator, &path("/lock"), "").wait().unwrap();
     let holder = || cluster.json(&["jobs"])[0]["holders"][0].clone();
     cluster.member.put("/quorate/sessions", "").wait().unwrap();
     let record = path(&format!("/quorate/sessions/{}", session.id()));
     session.create(&record, "", CreateMode::Ephemeral).wait().unwrap();
+    // The line `contended` names a lock for which the service has waited, by a checksum of its
+    // path. `held` has the czxid of a claim and the time since its grant. `truncated` means that
+    // the record omits lines, and release 0.5 wrote none of them.
     let contended = format!("contended {}\n", RecentFailure::checksum_of(&path("/lock")));
     let held = format!("{contended}held {} 0\n", holder()["czxid"].as_str().unwrap());
     // Each case is the further lines of the holder's record, whether `jobs` then knows when the
@@ -81,6 +91,7 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
 #[test]
 fn a_script_learns_of_problems_and_of_a_misspelled_path_from_the_exit_code() {
     let cluster = Operated::start();
+    // `/app` does not exist yet. The error explains that an idle lock has no znode either.
     for option in ["--problems", "--json", "--check"] {
         assert_exit(&cluster.run(&["jobs", "/app", option]), 3, "An idle lock");
     }
@@ -99,6 +110,7 @@ fn a_script_learns_of_problems_and_of_a_misspelled_path_from_the_exit_code() {
     drop(unread.stdout.take());
     assert_eq!(unread.wait().unwrap().code(), Some(6));
 
+    // A check that cannot read the jobs must not pass.
     cluster.restrict("/app", Rights::ADMIN);
     assert_exit(&cluster.run(&["jobs", "--check"]), 1, "permission denied");
 }
@@ -114,6 +126,7 @@ fn a_job_that_awaits_its_restart_has_failed_and_is_not_vacant() {
     let leader = service.clone();
     thread::spawn(move || leader.lead_blocking("/leader", |term| term.fail("no \u{1b}[2Jqueue")));
     thread::spawn(move || {
+        // Of the three partitions, only number 1 fails.
         let group = service.partitions("/group", 3, |partition, term| async move {
             if partition == 1 {
                 return term.fail("bad record");
@@ -216,6 +229,7 @@ fn an_election_whose_job_has_finished_is_not_vacant() {
 fn a_client_has_its_name_without_a_job_or_a_session() {
     let cluster = Operated::start();
     let remote = Client::connect([cluster.address()]).start().unwrap();
+    // The remote client is renamed in the second round. The last client is the member's own.
     for (client, name) in [(&remote, "one"), (&remote, "two"), (cluster.member.client(), "own")] {
         Service::new(client.clone()).set_name(name).unwrap();
         let is_listed = || {
@@ -244,9 +258,11 @@ fn a_member_is_never_shown_by_its_id_alone() {
         };
         let ids = Vec::from_iter(members.iter().map(id_of));
         for asked in founders.addresses() {
+            // There is no member 9, so the last command fails with a list of the members.
             for command in [&["health"][..], &["status"], &["members"], &["members", "remove", "9"]]
             {
-                // A busy machine can miss the time limit of the lookup.
+                // A command looks up the addresses within a time limit, which a busy machine can
+                // miss.
                 wait::until_ok("addresses", || {
                     let output =
                         quorate().args(["--connect", asked]).args(command).output().unwrap();

@@ -1,7 +1,8 @@
 //! Input that is too large or looks wrong, and output that is unsafe or cannot be written.
 //!
-//! `/dev/zero` stands for an input without an end. `assert_exit` takes the exit code and a part of
-//! standard error.
+//! `/dev/zero` stands for an input without an end. `assert_exit` takes the exit code (1 for a
+//! failure, 2 for a usage error) and a part of standard error. `Server` is a single server, whose
+//! superuser `super` has the password `test`.
 
 use std::{
     fs::{self, File},
@@ -15,6 +16,8 @@ fn endless_input_is_refused_at_its_limit() {
     let folder = tempfile::tempdir().expect("a folder");
     std::os::unix::fs::symlink("/dev/zero", folder.path().join("myid")).expect("a link");
     fs::write(folder.path().join("zoo.cfg"), "dataDir=.\nclientPort=1\n").expect("written");
+    // Files of options, secrets and ids may have 1 MiB, and the value of a znode 64 MiB. In the
+    // last case, `myid` serves as an endless certificate.
     let small = "limit of 1048576 bytes";
     for (line, code, message) in [
         ("set /a", 1, "limit of 67108864 bytes"),
@@ -47,6 +50,7 @@ fn invisible_characters_of_a_password_count_and_are_reported() {
     let server = Server::start();
     server.say(&["ls"]);
     let file = server.path("password");
+    // Only a final line break is not part of the password. A backup requires the right one.
     for (text, code, message) in [
         ("test \n", 1, "ends with a space"),
         ("\u{feff}test", 1, "byte order mark"),

@@ -8,6 +8,10 @@
 //! The exit codes are 5 if no member is reachable, 124 if the lock was lost or not acquired, 125 if
 //! the supervisor was killed, 126 and 127 if the job cannot be executed or found, and 128 + N if
 //! signal N killed the job.
+//!
+//! `Server` is a single server, whose `path` names a file in its temporary directory. `--grace` is
+//! the time between the SIGTERM and the SIGKILL that end a job. `assert_exit` takes the exit code
+//! and a part of standard error. `stalled_output` returns an output on which every write blocks.
 
 use std::{
     fs::{self, File},
@@ -31,8 +35,8 @@ use crate::{
     wait_for,
 };
 
-/// A script whose worker ignores all signals that it can, and leaves the session. The worker writes
-/// its id to the file `$0`. It exits when the test's directory is deleted.
+/// A script whose worker ignores all signals that it can, and starts a process session of its own.
+/// The worker writes its id to the file `$0`. It exits when the test's directory is deleted.
 const DETACHED_WORKER: &str = r#"
     ulimit -c 0
     echo $PPID > "$0.supervisor"
@@ -50,8 +54,9 @@ fn start_worker(server: &Server, name: &str, ttl: &str, stdin: Stdio) -> Backgro
     let file = server.path(name);
     let mut command = server.command(&["lock", &format!("/{name}"), "--ttl", ttl, "--grace=200ms"]);
     command.args(["--", "sh", "-c", DETACHED_WORKER, &file]).stdin(stdin);
-    // As a shell does. The tests' own group may be orphaned, and the kernel sends SIGHUP to the
-    // stopped holders in such a group when a job that shares it exits.
+    // The holder gets its own process group, as it would from a shell. The tests' own group may be
+    // orphaned, and the kernel sends SIGHUP to the stopped holders in such a group when a job that
+    // shares it exits.
     command.process_group(0);
     let holder = Background::start(&mut command, format!("{file}.log"));
     wait_for(Path::new(&file));
@@ -117,6 +122,7 @@ fn the_holder_ends_the_job_if_the_supervisor_cannot() {
     assert_eq!(holder.wait().code(), Some(125), "{}", holder.output());
 
     let mut holder = start_worker(&server, "stopped", SHORT_TTL, Stdio::null());
+    // Without the server, the lease ends, and the stopped supervisor cannot kill the job for that.
     kill_process(supervisor(&server, "stopped"), Signal::STOP).expect("it runs");
     server.process.kill().expect("it runs");
     assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
@@ -160,7 +166,8 @@ fn lock_dies_of_a_sigint_that_ends_its_wait_or_kills_its_command() {
     }
     assert!(waiter.output().contains("interrupted waiting"), "{}", waiter.output());
 
-    // It starts only if both have left the queue.
+    // This job starts only if both others have left the queue. It handles SIGINT, so `lock` exits
+    // with its code and does not die of the signal.
     let mut handler = start("handler", "trap 'exit 130' INT");
     handler.wait_for("started");
     handler.signal(Signal::INT);
@@ -177,6 +184,8 @@ fn signals_that_are_ignored_at_the_start_stay_ignored() {
         command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
         command.output().expect("it runs")
     };
+    // The job signals the holder and itself, and both survive. In the second run, it restores the
+    // default action, and dies of SIGINT (2).
     assert_exit(&run("kill -INT $HOLDER $$; kill -TERM $HOLDER $$; exit 7"), 7, "");
     assert_exit(&run("exec env --default-signal sh -c 'kill -INT $$'"), 130, "");
 }
@@ -184,6 +193,7 @@ fn signals_that_are_ignored_at_the_start_stay_ignored() {
 #[test]
 fn a_taken_lock_can_have_another_exit_code_than_a_lost_one() {
     let server = Server::start();
+    // `-E` is short for `--conflict-exit-code`, the exit code if another process has the lock.
     let arguments = ["lock", "/job", "-E", "75", "--", "sh", "-c", "echo started; exec sleep 900"];
     let mut holder = Background::start(&mut server.command(&arguments), server.path("log"));
     holder.wait_for("started");
@@ -202,7 +212,7 @@ fn a_taken_lock_can_have_another_exit_code_than_a_lost_one() {
 fn a_ttl_that_cannot_be_renewed_in_time_is_raised() {
     let server = Server::start();
     let client = Client::connect([format!("127.0.0.1:{}", server.peer)]).start().expect("valid");
-    // Unlike `lock`, it tries again if a busy machine delays a renewal.
+    // The test uses `lead`, which unlike `lock` tries again if a busy machine delays a renewal.
     let mut command = server.command(&["lead", "/job", "--ttl=1", "--", "sleep", "900"]);
     let leader = Background::start(&mut command, server.path("log"));
     leader.wait_for("warning: --ttl 1s leaves no time to renew the session; using 2s");
@@ -230,6 +240,8 @@ fn a_job_under_nohup_still_ignores_sighup() {
 #[test]
 fn the_child_of_a_script_has_time_to_clean_up() {
     let server = Server::start();
+    // The job is a shell that runs `child`, and dies of SIGTERM (15) at once. The final `:` keeps
+    // that shell from replacing itself with the child.
     let child =
         "trap 'sleep 0.3; echo cleaned; exit' TERM; echo started; while :; do sleep 0.1; done";
     let mut command =
@@ -251,7 +263,8 @@ fn the_command_has_the_input_and_the_exit_code_of_lock() {
     assert_exit(&output.expect("it runs"), 42, "text");
     assert_exit(&server.run(&["lock", "/job", "--", &input]), 126, "input");
     assert_exit(&server.run(&["lock", "/job", "--", &server.path("none")]), 127, "none");
-    // The server grants at most a day, which is less than a tenth of this.
+    // The server grants a TTL of at most a day, which is less than a tenth of this one. The job
+    // must still run.
     assert_exit(&server.run(&["lock", "/job", "--ttl=1000h", "--", "sleep", "0.2"]), 0, "");
 }
 
@@ -265,7 +278,7 @@ fn a_wait_of_zero_makes_one_attempt() {
     assert_exit(&server.run(&attempt), 124, "timed out waiting for lock /job");
     drop(holder);
     server.process.kill().expect("it runs");
-    // The request timeout has another message.
+    // This message shows that `--wait` has ended the attempt, and not the request timeout.
     assert_exit(&server.run(&attempt), 5, "timed out waiting for lock /job");
 }
 
@@ -323,7 +336,8 @@ fn pid_in(file: &str) -> Pid {
 fn a_signal_to_all_processes_of_a_service_reaches_the_job_once() {
     let server = Server::start();
     let mut holders = Vec::new();
-    // The wrapper exits at once, which must not cause another signal either.
+    // In the second case, a shell runs the job as its child. That wrapper dies of the signal at
+    // once, which must not cause another signal either.
     let wrapper = r#"echo $PPID > "$1.parent"; sh -c "$0" "$1"; :"#;
     for (name, prefix) in [("direct", &[][..]), ("wrapped", &[wrapper])] {
         let file = server.path(name);
@@ -333,6 +347,8 @@ fn a_signal_to_all_processes_of_a_service_reaches_the_job_once() {
         let holder = Background::start(&mut command, format!("{file}.log"));
         let mut others = vec![supervisor(&server, name), pid_in(&file)];
         if !prefix.is_empty() {
+            // The wrapped job has written the id of the wrapper as its parent, so this is the
+            // supervisor.
             others.insert(0, pid_in(&format!("{file}.parent")));
         }
         holder.signal(Signal::TERM);
@@ -389,7 +405,8 @@ fn a_short_wait_does_not_sit_out_a_cluster_that_is_down() {
         let mut command = server.command(&["lock", "/job", "--wait", wait, "--", "true"]);
         command.stderr(Stdio::null()).spawn().expect("it starts")
     };
-    // With 0, the cluster still gets some seconds to respond.
+    // A wait of 0 means one attempt, for which the cluster gets some seconds to respond. That
+    // process must therefore outlast the one that waits for 100 ms.
     let mut patient = start("0");
     assert_eq!(start("100ms").wait().expect("it is a child").code(), Some(5));
     assert_eq!(patient.try_wait().expect("it is a child"), None);

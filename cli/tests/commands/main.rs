@@ -14,7 +14,7 @@ mod acls;
 mod backups;
 mod diagnosis;
 mod import;
-// It reads devices.
+// These tests read devices such as `/dev/zero`.
 #[cfg(unix)]
 mod input_output;
 #[cfg(target_os = "linux")]
@@ -25,7 +25,7 @@ mod operating;
 mod options;
 mod processes;
 mod recovery;
-// It runs the commands of the manual in a shell.
+// These tests run the commands of the manual in a Unix shell.
 #[cfg(unix)]
 mod securing;
 mod serve;
@@ -79,12 +79,14 @@ fn znodes_are_written_read_listed_and_removed() {
     server.say(&["set", "/config/color", "red", "--version", "0"]);
     assert_eq!(server.run(&["set", "/config/color", "--version", "0", "x"]).status.code(), Some(1));
     assert_eq!(server.say(&["ls", "/config"]), "color\n");
+    // The columns are the version, the size of the data, the children, the kind and the name.
     let table = server.say(&["ls", "-l", "/config"]);
     assert_eq!(
         table.lines().nth(1),
         Some("1        3      0         persistent  color"),
         "{table}"
     );
+    // The state `asked` marks the member to which the command is connected.
     let members = server.say(&["members"]);
     assert_eq!(members.lines().nth(1), Some("1   leader  asked"), "{members}");
     let refused = server.run(&["rm", "/config"]);
@@ -94,6 +96,7 @@ fn znodes_are_written_read_listed_and_removed() {
     assert_eq!(missing.status.code(), Some(3));
     assert_eq!(String::from_utf8_lossy(&missing.stderr), "error: no node /nothing\n");
     server.say(&["rm", "-r", "/config"]);
+    // Like ZooKeeper, every server has `/zookeeper`.
     assert_eq!(server.say(&["ls"]), "zookeeper\n");
     // The test assumes that nothing listens on port 1.
     let nobody = server.run(&["--connect", "127.0.0.1:1", "ls"]);
@@ -127,6 +130,8 @@ fn options_come_from_flags_the_environment_and_a_file_in_this_order() {
     let file = server.path("options");
     fs::write(&file, format!("# mine\r\nconnect = \"127.0.0.1:{}\"\r\n", server.peer))
         .expect("written");
+    // Returns the exit code of `ls` with the flags `before` and this `QUORATE_CONNECT`. Nothing
+    // listens on port 1, so that address gives 5.
     let ls = |before: &[&str], connect: Option<&str>| {
         let mut command = quorate();
         command.args(before).args(["--config", &file, "ls"]);
@@ -175,7 +180,8 @@ fn a_command_ends_before_its_lock_can_be_anybody_elses() {
     let mut server = Server::start();
     let pid = server.path("pid");
     let began = "trap '' TERM; echo $$ > \"$0\"; while :; do sleep 0.1; done";
-    // Only the end of the lease can kill it. A unit test checks the deadlines.
+    // The job ignores SIGTERM, and its grace period is an hour, so only the end of the lease can
+    // kill it. A unit test checks the deadlines.
     let mut holder = server
         .command(&["lock", "/locks/a", "--ttl=4s", "--grace=1h", "--", "sh", "-c", began, &pid])
         .stderr(Stdio::null())
@@ -262,6 +268,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
     let new = server.path("new");
     fs::create_dir_all(Path::new(&new).join("lost+found")).expect("the root of a volume");
     server.say(&["restore", &backup, "--data", &new]);
+    // A second restore must not overwrite the store.
     assert_eq!(
         server.run(&["restore", &backup, "--name", "b", "--data", &new]).status.code(),
         Some(1)
@@ -349,6 +356,8 @@ impl Drop for Ensemble {
 
 #[test]
 fn empty_servers_join_the_one_with_the_restored_backup() {
+    // A restored cluster serves only with a majority of the three configured servers, or two
+    // restores of one backup would cause split brain.
     let mut ensemble = Ensemble::restored(&["1"]);
     ensemble.start(1);
     ensemble.wait_for(1, &["status"], "accepts no writes until it has 2 voters");
@@ -362,6 +371,7 @@ fn empty_servers_join_the_one_with_the_restored_backup() {
     ensemble.wait_for(3, &["set", "/shape", "round"], "");
     ensemble.stop();
 
+    // Servers 2 and 3 must have the data and a quorum without the restored one.
     [2, 3].into_iter().for_each(|id| ensemble.start(id));
     ensemble.wait_for(3, &["--cluster", "zookeeper", "get", "/color"], "blue");
     ensemble.wait_for(2, &["set", "/color", "red"], "");
@@ -432,6 +442,7 @@ fn the_last_instance_of_three_goes_on_after_a_rescue() {
     let folder = tempfile::tempdir().expect("a folder");
     let founders = Founders::new("rescue", 3, folder.path());
     let places = founders.addresses();
+    // `left` is the instance that survives.
     let [left, lost @ ..] =
         [0, 1, 2].map(|index| founders.founder(index).start().expect("it starts"));
     left.put("/kept", "1").wait().expect("all is well");
@@ -453,6 +464,8 @@ fn the_last_instance_of_three_goes_on_after_a_rescue() {
         let output = quorate().arg("rescue").arg("--data").arg(data).args(lost).output();
         output.expect("it runs").status.code()
     };
+    // The command fails for a directory without a store. The running survivor then finds the
+    // request in its own directory.
     assert_eq!(rescue(&folder.path().join("none"), &places[1..]), Some(1));
     assert_eq!(rescue(&founders.directory(0), &places[1..]), Some(0));
     let get = ["--connect", &places[0], "get", "/kept"];

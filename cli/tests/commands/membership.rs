@@ -2,6 +2,9 @@
 //!
 //! `Servers` runs servers 1 to 3, and its commands run as the superuser. `peers[3]` is the address
 //! of server 4, which the test adds, promotes and makes the leader before it removes server 1.
+//!
+//! `succeed` runs a command that must succeed. `assert_exit` takes the exit code (1 for a refusal,
+//! 2 for a usage error) and a part of standard error.
 
 use crate::{
     processes::{Servers, assert_exit},
@@ -38,10 +41,12 @@ fn the_leader_is_replaced_by_a_new_server() {
     servers.succeed(&["transfer-leader", "4"]);
     assert!(servers.succeed(&["health"]).starts_with("healthy: member 4 is the leader\n"));
 
+    // Server 1 is to be removed while it leads, and through its own address.
     servers.succeed(&["transfer-leader", "1"]);
     servers.succeed(&["--connect", &servers.peers[0], "members", "remove", "1"]);
     let members = ["--connect", &new, "members"];
     wait_for_output(&members, |_, output| {
+        // Each row after the heading begins with a member's id.
         output.lines().skip(1).map(|line| &line[..1]).eq(["2", "3", "4"])
     });
     assert_exit(&servers.run(&["members", "add", "1"]), 1, "cannot be reused");

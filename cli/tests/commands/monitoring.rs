@@ -2,6 +2,11 @@
 //!
 //! `Servers` is an ensemble of three, and `Server` a single one. The exit code 5 means that no
 //! member has responded; `health` exits with 1 if one responds but has no quorum.
+//!
+//! `assert_exit` takes the exit code and a part of standard error. A `Background` is a running
+//! command, whose `wait_for` waits for text in its output. `exchange` sends raw text to a port, and
+//! returns the response. The *page* is the web page of `quorate ui`, whose URLs begin with a secret
+//! token. Nothing listens at the addresses from `ports`.
 
 use testkit::{ports, wait};
 
@@ -56,7 +61,8 @@ fn the_metrics_port_of_the_page_serves_nothing_else() {
     let get = |path: &str, host: &str| {
         exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n"))
     };
-    // A survey is one scan of the jobs. The metrics need no token, and accept any host name.
+    // The gauge is 1 once `ui` has completed a *survey*, one scan of all jobs. The metrics need no
+    // token, and accept any host name.
     wait::until("a survey", || get("/metrics", "ops.test").contains("\nquorate_jobs_fresh 1\n"));
     for path in ["/", "/tree", &format!("/{token}/"), &format!("/{token}/tree")] {
         assert!(get(path, "localhost").starts_with("HTTP/1.1 404"), "{path}");

@@ -7,6 +7,10 @@
 //! znode that drains an instance, and a *placeholder* keeps an evicted holder's place until its
 //! lease is over. The data `quorate:schedule` and a child `last` of 8 bytes make a znode look like
 //! a schedule.
+//!
+//! `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error, 3 for a missing job)
+//! and a part of standard error. A `Layout` is the naming of a recipe's znodes by one of
+//! ZooKeeper's client libraries, Curator or Kazoo.
 
 use std::{
     process::{Command, Output},
@@ -80,6 +84,8 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
     let cluster = Operated::start();
     let service = cluster.member.service();
     let kazoo = service.with_layout(Layout::Kazoo);
+    // `permits` takes the limit and then the number to acquire, so the second claim at `/curator`
+    // must wait. Each permit of the first claim counts as a holder.
     let locks = [
         ("/rw", service.read_lock("/rw")),
         ("/rw", service.read_lock("/rw")),
@@ -102,8 +108,10 @@ fn every_recipe_is_found_with_its_holders_and_waiters() {
         thread::spawn(move || lock.run(|_| std::future::pending::<()>()).wait());
         wait::until("the claim", || claims(&cluster.json(&["jobs"])) > claims(&before));
     }
+    // One of the two participants arrives, and waits.
     let arrival = service.barrier("/gate", 2);
     thread::spawn(move || arrival.wait());
+    // A child `last` alone does not make a schedule.
     service.put("/not/a/job/last", "12345678").wait().expect("it is open");
     let summary = |job: &Value| {
         let count = |key: &str| job[key].as_array().expect("a list").len();
@@ -129,6 +137,7 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
     let cluster = Operated::start();
     let client = cluster.member.client();
     let session = client.open_session(Duration::from_secs(4)).wait().expect("there is room");
+    // The holder's data has a terminal escape sequence, which the table must show escaped.
     let _guard = session
         .lock_with(Layout::Curator, &path("/lock"), "old \u{1b}[2J")
         .wait()
@@ -146,7 +155,8 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
     assert_exit(&cluster.run(&["drain", "forged"]), 1, "no running instance is named");
     assert_exit(&cluster.run(&["evict", "/nothing"]), 3, "there is no job at /nothing");
 
-    // Without the list of clients, it may be one of ZooKeeper.
+    // Listing the clients needs the ADMIN permission on the root. Without that list, the holder may
+    // be a ZooKeeper client, which would not notice its eviction, so `--force` is required.
     cluster.restrict("/", Rights::READ);
     assert_exit(&cluster.run(&["clients"]), 1, "requires the ADMIN permission");
     assert_exit(&cluster.run(&["evict", "/lock", "--delay", "1ms"]), 1, "may not notice");
@@ -165,13 +175,15 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
         cluster.json(&["jobs"]).first().is_some_and(|job| job["holders"][0]["name"].is_string())
     });
     let session = cluster.member.client().open_session(wait::NEVER).wait().expect("there is room");
+    // A candidate without a record may be of a release that does not know the pause.
     let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler old");
     wait::until("the candidate", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
     assert_exit(&cluster.run(&["schedule", "pause", "/hidden/job"]), 1, "ignores this command");
     assert_eq!(cluster.json(&["schedule", "/hidden/job"])[0]["paused"], false);
     assert_eq!(cluster.json(&["schedule", "resume", "/hidden/job"])[0]["changed"], false);
 
-    // After a rollback, that candidate runs a schedule that was paused earlier.
+    // `--force` leads to the state after a rollback: the schedule is paused, but that candidate
+    // would run it. The problem `unpausable` reports this.
     cluster.json(&["schedule", "pause", "/hidden/job", "--force"]);
     wait::until("the problem", || {
         cluster.json(&["jobs"])[0]["problems"][0]["problem"] == "unpausable"
@@ -179,7 +191,7 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
     session.close().wait().expect("it is open");
     assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
 
-    // A candidate whose record is hidden may well have a name.
+    // A candidate whose record is hidden may well have a name, so it does not count as unpausable.
     cluster.restrict("/quorate/sessions", Rights::CREATE | Rights::WRITE);
     assert_eq!(cluster.json(&["jobs"])[0]["problems"][0]["problem"], "paused");
     cluster.restrict("/", Rights::READ);
@@ -190,6 +202,7 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
     }
 
     cluster.restrict("/hidden", Rights::ADMIN);
+    // The two hidden znodes are `/hidden` and `/quorate/sessions`.
     for command in ["jobs", "du"] {
         let output = cluster.run(&[command]);
         assert!(!String::from_utf8_lossy(&output.stdout).contains("/job"), "{output:?}");
@@ -235,6 +248,7 @@ fn a_lost_time_is_a_problem_until_it_is_run_again() {
     assert_eq!(outcomes()[0]["outcome"], "missed");
 
     for (command, is_paused) in [("pause", true), ("resume", false)] {
+        // Repeating a command changes nothing.
         for has_changed in [true, false] {
             let mut arguments = vec!["schedule", command, "/job"];
             arguments.extend(is_paused.then_some("--force"));
@@ -255,6 +269,8 @@ fn a_delay_does_not_shorten_a_published_ttl_and_a_placeholder_is_not_evicted() {
     let holder = || cluster.json(&["jobs"]).first().map(|job| job["holders"][0].clone());
     wait::until("its owner", || holder().is_some_and(|holder| holder["name"].is_string()));
     thread::scope(|scope| {
+        // The eviction must wait for the published TTL of 3 s. Meanwhile, its placeholder is shown
+        // as a holder without a name.
         let first = scope.spawn(|| cluster.json(&["evict", "/group", "--delay", "1ms"]));
         wait::until("the placeholder", || holder().is_some_and(|holder| holder["name"].is_null()));
         let table = cluster.run(&["jobs"]).stdout;
@@ -273,6 +289,7 @@ fn odd_znodes_and_acls_do_not_defeat_the_commands() {
     cluster.member.put(format!("{long}/last"), "").wait().expect("it fits");
     assert_eq!(cluster.json(&["jobs"]), Vec::<Value>::new());
 
+    // Without the WRITE permission, a repeated drain must still succeed.
     cluster.member.put("/quorate/drained", "").wait().expect("it is open");
     cluster.restrict("/quorate/drained", Rights::READ | Rights::CREATE | Rights::DELETE);
     for _ in 0..2 {
@@ -281,6 +298,7 @@ fn odd_znodes_and_acls_do_not_defeat_the_commands() {
 
     cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
     cluster.member.put("/job/last", "12345678").wait().expect("it is open");
+    // This znode pauses the schedule. If it cannot be read, the command must fail.
     cluster.member.put("/job/quorate-paused", "").wait().expect("it is open");
     cluster.restrict("/job/quorate-paused", Rights::WRITE);
     assert_exit(&cluster.run(&["schedule", "pause", "/job"]), 1, "permission");
@@ -290,6 +308,8 @@ fn odd_znodes_and_acls_do_not_defeat_the_commands() {
 fn the_marker_of_release_0_5_serves_open_jobs_and_instances_of_that_release() {
     let cluster = Operated::start();
     let client = cluster.member.client();
+    // Drains an instance, and returns the markers that this has written. Release 0.5 reads only the
+    // one below `/quorate/drained`, which covers all jobs of the instance.
     let markers = |arguments: &[&str]| {
         let arguments = [&["drain", "--force", "--wait", "0"], arguments].concat();
         cluster.json(&arguments)[0]["markers"].clone()

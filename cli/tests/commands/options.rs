@@ -41,6 +41,7 @@ fn a_switch_in_the_options_file_may_be_spelled_in_any_case() {
     std::fs::write(&file, format!("connect = {address}\njson = True\n")).expect("written");
     let output =
         quorate().arg("--config").arg(file.path()).args(["health", "--timeout=0"]).output();
+    // No member responds, but the report is in JSON only if the switch was understood.
     assert!(output.expect("it runs").stdout.starts_with(b"{"));
 }
 
@@ -60,6 +61,7 @@ fn an_empty_variable_counts_as_unset() {
     assert_exit(&output.expect("it runs"), 0, "");
 
     let output = quorate().arg("serve").envs(empty(&["ID", "DATA", "PEERS", "HTTP"])).output();
+    // `serve` must complain of a missing option, and not of an invalid value.
     assert_exit(&output.expect("it runs"), 1, "is missing");
 }
 

@@ -88,11 +88,13 @@ impl Servers {
                 if id == 4 { "--join" } else { "--peers" },
                 &format!("1={one},2={two},3={three}"),
             ])
+            // This is ZooKeeper's digest of `super:test`.
             .args(["--super-digest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU="]);
         self.running[id - 1] =
             Some(Background::start(&mut command, self.path(&format!("{id}.log"))));
     }
 
+    /// Kills a server, by dropping its `Background`.
     pub(crate) fn kill(&mut self, id: usize) {
         self.running[id - 1] = None;
     }

@@ -26,6 +26,7 @@ use testkit::wait;
 
 use crate::server::quorate;
 
+/// An anchor whose clones share one record. All its calls fail while `is_down` is set.
 #[derive(Clone, Default)]
 struct MemoryAnchor {
     record: Arc<Mutex<Option<String>>>,
@@ -41,6 +42,7 @@ impl Anchor for MemoryAnchor {
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        // This fails if the anchor is down.
         self.read().await?;
         let mut record = self.record.lock().unwrap();
         if record.as_deref() != old {
@@ -59,6 +61,7 @@ impl Wake for Unpark {
     }
 }
 
+/// Runs the calls of an anchor on this thread, because these tests have no async runtime.
 fn block_on(future: impl Future) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut future = pin!(future);
@@ -84,6 +87,8 @@ impl Deployment {
         let mut builder = Member::builder("anchored")
             .data(self.data.path().join(name))
             .listen("127.0.0.1:0")
+            // The first instance does not listen for an existing cluster before it founds one.
+            // `patient` sets timeouts that a busy machine does not reach.
             .found_at_once(true)
             .configure(patient)
             .anchor(self.anchor.clone(), |calls| thread::spawn(|| block_on(calls)));
@@ -139,7 +144,8 @@ fn every_instance_says_when_the_recovery_follows() {
     let prospect = "a recovery follows once the record has not been renewed for 600s, at about";
     wait_for_trouble(&survivor, prospect);
 
-    // Neither of these has started: the first has no node, and the second knows no leader.
+    // Neither a new instance nor the restarted survivor can finish its start: the first has no
+    // node, and the second knows no leader.
     wait_for_trouble(&deployment.start("new"), prospect);
     drop(survivor);
     wait_for_trouble(&deployment.start("1"), prospect);
@@ -166,7 +172,9 @@ fn a_cluster_that_has_started_empty_is_not_called_restored() {
     let deployment = Deployment::new(None);
     let [first] = deployment.start_voters(["1"]);
     let lineage = first.client().status().wait().unwrap().lineage;
-    // On a busy machine the time may not suffice. The restart then completes the closing.
+    // The last member that leaves *closes* the cluster in the record, so that the next instance
+    // starts with an empty tree. If the time does not suffice on a busy machine, the restart
+    // completes the closing.
     let _ = first.leave(Duration::from_secs(6));
     drop(first);
 

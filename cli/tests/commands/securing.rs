@@ -37,6 +37,7 @@ use crate::{
 struct Secured {
     member: Member,
     folder: TempDir,
+    /// `web-1` of `billing`, and then `web-1` and `web-2` of `orders`.
     instances: Vec<Service>,
     /// The terms of each tenant's leaders.
     orders: Terms,
@@ -67,6 +68,7 @@ impl Secured {
         cluster.start_instance("billing", "web-1");
         cluster.start_instance("orders", "web-1");
         cluster.start_instance("orders", "web-2");
+        // The commands of the table read and write this znode.
         cluster.instances[1].put("/orders/mode", "off").wait().expect("it is open");
 
         // Run the first shell block of the guide, with the program under test on the `PATH`.
@@ -164,6 +166,8 @@ impl Secured {
 
     fn assert_allowed(&self, user: &str, line: &str) {
         match line.split(' ').next().expect("a command") {
+            // These three commands never exit, so their output must show that they work. Every user
+            // may run `ui`, but only `reader` sees all znodes in it.
             "lead" => self.spawn(user, line).wait_for("held"),
             "ui" => assert_eq!(self.hidden_znodes(user) == 0, user == "reader", "{user}"),
             "watch" => {
@@ -179,13 +183,14 @@ impl Secured {
 
     fn assert_denied(&self, user: &str, line: &str) {
         let mut command = self.spawn(user, line);
-        // It keeps trying after any error.
+        // `lead` keeps trying after any error, so it never exits.
         if line.starts_with("lead ") {
             command.wait_for("permission denied");
             return;
         }
         let code = command.wait().code();
         let output = command.output();
+        // The error must not suggest `--force`, which cannot overcome an ACL.
         let is_explained = output.contains("permission denied") && !output.contains("--force");
         assert!(code == Some(1) && is_explained, "{line} as {user}: {code:?}: {output}");
     }
@@ -286,6 +291,8 @@ fn undisturbed_terms(terms: &Terms) -> usize {
 /// Returns each command of the guide's table, with whether each of [`USERS`] may run it.
 fn table() -> Vec<(&'static str, [bool; 4])> {
     let heads = "| command | needs | `orders` | `billing` | `reader` | anonymous |\n";
+    // The line under the heads is skipped. In a row, cell 0 is the empty text before the first bar,
+    // cell 1 has the commands in backticks, and the cells 3 to 6 are those of the users.
     let lines = GUIDE.split_once(heads).expect("the guide has the table").1.lines().skip(1);
     let mut commands = Vec::new();
     for line in lines.take_while(|line| line.starts_with('|')) {
@@ -335,6 +342,7 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
             cluster.assert_denied(user, line);
         }
     }
+    // The first leader of `orders` is still in its first term.
     assert_eq!(undisturbed_terms(&cluster.orders), 1);
 
     for (line, allowed) in table() {
@@ -350,9 +358,11 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     cluster.succeed("orders", "undrain web-1");
     assert_eq!(undisturbed_terms(&cluster.billing), 1);
 
+    // The superuser's drain also covers the `web-1` of `billing`, which is its only instance.
     let refusal = cluster.command("admin", "drain web-1").output().expect("it runs");
     assert_exit(&refusal, 1, "no other instance can run /billing/leader");
     let drain = cluster.succeed("admin", "drain web-1 --force --json");
+    // A marker is the znode that drains an instance from the jobs below its parent, here the root.
     assert!(drain.contains(r#""markers":["/quorate-drained-web-1.marker"]"#), "{drain}");
     assert_eq!(cluster.names("/billing/leader"), "");
     cluster.assert_denied("billing", "undrain web-1");

@@ -21,12 +21,13 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts it, and waits until it is healthy.
+    /// Starts the server, and waits until it is healthy.
     pub(crate) fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let (client, peer) = (ports::port(), ports::port());
         let data = property(folder.path());
-        // The lines end as in a file that was edited on Windows.
+        // The lines end as in a file that was edited on Windows. The digest is that of
+        // `super:test`, and ZooKeeper's election port, 3888, is not used.
         let zoo_cfg = format!(
             "tickTime=2000\r\ninitLimit=10\r\ndataDir={data}\r\nclientPort={client}\r\n\
              clientPortAddress=127.0.0.1\r\nserver.1=127.0.0.1:{peer}:3888\r\n\
@@ -38,6 +39,7 @@ impl Server {
         let process = quorate()
             .args(["serve", "--config"])
             .arg(folder.path().join("zoo.cfg"))
+            // The server would otherwise listen for an existing cluster first.
             .args(["--found-at-once", "yes"])
             .stdout(Stdio::null())
             .stderr(Stdio::null())

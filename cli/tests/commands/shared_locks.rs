@@ -4,6 +4,9 @@
 //! An `attempt` exits with 42 if it got the lock, with 124 if the lock was taken, with 1 if the
 //! path is in use for another recipe, and with 5 if the server is down. A semaphore has Curator's
 //! layout: holders are children of `/job/leases`, and waiters of `/job/locks`.
+//!
+//! `assert_exit` takes the exit code (2 for a usage error) and a part of standard error. `lock`
+//! also exits with 124 if it loses its lock, or if its wait is interrupted by SIGTERM.
 
 use std::{io::BufRead as _, process::Output};
 
@@ -54,8 +57,10 @@ fn permits_limit_the_number_of_jobs() {
     let first = hold(&server, "first", two);
     assert_exit(&attempt(&server, two), 42, "");
     let second = hold(&server, "second", two);
+    // Each holder has its own fencing token.
     assert_ne!(first.output(), second.output());
     assert_exit(&attempt(&server, two), 124, TIMED_OUT);
+    // The path is a semaphore with the limit 2, so another limit and a plain lock are refused.
     assert_exit(&attempt(&server, &["--permits=3"]), 1, "semaphore 2");
     assert_exit(&attempt(&server, &[]), 1, "/job");
 
@@ -100,6 +105,7 @@ fn a_write_lock_has_the_name_that_curator_expects_and_excludes_all_others() {
     server.say(&["ls"]);
     let writer = hold(&server, "writer", &["--write"]);
     let name = server.say(&["ls", "/job"]);
+    // Curator recognizes the claim of a writer by this part of its name.
     assert!(name.contains("__WRIT__"), "{name}");
     for options in [&["--write"][..], &["--shared"], &[]] {
         assert_exit(&attempt(&server, options), 124, TIMED_OUT);
@@ -119,6 +125,7 @@ fn a_job_is_killed_when_its_permit_or_shared_lock_is_lost() {
     for (option, parent) in [("--permits=2", "/job/leases"), ("--shared", "/job")] {
         let mut server = Server::start();
         let mut holder = hold(&server, "holder", &[option]);
+        // This deletes the holder's claim, which is the only child of `parent`.
         server.say(&["rm", &format!("{parent}/{}", server.say(&["ls", parent]).trim())]);
         assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
         assert!(holder.output().contains("lost lock /job"), "{}", holder.output());

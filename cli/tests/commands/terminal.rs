@@ -5,8 +5,12 @@
 //! SIGINT, and `[148]` when a command is stopped. `\x04` is Ctrl-D, which ends the input.
 //!
 //! A job *has the terminal* if its process group is in the foreground. `lock` hands the terminal
-//! over at once to a simple command, and otherwise when the job tries to read. Where a test says
-//! "whoever has the terminal", it covers both a job that reads and one that does not.
+//! over at once to a *simple command*, which the shell runs directly and without a pipe or a
+//! redirection, and otherwise when the job tries to read. Where a test says "whoever has the
+//! terminal", it covers both a job that reads and one that does not.
+//!
+//! The *holder* is the process `lock` or `lead`. Its child, the *supervisor*, is the parent of the
+//! job. A long `--ttl` keeps the lock from expiring while the holder is stopped.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{
@@ -41,7 +45,9 @@ impl Shell {
         let terminal =
             rustix::fs::open(ptsname(&master, []).unwrap(), flags, Mode::empty()).unwrap();
         let mut command = Command::new("env");
-        // The tests may have been started in the background, with signals ignored.
+        // The tests may have been started in the background, with signals ignored, which `env`
+        // undoes. `setsid` makes the terminal the controlling one, and `+H` turns history expansion
+        // off.
         command.args([
             "--default-signal",
             "setsid",
@@ -86,7 +92,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // Its jobs receive SIGHUP.
+        // When the shell dies, its jobs receive SIGHUP.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -125,7 +131,8 @@ fn ctrl_c_reaches_the_job_once_and_ends_lead_whoever_has_the_terminal() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
     for first in ["true", "read line"] {
-        // It waits for longer than the holder takes to forward a signal.
+        // After the signal, the job sleeps for longer than the holder takes to forward one, so that
+        // a second signal would show.
         let job = format!(
             r#"trap "echo interrupted; n=1" INT; echo started; {first}; echo ready
             until test -n "$n"; do sleep 0.1; done; sleep 1; echo over"#
@@ -154,6 +161,7 @@ fn ctrl_c_ends_the_script_around_lock_whoever_has_the_terminal() {
 fn a_signal_to_the_process_group_reaches_the_job_once() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
+    // The job sleeps for a second after the signal, so that a forwarded second one would show.
     let job = r#"trap "echo signalled; n=1" INT; echo ready
         until test -n "$n"; do sleep 0.1; done; sleep 1; echo over"#;
     shell.step(&format!("$Q lock /a -- sh -c '{job}' &\n"), "ready");
@@ -207,6 +215,8 @@ fn a_job_that_reads_without_a_shell_to_continue_it_does_not_keep_the_lock() {
 fn a_job_gets_the_terminal_even_if_its_command_does_not_stop_for_it() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
+    // A read from the background stops only the reader. These wrappers keep running, so the
+    // supervisor does not see its own child stop.
     for wrapper in ["timeout 900", "$Q lock /inner --"] {
         // With the redirection, the job gets the terminal only when it asks.
         shell.step(&format!("$Q lock /a -- {wrapper} {READER} 2>log\n"), "ready");
@@ -232,6 +242,7 @@ fn a_script_gets_the_terminal_back_from_a_job_whose_supervisor_is_killed() {
     let job = "echo ready; read line; kill -KILL $PPID; sleep 900";
     std::fs::write(server.path("job"), job).unwrap();
     shell.step("sh -c '$Q lock /a -- sh job; echo code $?; read line; echo got $line'\n", "ready");
+    // `lock` exits with 125 if its supervisor has failed.
     shell.step("first\n", "code 125");
     shell.step("second\n", "got second");
 }

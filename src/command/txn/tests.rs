@@ -63,6 +63,7 @@ fn operations() -> Vec<Op> {
         }
     }
     ops.extend(guards().into_iter().map(Op::Check));
+    // This match has no wildcard, so a new operation fails to compile here.
     for op in &ops {
         match op {
             Op::Create { .. } | Op::Set { .. } | Op::Delete { .. } => {}
@@ -140,7 +141,7 @@ fn unknown_and_invalid_operations_are_distinguished() {
         let refused = txn_from_record(Some(other(Some(step_to_record(&op.into())))));
         assert_eq!(refused, Err(CommandError::Field("op")));
     }
-    // The known modes are 0 to 8.
+    // The known modes of a create are 0 to 8.
     let create = proto::CreateRecord { path: "/a".into(), mode: 9, ..Default::default() };
     let later = other(Some(op_record::Kind::Create(create)));
     assert!(txn_from_record(Some(later)).is_err());
@@ -150,7 +151,7 @@ fn unknown_and_invalid_operations_are_distinguished() {
     let bytes = steps_to_bytes(&many);
     assert!(steps_from_bytes(bytes.clone(), 0).is_ok());
     assert_eq!(steps_from_bytes(bytes, 1), Err(CommandError::Field("operations")));
-    // A TTL on a persistent znode.
+    // A TTL on a persistent znode (mode 0) is a combination that a later release may define.
     let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
     let ttl = record(Some(txn_record::Op::Create(ttl)));
     assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));

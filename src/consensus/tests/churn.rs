@@ -1,6 +1,13 @@
 //! Tests membership changes under message loss, crashes between send and sync, compaction,
 //! truncated log tails and snapshot transfers. Members must never disagree, and the cluster must
 //! make progress once the faults end.
+//!
+//! A `Cluster` has members with disks in memory. Its `cut` has the links that drop all messages,
+//! and `needed` the snapshot transfers that leaders have requested. `persist` completes a number of
+//! a member's pending writes. `draw.below(n)` is a random number from 0 to `n - 1`.
+//!
+//! A member whose *tail is cut* has lost its last entry in a crash. It may have acknowledged that
+//! entry, so it must not vote until it has caught up.
 
 use testkit::length;
 
@@ -10,7 +17,8 @@ use super::*;
 struct Churn {
     cluster: Cluster,
     draw: Random,
-    /// The messages in flight, by the tick after which they arrive and a unique number.
+    /// The messages in flight, by the tick after which they arrive and a unique number. Each comes
+    /// with its sender and its receiver.
     late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)>,
     /// The number of the last message.
     number: u64,
@@ -20,7 +28,7 @@ struct Churn {
     leaders: BTreeMap<u64, u64>,
     /// The matched index of each peer, by leader, term and peer.
     matched: BTreeMap<(u64, u64, u64), u64>,
-    /// Every entry that any member has applied.
+    /// The data of every entry that any member has applied, by index.
     truth: BTreeMap<u64, Bytes>,
     seen: Seen,
 }
@@ -28,8 +36,11 @@ struct Churn {
 /// Counts of the events that a run must exercise to be meaningful.
 #[derive(Default, Debug)]
 struct Seen {
+    /// The terms that had a leader.
     leaders: usize,
+    /// The applied membership changes, counted on each member.
     changes: usize,
+    /// The snapshots that leaders have sent.
     installs: usize,
     crashes: usize,
     cut_tails: usize,
@@ -42,6 +53,7 @@ struct Seen {
 #[test]
 #[ignore = "slow"]
 fn members_change_under_faults_and_all_agree() {
+    // Without slow disks, every write is durable at once, so none is ever queued behind another.
     assert_eq!(run_all(false).behind, 0);
 }
 
@@ -77,11 +89,13 @@ fn run_all(slow: bool) -> Seen {
     all
 }
 
-/// Scales a count that all 24 seeds must exceed, with a margin for a smaller sample.
+/// Returns the lower bound for a count. `count` is the bound for the 24 seeds of a full-length run.
+/// A short run must reach a third of its share, because a smaller sample varies more.
 fn of_all(count: usize) -> usize {
     length::pick(count * seed_count() / 24 / 3, count)
 }
 
+/// Returns the number of seeds: 2 by default, and 24 if the tests run at full length.
 fn seed_count() -> usize {
     length::pick(2, 24)
 }
@@ -90,6 +104,7 @@ impl Churn {
     fn new(seed: u64) -> Self {
         Self {
             cluster: Cluster::new(&[1, 2, 3], &[]),
+            // The odd factor spreads the bits of a small seed, and xorshift needs a state above 0.
             draw: Random(XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)),
             late: BTreeMap::new(),
             number: 0,
@@ -101,6 +116,7 @@ impl Churn {
         }
     }
 
+    /// Runs 1,500 ticks with faults, and then 300 without, in which the cluster must recover.
     fn run(mut self) -> Seen {
         for tick in 0..1_500 {
             self.turn(tick, true);
@@ -123,6 +139,8 @@ impl Churn {
         for node in self.nodes() {
             let behind = self.cluster.members[&node].writes.len();
             self.seen.behind += usize::from(behind > 1);
+            // With faults, a disk sometimes completes nothing. Without them, it always makes
+            // progress.
             if !faulty || self.draw.below(4) > 0 {
                 self.cluster.persist(node, self.draw.below(3) + u64::from(!faulty));
                 self.cluster.drain(node);
@@ -173,6 +191,7 @@ impl Churn {
         }
         let data = Bytes::from(format!("{tick} by {node}"));
         let _ = self.cluster.node(node).propose(data);
+        // In half of the ticks, nothing else happens.
         match self.draw.below(40) {
             0 => self.crash(node, false),
             1 if self.draw.below(4) == 0 => self.crash(node, true),
@@ -221,6 +240,7 @@ impl Churn {
     }
 
     /// Crashes a node after it has sent its immediate messages, but before all writes are synced.
+    /// With `cut_tail`, it also loses its last entry, unless it knows that entry to be committed.
     fn crash(&mut self, node: u64, cut_tail: bool) {
         if let Some(batch) = self.cluster.node(node).drain() {
             self.cluster.send(node, batch.messages);
@@ -252,6 +272,7 @@ impl Churn {
     fn snapshot_here(&mut self, node: u64) {
         let member = self.cluster.members.get_mut(&node).unwrap();
         let index = member.consensus.applied_index();
+        // Index 1 is the snapshot with which every founder starts.
         if index <= 1 {
             return;
         }
@@ -294,14 +315,15 @@ impl Churn {
     /// that raft and the storage agree on the membership, and that all have applied the same
     /// entries.
     fn check(&mut self) {
-        // A removed member keeps running until the others know of the removal, because they may
-        // still need its vote.
+        // Removals are only counted. A removed member keeps running until the end of the run,
+        // because the members that do not know of the removal yet may still need its vote.
         for (_, _, applied) in mem::take(&mut self.cluster.changes) {
             self.seen.changes += usize::from(applied.change.is_some());
         }
         for (&node, member) in &self.cluster.members {
             let consensus = &member.consensus;
             assert_eq!(consensus.ended(), None, "{consensus:?}");
+            // A correct peer's message may be ignored, but must never count as misbehavior.
             let of_correct_peers = |rejected: &Rejected| matches!(rejected, Rejected::Ignored(_));
             assert!(consensus.rejected_counts().keys().all(of_correct_peers), "{consensus:?}");
             if consensus.role() == Role::Leader {
@@ -313,9 +335,13 @@ impl Churn {
                     };
                     let key = (node, consensus.term(), *peer);
                     let known = self.matched.insert(key, progress.matched).unwrap_or(0);
+                    // Within a term, a matched index must not fall while the leader still has that
+                    // entry.
                     assert!(progress.matched >= known || consensus.term_at(known).is_none());
                 }
             }
+            // While a term, a vote or a snapshot is being written, raft's membership may differ
+            // from that of the storage.
             if consensus.is_blocked() {
                 continue;
             }
@@ -325,6 +351,7 @@ impl Churn {
             let members = consensus.raw.store().members();
             assert_eq!(raft.voters, members.voters, "{consensus:?}");
             assert_eq!(raft.learners, members.learners, "{consensus:?}");
+            // This runs at every tick, so it compares only the latest entries.
             for (&index, data) in member.state.iter().rev().take(20) {
                 let truth = self.truth.entry(index).or_insert_with(|| data.clone());
                 assert_eq!(truth, data, "{node} applied something else at {index}");
@@ -344,6 +371,7 @@ impl Churn {
         self.cluster.members.retain(|&node, _| members.contains(&id(node)));
         assert_eq!(self.cluster.members.len(), members.len());
         self.cluster.node(lead).propose(Bytes::from_static(b"last")).unwrap();
+        // These ticks are later than the arrival of every message that is still in flight.
         for tick in 2_000..2_020 {
             self.turn(tick, false);
         }

@@ -1,4 +1,14 @@
 //! The limits and errors of the node's commands, and a node that has stopped.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. The messages are
+//! `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`.
+//!
+//! A read is identified by a *context* of 16 bytes, which may be used only once. A *hazard* is a
+//! way in which raft-rs misbehaves (docs/design/raft.md, "Hazards").
 
 use testkit::log::LogCapture;
 
@@ -50,6 +60,7 @@ fn a_cluster_may_have_the_maximum_number_of_members_and_no_more() {
     let max = MEMBERS_MAX as u64;
     for (count, expected) in [(max - 1, Ok(())), (max, Err(ChangeError::TooMany(max)))] {
         let learners: Vec<u64> = (2..=count).collect();
+        // Member 1 is the only voter, and all others are learners.
         let mut node = Consensus::open(options(1), founding(&[1], &learners)).unwrap();
         node.campaign().unwrap();
         flush(&mut node);
@@ -57,7 +68,7 @@ fn a_cluster_may_have_the_maximum_number_of_members_and_no_more() {
     }
 }
 
-/// Hazard C5.
+/// Hazard C5: raft panics if a leader has removed itself from the voters.
 #[test]
 fn a_demoted_leader_steps_down_and_a_demoted_follower_keeps_its_leader() {
     let data = MembershipChange::Demote(id(1)).encode(Bytes::new());
@@ -77,6 +88,7 @@ fn a_stopped_node_keeps_its_reason_and_refuses_everything() {
     node.step(id(2), heartbeat(3, 0)).unwrap_err();
     let reason = node.ended().cloned();
     assert!(reason.is_some());
+    // This commit index beyond the log would be another reason to stop.
     node.step(id(3), heartbeat(4, 99)).unwrap_err();
     assert_eq!(node.transfer_leader(id(9)), Err(TransferError::Ended));
     assert_eq!(node.campaign(), Err(CampaignError::Ended));

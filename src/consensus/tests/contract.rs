@@ -2,8 +2,22 @@
 //! reads and snapshots.
 //!
 //! A *barrier* is a write of a term, a vote or a snapshot. Terms, indexes and ids must be below
-//! 2^62. The arguments of `HardState::new` are the term, the vote and the commit index. The parent
-//! module describes the fixtures.
+//! 2^62. The arguments of `HardState::new` are the term, the vote and the commit index. A barrier
+//! is *out* until `persisted` is called. A snapshot is *staged* once its data has arrived.
+//! A *hazard* is a way in which raft-rs panics or misbehaves. docs/design/raft.md lists them, and
+//! docs/design/storage.md the storage rules.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. `founding(voters, learners)` is a log
+//! with only a snapshot at index 1 in term 1, and `nothing` an empty one.
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. A snapshot is `meta(index, term, voters, learners)`, and
+//! `expect_snapshot` takes the index and the term of one whose data has arrived. In a `Cluster`,
+//! the first leader has term 2 and an empty entry at index 2, `cut` has the links that drop
+//! messages, and `settle` delivers all others.
 
 use super::*;
 
@@ -42,7 +56,8 @@ fn inconsistent_state_does_not_open() {
     for wrong in [HardState::new(1 << 62, 0, 4), HardState::new(3, 1 << 62, 4)] {
         assert_eq!(error(open(wrong, vec![])), OpenError::HardState(wrong));
     }
-    // Options that raft refuses.
+    // Options that raft refuses: an election timeout that is not above the heartbeat interval, no
+    // heartbeat interval, no messages in flight, and a timeout whose double would overflow.
     for (election_ticks, heartbeat_ticks, inflight_max) in
         [(2, 2, 1), (10, 0, 1), (10, 2, 0), (u32::MAX, 2, 1)]
     {
@@ -123,11 +138,12 @@ fn entries_that_the_snapshot_covers_are_kept_when_contiguous() {
     }
 }
 
-/// Hazard C2.
+/// Hazard C2: raft panics if its storage lacks an entry that it needs.
 #[test]
 fn only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
     let mut node = follower();
     let bytes = node.raw.store().bytes();
+    // Only the entries up to 4 are applied, so entry 5 must stay.
     node.compact(99);
     assert_eq!((node.first_index(), node.last_index()), (5, 5));
     assert!(node.raw.store().bytes() < bytes);
@@ -139,6 +155,7 @@ fn only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
 #[test]
 fn nothing_is_fed_while_a_barrier_is_out() {
     let mut node = leader();
+    // The append of a later term makes the node write that term, which is a barrier.
     node.step(id(2), append(4, (6, 3), 6, entries(7, 7, 4))).unwrap();
     let write = node.drain().unwrap().write.unwrap();
     assert!(write.barrier && write.entries.len() == 1);
@@ -227,6 +244,7 @@ fn appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
     assert_eq!(node.role(), Role::Follower);
     assert_eq!(acks(&node.persisted()), [6]);
     assert_eq!(node.drain().unwrap().committed, entries(6, 6, 2));
+    // One is for the append of entry 7, and the other for the empty append.
     assert_eq!(acks(&node.persisted()), [7, 7]);
     assert_eq!(node.drain().unwrap().committed, entries(7, 7, 2));
 }
@@ -261,6 +279,7 @@ fn a_leader_continues_with_pending_appends_and_does_not_count_them() {
         assert!(!batch.write.unwrap().barrier);
         assert!(batch.messages.iter().any(|(_, it)| it.kind == APPEND), "written meanwhile");
     }
+    // The two proposals are the entries 7 and 8.
     let ack = |index| RaftMessage { index, ..message(APPEND_RESPONSE, 3) };
     node.step(id(2), ack(8)).unwrap();
     flush_unpersisted(&mut node);
@@ -314,11 +333,13 @@ fn a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
     cluster.node(1).propose_change(MembershipChange::Remove(id(2)), Bytes::new()).unwrap();
     cluster.settle();
     cluster.isolate(1);
+    // This is more than the election timeout of 10 ticks, so node 3 grants votes again.
     cluster.tick_all(12);
     while cluster.lead() != Some(2) {
         let _ = cluster.node(2).campaign();
         cluster.settle();
         cluster.tick_all(1);
+        // Node 2 steps down as soon as it applies its removal, which may be within this round.
         if cluster.members[&2].consensus.voters() == [id(1), id(3)] {
             break;
         }
@@ -357,6 +378,7 @@ fn a_snapshot_and_the_entries_after_it_are_one_write() {
     assert_eq!(write.hard_state.unwrap().commit, 10);
     assert!(batch.messages.is_empty() && batch.committed.is_empty());
     let acks: Vec<u64> = node.persisted().iter().map(|(_, m)| m.index).collect();
+    // The snapshot and the entries each get an acknowledgement.
     assert_eq!(acks, [9, 11]);
     assert_eq!((node.first_index(), node.applied_index()), (10, 9));
     assert_eq!(node.drain().unwrap().committed, [entry(10, 2)]);
@@ -441,7 +463,7 @@ fn a_commit_alone_causes_no_write() {
     assert_eq!(node.drain().unwrap().committed, [entry(6, 2)]);
 }
 
-/// Storage rule S11.
+/// Storage rule S11: a single voter takes the same path as a larger cluster.
 #[test]
 fn a_single_voter_persists_before_it_applies() {
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
@@ -461,6 +483,8 @@ fn a_single_voter_persists_before_it_applies() {
 fn a_round_answers_with_a_commit_from_after_it_was_asked() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
+    // Each read has a context of 16 bytes, which may be used only once. A confirmed read is
+    // recorded as (member, context, index).
     cluster.node(1).read_index([1; 16]).unwrap();
     cluster.drain(1);
     cluster.propose(1, "between");
@@ -486,7 +510,8 @@ fn any_leader_hands_out_a_snapshot_that_its_log_follows() {
     cluster.tick_all(3);
     // The conf state must be that of the snapshot's index, and must include the receiver.
     let node = cluster.node(1);
-    // The entry at `last - 1` adds member 4.
+    // The entry at `last - 1` adds member 4. `snapshot_message` takes the receiver, and the index
+    // and the term of the snapshot.
     let last = node.last_index();
     assert_eq!(node.snapshot_message(id(4), last - 3, 2), None);
     assert_eq!(node.snapshot_message(id(4), last, 1), None, "other term");

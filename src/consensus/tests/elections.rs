@@ -4,6 +4,13 @@
 //! A node's actual timeout is randomized between 10 and 20 ticks. *Backoff* lengthens a candidacy
 //! after a vote has arrived too late to count. A voter *gives way* to a rival that requests its
 //! pre-vote, by restarting its own timer.
+//!
+//! `follower` is node 1 of the voters 1 to 3, which follows node 2 in term 2. `candidate` requests
+//! votes in term 3, and `leader` leads in that term. `founding(voters, learners)` is a log that
+//! ends at index 1 in term 1. `flush` drains a node and persists its writes. The messages are
+//! `message(kind, term)`, `heartbeat(term, commit)`,
+//! `vote_request(kind, term, last index, last term)` and
+//! `append(term, (previous index, previous term), commit, entries)`.
 
 use super::*;
 
@@ -33,6 +40,7 @@ fn ticks_in_role(node: &mut Consensus) -> u32 {
     panic!("{node:?} keeps its role");
 }
 
+/// Steps a message of the member `from`, and flushes the node.
 fn receive(node: &mut Consensus, from: u64, message: RaftMessage) {
     node.step(id(from), message).unwrap();
     flush(node);
@@ -69,13 +77,15 @@ fn a_candidate_and_a_new_leader_get_half_an_election_timeout_more() {
     let mut node = candidate();
     receive(&mut node, 2, message(VOTE_RESPONSE, 3));
     assert_eq!(node.role(), Role::Leader);
+    // The first check for a quorum comes after the election timeout of 10 ticks, and 5 more.
     assert_eq!(ticks_in_role(&mut node), 15, "no follower responds");
 }
 
 #[test]
 fn only_a_vote_for_an_abandoned_and_undecided_election_causes_backoff() {
     let vote = |term| message(VOTE_RESPONSE, term);
-    // The first step of the backoff is two election timeouts.
+    // Each case has a message that arrives after the candidacy of term 3 has timed out, and the
+    // ticks that it adds to the next one. The first step of the backoff is two election timeouts.
     for (late, backoff) in [
         (vote(3), 20),
         (RaftMessage { reject: true, ..vote(3) }, 0),
@@ -135,6 +145,8 @@ fn a_voter_gives_way_once_to_each_other_voter_in_an_election() {
 
 #[test]
 fn of_two_crossing_pre_votes_the_longer_log_and_then_the_lower_id_wins() {
+    // The node is member 2, and its log ends at 1. It becomes a follower if it gives up its own
+    // pre-vote for that of `from`.
     for (from, last_index, role) in
         [(1, 1, Role::Follower), (3, 1, Role::PreCandidate), (3, 2, Role::Follower)]
     {
@@ -147,7 +159,8 @@ fn of_two_crossing_pre_votes_the_longer_log_and_then_the_lower_id_wins() {
 
 #[test]
 fn a_pre_vote_after_the_leaders_connection_has_closed_is_answered_once() {
-    // Member 3 is the last successor, so it does not campaign yet.
+    // `suspect` reports that the connection of the leader, member 4, has closed. The other voters
+    // then campaign in the order of their ids. Member 3 is the last, so it does not campaign yet.
     let mut node = Consensus::open(options(3), founding(&[1, 2, 3, 4], &[])).unwrap();
     receive(&mut node, 4, append(2, (1, 1), 1, entries(2, 2, 2)));
     node.suspect(id(4));
@@ -160,7 +173,8 @@ fn a_pre_vote_after_the_leaders_connection_has_closed_is_answered_once() {
 #[test]
 fn a_follower_counts_missed_ticks_only_if_its_leader_is_silent_until_the_next_late_tick() {
     // Each case has whether the first gap was a pause of the process, whether a heartbeat follows
-    // it, the ticks that are missed before the next tick, and the resulting role.
+    // it, the ticks that are missed before the next tick, and the resulting role. The first gap of
+    // 20 ticks is longer than any randomized timeout.
     for (is_pause, hears_leader, missed_next, role) in [
         (false, false, 1, Role::PreCandidate),
         (true, false, 1, Role::Follower),
@@ -214,6 +228,7 @@ fn a_transfer_gets_twice_the_lag_of_its_target_however_often_it_is_requested() {
 
 #[test]
 fn only_the_order_to_campaign_and_its_vote_requests_belong_to_a_transfer() {
+    // raft gives this context to the vote requests of a transfer's target.
     let marked = |kind| RaftMessage { context: "CampaignTransfer".into(), ..message(kind, 3) };
     assert!(is_transfer(&message(TIMEOUT_NOW, 3)));
     assert!(is_transfer(&marked(VOTE)));

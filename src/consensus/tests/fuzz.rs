@@ -1,6 +1,11 @@
 //! Random and mutated messages in every role, and runs on a network with loss and delay.
 //!
 //! All runs have fixed seeds. A panic counts as a failure even if `Consensus` catches it.
+//!
+//! `follower`, `pre_candidate`, `candidate` and `leader` return node 1 of the voters 1 to 3 in that
+//! role. `flush` drains a node and persists its writes. `draw.below(n)` is a random number from 0
+//! to `n - 1`. Terms and indexes must be below 2^62. A snapshot is *staged* once its data has
+//! arrived, which `expect_snapshot` reports.
 
 use std::{cell::Cell, sync::Once};
 
@@ -29,6 +34,7 @@ fn count_panics() {
     PANICS.with(|panics| panics.set(0));
 }
 
+/// Returns node 1 as a learner of the voters 2 and 3, with entries 2 to 5 of term 2.
 fn learner() -> Consensus {
     let mut node = Consensus::open(options(1), founding(&[2, 3], &[1])).unwrap();
     node.step(id(2), append(2, (1, 1), 4, entries(2, 5, 2))).unwrap();
@@ -36,7 +42,7 @@ fn learner() -> Consensus {
     node
 }
 
-/// Like `follower`, after its log tail was truncated.
+/// Like `follower`, after a recovery has truncated its log, so that it may not vote.
 fn without_tail() -> Consensus {
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 4),
@@ -47,6 +53,7 @@ fn without_tail() -> Consensus {
     Consensus::open(options(1), restored).unwrap()
 }
 
+/// Returns an empty node, which knows no members.
 fn joiner() -> Consensus {
     Consensus::open(options(1), nothing()).unwrap()
 }
@@ -88,7 +95,7 @@ fn messages_without_the_tail_never_panic() {
 }
 
 /// Steps messages until enough of them have arrived while `in_role` held. `make` returns a new node
-/// in that role, which replaces one that has stopped or left it.
+/// in that role, which replaces one that has stopped or left it. Each test has its own `seed`.
 fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     count_panics();
     let mut draw = Random(XorShift(0x9e37_79b9 + seed));
@@ -96,6 +103,7 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     let mut node = make();
     let (mut stepped, mut accepted) = (0, 0u64);
     while stepped < message_count() {
+        // A node that has left the role goes on for a few messages, which covers the transitions.
         if node.ended().is_some() || (!in_role(&node) && draw.below(4) == 0) {
             node = make();
         }
@@ -115,9 +123,11 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
         assert!(!panicked, "{:?}", node.ended());
     }
     assert_eq!(PANICS.with(Cell::get), 0, "a panic was caught");
+    // If validation rejected nearly everything, the test would say nothing about raft.
     assert!(accepted > message_count() / 100, "only {accepted} reached raft");
 }
 
+/// Returns the number of messages for each role, which is larger if the tests run at full length.
 fn message_count() -> u64 {
     length::pick(10_000, 100_000)
 }
@@ -196,6 +206,7 @@ fn shift(message: &mut RaftMessage, node: &Consensus) {
     }
 }
 
+/// Changes one field of `message`, or its list of entries.
 fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
     // The value for a numeric field: a boundary, one near the node's own state, or a small one.
     let number = match draw.below(8) {
@@ -208,6 +219,7 @@ fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
         _ => draw.below(12),
     };
     match draw.below(15) {
+        // raft has the kinds 0 to 18, so this includes forbidden ones and an unknown one.
         0 => message.kind = draw.below(20) as u32,
         1 => message.term = number,
         2 => message.log_term = number,
@@ -218,8 +230,10 @@ fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
         7 => message.reject_hint = number,
         8 => message.priority = number as i64,
         9 => message.request_snapshot = number,
+        // A context is valid if it is empty or has 16 bytes.
         10 => message.context = Bytes::from(vec![7; [0, 1, 16, 17][draw.below(4) as usize]]),
         11 => {
+            // The last three lists are invalid: empty, unsorted, and with a duplicate.
             let members = [&[1, 2, 3][..], &[2, 3], &[1], &[], &[3, 1], &[1, 1]];
             let voters = members[draw.below(6) as usize];
             message.snapshot = Some(meta(number, draw.below(4), voters, &[4]));
@@ -267,7 +281,8 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
 }
 
 /// Runs three voters with 10% message loss, delays, occasional partitions and leadership transfers.
-/// All members must agree at the end.
+/// All members must agree at the end. `saw` gets the sender, the receiver and each message that is
+/// sent.
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
     let mut draw = Random(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -314,6 +329,7 @@ fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
         agree(&cluster);
     }
     let states: Vec<_> = cluster.members.values().map(|m| &m.state).collect();
+    // Agreement would prove little if hardly any entry had been committed.
     assert!(states[0].len() as u64 > ticks / 10, "{}", states[0].len());
     assert!(states.windows(2).all(|pair| pair[0] == pair[1]));
 }
@@ -324,6 +340,8 @@ fn agree(cluster: &Cluster) {
         assert_eq!(member.consensus.ended(), None);
         let last = member.state.last_key_value();
         for other in cluster.members.values() {
+            // The latest entry of each member is compared with the members that have applied as
+            // many.
             let (Some((index, data)), true) = (last, other.state.len() >= member.state.len())
             else {
                 continue;
@@ -333,6 +351,7 @@ fn agree(cluster: &Cluster) {
     }
 }
 
+/// The message types that a peer may send.
 const KINDS: [u32; 10] = [
     APPEND,
     APPEND_RESPONSE,

@@ -1,7 +1,19 @@
 //! Hazards H: cases in which raft-rs misbehaves without a panic.
 //!
-//! The parent module describes the fixtures and the ids of hazards. A read is identified by its
-//! *context* of 16 bytes, which heartbeats and their responses carry.
+//! docs/design/raft.md lists the hazards by their ids. A read is identified by its *context* of 16
+//! bytes, which heartbeats and their responses carry.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
+//! their way from follower to leader, in the terms 2 and 3. `founding(voters, learners)` is a log
+//! with only a snapshot at index 1 in term 1, and `nothing` an empty one.
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
+//! the candidate's last entry. A snapshot is `meta(index, term, voters, learners)`, and
+//! `expect_snapshot` takes the index and the term of one whose data has arrived.
 
 use super::*;
 
@@ -9,7 +21,7 @@ fn misbehaving(reason: Misbehaving) -> Result<(), Rejected> {
     Err(Rejected::Misbehaving(reason))
 }
 
-/// Hazard H1.
+/// Hazard H1: raft takes a message of term 0 for a local one, and skips its checks of the term.
 #[test]
 fn term_0_is_refused_in_every_role_and_never_lowers_a_term() {
     for mut node in [follower(), pre_candidate(), candidate(), leader()] {
@@ -35,6 +47,7 @@ fn a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
     assert_eq!(asked.1.context, Bytes::copy_from_slice(&[1; 16]));
     let answer = RaftMessage { context: asked.1.context.clone(), ..message(HEARTBEAT_RESPONSE, 3) };
     node.step(id(2), answer.clone()).unwrap();
+    // The read may be served at the commit index, which is 6.
     assert_eq!(node.drain().unwrap().reads, [([1; 16], 6)]);
     // The old answer, duplicated by the network, confirms neither itself nor a newer read.
     node.read_index([2; 16]).unwrap();
@@ -107,12 +120,13 @@ fn an_append_after_nothing_is_not_acknowledged() {
     assert!(node.drain().is_none());
 }
 
-/// Hazard H5.
+/// Hazard H5: raft assumes that its initial state is durable.
 #[test]
 fn restored_entries_count_as_durable_and_undrained_ones_do_not() {
     // raft assumes that restored entries are durable, which the log must ensure. Later entries
     // count only after `persisted`.
     let mut restored = founding(&[1], &[]);
+    // The node has voted for itself in term 2, and has committed only index 1.
     restored.hard_state = HardState::new(2, 1, 1);
     restored.entries = entries(2, 4, 2);
     let mut node = Consensus::open(options(1), restored).unwrap();
@@ -126,13 +140,14 @@ fn restored_entries_count_as_durable_and_undrained_ones_do_not() {
     assert_eq!(node.commit(), 5);
 }
 
-/// Hazard H6.
+/// Hazard H6: raft does not detect two leaders in one term.
 #[test]
 fn two_leaders_in_one_term_end_the_node() {
     for kind in [APPEND, HEARTBEAT, SNAPSHOT] {
         // `known` is the leader of `term` that the node knows, and member 3 claims the same term.
         for (mut node, term, known) in [(follower(), 2, 2), (leader(), 3, 1)] {
             let forged = RaftMessage {
+                // Only an append may name a preceding entry, here entry 4 of term 2.
                 index: u64::from(kind == APPEND) * 4,
                 log_term: u64::from(kind == APPEND) * 2,
                 ..message(kind, term)
@@ -150,7 +165,7 @@ fn two_leaders_in_one_term_end_the_node() {
     assert!(matches!(node.ended(), Some(Ended::Divergence(_))));
 }
 
-/// Hazard H7.
+/// Hazard H7: raft trusts the terms of the entries in an append.
 #[test]
 fn terms_of_entries_neither_fall_nor_pass_the_leaders() {
     let mut node = follower();
@@ -166,7 +181,7 @@ fn terms_of_entries_neither_fall_nor_pass_the_leaders() {
     assert_eq!((node.term(), node.last_index()), (2, 5));
 }
 
-/// Hazard H8.
+/// Hazard H8: raft supports election priorities, which quorate does not use.
 #[test]
 fn no_node_has_a_priority() {
     let mut node = follower();
@@ -180,7 +195,7 @@ fn no_node_has_a_priority() {
     assert!(!sent.is_empty() && sent.iter().all(|(_, message)| message.priority == 0));
 }
 
-/// Hazard H9.
+/// Hazard H9: raft can serve reads from a leader lease, without asking a quorum.
 #[test]
 fn a_read_waits_for_a_round_of_heartbeats() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -194,6 +209,7 @@ fn a_read_waits_for_a_round_of_heartbeats() {
     cluster.cut.clear();
     cluster.node(1).read_index([2; 16]).unwrap();
     cluster.settle();
+    // Member 1 has confirmed the read at index 2, which is its empty first entry.
     assert!(cluster.reads.contains(&(1, [2; 16], 2)));
 }
 
@@ -233,6 +249,7 @@ fn a_restarted_node_gets_the_changes_after_its_snapshot_again() {
     cluster.elect(1);
     cluster.change(1, MembershipChange::AddLearner(id(4)));
     cluster.tick_all(3);
+    // The member restarts from its initial snapshot, and may still vote.
     cluster.restart(2, true);
     assert!(cluster.node(2).learners().is_empty());
     cluster.tick_all(3);
@@ -240,7 +257,7 @@ fn a_restarted_node_gets_the_changes_after_its_snapshot_again() {
     assert_eq!(cluster.members[&2].state, cluster.members[&1].state);
 }
 
-/// Hazard H11.
+/// Hazard H11: raft accepts the id 0, which it also uses for "no node".
 #[test]
 fn node_0_does_not_exist() {
     // `NodeId` excludes 0, so no sender is 0, and the absence of a vote is not a vote for node 0.
@@ -256,13 +273,15 @@ fn node_0_does_not_exist() {
     }
 }
 
-/// Hazard H12.
+/// Hazard H12: raft needs an initial membership.
 #[test]
 fn founders_start_from_one_snapshot_and_joiners_from_nothing() {
     let open = |snapshot| {
         let restored = RestoredLog { snapshot, ..founding(&[1], &[]) };
         Consensus::open(options(1), restored)
     };
+    // A snapshot must have an index, a term and a voter. Its lists must be sorted, disjoint and
+    // without duplicates, and all numbers below 2^62.
     for snapshot in [
         SnapshotMeta::default(),
         meta(0, 1, &[1], &[]),
@@ -297,7 +316,7 @@ fn founders_start_from_one_snapshot_and_joiners_from_nothing() {
     assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
 }
 
-/// Hazard H20.
+/// Hazard H20: raft picks election timeouts at random, which would prevent the replay of a seed.
 #[test]
 #[ignore = "slow"]
 fn one_schedule_twice_sends_the_same_bytes() {

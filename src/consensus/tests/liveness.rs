@@ -1,8 +1,22 @@
 //! Hazards L: loss of liveness. Also tests the membership from joining to removal.
 //!
-//! The parent module describes the fixtures and the ids of hazards. A *probe* is the single append
-//! that raft sends to a peer whose position it does not know, and repeats for each heartbeat
-//! response.
+//! docs/design/raft.md lists the hazards by their ids. A *probe* is the single append that raft
+//! sends to a peer whose position it does not know, and repeats for each heartbeat response.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. The election timeout is 10 ticks, and
+//! a heartbeat is sent every 2.
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. A snapshot is `meta(index, term, voters, learners)`, and
+//! `expect_snapshot` takes the index and the term of one whose data has arrived.
+//!
+//! `Cluster::new` takes the voters and the learners. `settle` delivers all messages, and
+//! `tick_all(n)` does so after each of `n` ticks. `isolate` cuts a member off until `cut` is
+//! cleared. `needed` has the snapshots that leaders have requested, as (leader, receiver,
+//! metadata), and `stage` transfers the data of one.
 
 use super::*;
 
@@ -29,6 +43,7 @@ fn a_burst_of_responses_to_heartbeats_does_not_repeat_a_large_probe() {
     let mut node = leader();
     node.propose(Bytes::from(vec![7; 900_000])).unwrap();
     flush(&mut node);
+    // This makes the leader probe member 2.
     node.unreachable(id(2));
     let copies_after_a_burst = |node: &mut Consensus| {
         let mut sent = Vec::new();
@@ -84,11 +99,12 @@ fn a_joiner_gets_a_snapshot_then_entries_then_a_vote_and_leaves() {
     for node in [1, 2, 3] {
         assert_eq!(cluster.node(node).voters(), [id(1), id(2), id(3)]);
     }
+    // `Cluster::change` proposes each change with this context, which the applied change returns.
     let last = cluster.changes.last().unwrap();
     assert_eq!(last.2.context, Bytes::from_static(b"why"));
 }
 
-/// Hazard L1.
+/// Hazard L1: raft waits for a report on each snapshot.
 #[test]
 fn a_snapshot_that_failed_is_needed_again() {
     let mut cluster = with_joiner();
@@ -101,7 +117,7 @@ fn a_snapshot_that_failed_is_needed_again() {
     assert_eq!(cluster.needed.len(), 2, "asked for again");
 }
 
-/// Hazard L2.
+/// Hazard L2: raft ignores a snapshot whose membership lacks the receiver.
 #[test]
 fn a_snapshot_names_its_receiver_before_it_is_needed() {
     let mut cluster = with_joiner();
@@ -116,7 +132,7 @@ fn a_snapshot_names_its_receiver_before_it_is_needed() {
     assert_eq!(result, Err(Rejected::Ignored(Ignored::NotInSnapshot)));
 }
 
-/// Hazard L3.
+/// Hazard L3: raft has unsafe defaults. The expected limits are those of the tests' `options`.
 #[test]
 fn the_defaults_of_raft_are_not_used() {
     let config = options(1).to_raft(1).unwrap();
@@ -124,6 +140,7 @@ fn the_defaults_of_raft_are_not_used() {
     assert_eq!(config.priority, 0);
     assert_eq!(config.max_size_per_msg, 1 << 16);
     assert_eq!(config.max_uncommitted_size, 1 << 20);
+    // raft applies this limit to each of three calls whose entries end up in one batch.
     assert_eq!(config.max_committed_size_per_ready, (1 << 16) / 3);
     assert_eq!(config.max_inflight_msgs, 16);
     // Pre-vote: a campaign that cannot be won does not raise the term.
@@ -162,6 +179,7 @@ fn members_change_one_at_a_time() {
     let add = |node| MembershipChange::AddLearner(id(node));
     cluster.isolate(3);
     cluster.elect(1);
+    // Without a quorum, the first change stays uncommitted.
     cluster.isolate(2);
     let node = cluster.node(1);
     node.propose_change(add(4), Bytes::new()).unwrap();
@@ -230,7 +248,8 @@ fn a_learner_that_lags_is_not_promoted() {
     for _ in 0..300 {
         cluster.propose(1, "x");
     }
-    // The entries grow old, while the learner still counts as active.
+    // The leader records the end of its log at each tick, to tell how long a member has lacked an
+    // entry. This ages the entries without real ticks, so the learner still counts as active.
     for _ in 0..cluster.node(1).lag_ticks_max() {
         cluster.node(1).tick_log_ends();
     }
@@ -249,6 +268,7 @@ fn a_learner_that_lags_is_not_promoted() {
 #[test]
 fn elections_are_forced_only_by_the_leader_of_the_term() {
     let not_the_leader = Err(Rejected::Ignored(Ignored::NotTheLeader));
+    // Only member 2 in term 2 is the leader that the follower knows.
     for (from, term) in [(3, 2), (2, 3), (3, 3)] {
         let mut node = follower();
         let result = node.step(id(from), message(TIMEOUT_NOW, term));
@@ -286,13 +306,14 @@ fn the_leadership_moves_and_a_transfer_that_fails_ends() {
     cluster.isolate(3);
     cluster.node(2).transfer_leader(id(3)).unwrap();
     assert!(cluster.node(2).is_transferring());
+    // The transfer ends after an election timeout.
     cluster.tick_all(11);
     assert!(!cluster.node(2).is_transferring());
     cluster.propose(2, "goes on");
     assert_eq!(cluster.lead(), Some(2));
 }
 
-/// Hazard L6.
+/// Hazard L6: raft drops proposals silently.
 #[test]
 fn each_refusal_of_a_proposal_has_its_name() {
     let mut node = follower();
@@ -313,7 +334,7 @@ fn each_refusal_of_a_proposal_has_its_name() {
     assert_eq!(node.propose(Bytes::from_static(b"x")), transferring);
 }
 
-/// Hazard L7.
+/// Hazard L7: raft lets a removed member campaign forever.
 #[test]
 fn a_removed_node_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -344,6 +365,7 @@ fn a_cluster_elects_by_ticks_alone_replicates_and_survives_restarts() {
         cluster.propose(lead, data);
     }
     for node in [1, 2, 3] {
+        // The member keeps its whole log, so it may still vote.
         cluster.restart(node, true);
     }
     cluster.tick_all(40);

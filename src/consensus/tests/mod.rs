@@ -47,6 +47,7 @@ use crate::wire::{EntryKind, LogEntry, SnapshotMeta};
 /// Members with their disks, and the network between them.
 pub(super) struct Cluster {
     pub(super) members: BTreeMap<u64, Member>,
+    /// The messages in flight, as (sender, receiver, message).
     pub(super) network: VecDeque<(u64, u64, RaftMessage)>,
     /// Links that drop all messages, by sender and receiver.
     pub(super) cut: BTreeSet<(u64, u64)>,
@@ -60,6 +61,7 @@ pub(super) struct Cluster {
     pub(super) slow: Option<Random>,
 }
 
+/// A node with its disk and its state machine.
 pub(super) struct Member {
     pub(super) consensus: Consensus,
     pub(super) disk: Disk,
@@ -71,10 +73,12 @@ pub(super) struct Member {
     pub(super) staged: BTreeMap<u64, Bytes>,
 }
 
+/// The durable state of a member, from which it restarts.
 #[derive(Clone)]
 pub(super) struct Disk {
     pub(super) hard_state: HardState,
     pub(super) snapshot: SnapshotMeta,
+    /// The member's `state` as of the snapshot.
     pub(super) snapshot_state: BTreeMap<u64, Bytes>,
     pub(super) entries: Vec<LogEntry>,
 }
@@ -106,6 +110,7 @@ pub(super) fn meta(index: u64, term: u64, voters: &[u64], learners: &[u64]) -> S
 /// Returns the initial log of the founders of a cluster with these members.
 pub(super) fn founding(voters: &[u64], learners: &[u64]) -> RestoredLog {
     RestoredLog {
+        // Term 1, no vote, and the snapshot as the commit index.
         hard_state: HardState::new(1, 0, 1),
         snapshot: meta(1, 1, voters, learners),
         entries: Vec::new(),
@@ -248,7 +253,8 @@ impl Cluster {
         self.members.insert(node, Member { consensus, disk, writes, state, staged });
     }
 
-    /// Crashes a node, and restarts it from its disk.
+    /// Crashes a node, and restarts it from its disk. `may_vote` is false for a node that may have
+    /// lost acknowledged entries.
     pub(super) fn restart(&mut self, node: u64, may_vote: bool) {
         let member = self.members.get_mut(&node).unwrap();
         let restored = RestoredLog {
@@ -341,14 +347,17 @@ impl Cluster {
         panic!("the cluster does not come to rest");
     }
 
+    /// Steps a message and drains its receiver, unless the link is cut or the receiver is gone.
     pub(super) fn deliver(&mut self, from: u64, to: u64, message: RaftMessage) {
         if self.cut.contains(&(from, to)) || !self.members.contains_key(&to) {
             return;
         }
+        // A node may ignore a message, as it does during a barrier, which is like a loss.
         let _ = self.node(to).step(id(from), message);
         self.drain(to);
     }
 
+    /// Ticks every member `ticks` times, and delivers all messages after each round.
     pub(super) fn tick_all(&mut self, ticks: usize) {
         for _ in 0..ticks {
             let nodes: Vec<u64> = self.members.keys().copied().collect();
@@ -396,6 +405,7 @@ impl Cluster {
             .map(|(&node, _)| node)
     }
 
+    /// Cuts all links of `node`, in both directions, until `cut` is cleared.
     pub(super) fn isolate(&mut self, node: u64) {
         for &other in self.members.keys().filter(|&&other| other != node) {
             self.cut.extend([(node, other), (other, node)]);
@@ -404,6 +414,7 @@ impl Cluster {
 }
 
 impl Member {
+    /// Writes to the disk, without telling the node. An installed snapshot also replaces the state.
     fn persist(&mut self, (write, staged): (RaftWrite, BTreeMap<u64, Bytes>)) {
         if let Some(meta) = write.install {
             self.state = staged.clone();
@@ -412,6 +423,7 @@ impl Member {
             self.disk.entries.clear();
         }
         if let Some(first) = write.entries.first() {
+            // New entries replace those at and after their first index.
             self.disk.entries.retain(|entry| entry.index < first.index);
             self.disk.entries.extend(write.entries);
         }
@@ -431,6 +443,7 @@ impl Random {
     }
 
     pub(super) fn below(&mut self, end: u64) -> u64 {
+        // The low bits of this generator are its weakest.
         (self.next() >> 16) % end
     }
 }

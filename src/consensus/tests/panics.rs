@@ -1,7 +1,18 @@
 //! Hazards P: peer input on which raft 0.7 panics. Validation must reject it first; `Panicked`
 //! would mean that only the final `catch_unwind` stopped it.
 //!
-//! The parent module describes the fixtures and the ids of hazards.
+//! docs/design/raft.md lists the hazards by their ids. Terms and indexes must be below 2^62.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
+//! their way from follower to leader, in the terms 2 and 3.
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
+//! the candidate's last entry. A snapshot is `meta(index, term, voters, learners)`, and
+//! `expect_snapshot` takes the index and the term of one whose data has arrived.
 
 use super::*;
 
@@ -82,6 +93,7 @@ fn entries_with_gaps_are_refused() {
 #[test]
 fn an_append_beyond_the_log_is_rejected_and_commits_nothing() {
     let mut node = follower();
+    // A preceding term of 0 is invalid. With a real term, raft itself rejects the append.
     let beyond = append(2, (40, 0), 90, vec![]);
     node.step(id(2), beyond).unwrap_err();
     node.step(id(2), append(2, (40, 2), 90, vec![])).unwrap();
@@ -107,6 +119,7 @@ fn read_index_messages_are_refused() {
 fn proposals_and_transfers_of_peers_are_refused() {
     // These are raft's `MsgPropose` and `MsgTransferLeader`.
     for kind in [2, 13] {
+        // These terms are below, at or above that of each role.
         for given in [1, 2, 3] {
             for result in in_every_role(|_| message(kind, given)) {
                 let expected = Rejected::Misbehaving(Misbehaving::ForbiddenKind);
@@ -199,6 +212,7 @@ fn huge_numbers_are_refused_in_every_role() {
     // Nothing can follow them.
     let beyond = follower().step(id(2), append(2, (edge, 2), 4, vec![entry(edge + 1, 2)]));
     assert_eq!(beyond, Err(Rejected::Misbehaving(Misbehaving::Entries)));
+    // This node is already in the last valid term, so the next one is near but out of range.
     let hard_state = HardState::new(edge, 0, 1);
     let restored = RestoredLog { hard_state, ..founding(&[1, 2], &[]) };
     let beyond = Consensus::open(options(1), restored).unwrap().step(id(2), heartbeat(edge + 1, 0));

@@ -4,10 +4,19 @@
 //! A *window* is the number of appends that may be unacknowledged, at most 16 here. A peer *keeps
 //! up* if it lacks only recent entries. A *promise* is the term, the vote and the last index that a
 //! message shows its sender to have on disk.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. Only member 2 has responded to that
+//! leader. The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
+//! the candidate's last entry.
 
 use super::*;
 use crate::wire::Promise;
 
+/// Lets `peer` acknowledge the whole log of the leader of term 3.
 fn acknowledge_all(node: &mut Consensus, peer: u64) {
     let ack = RaftMessage { index: node.last_index(), ..message(APPEND_RESPONSE, 3) };
     node.step(id(peer), ack).unwrap();
@@ -23,7 +32,8 @@ fn reject(node: &mut Consensus, peer: u64, index: u64) {
     flush(node);
 }
 
-/// Returns the number of appends that the leader sends to `peer` without an acknowledgement.
+/// Returns the number of appends that the leader sends to `peer` without an acknowledgement. It
+/// proposes more entries than the largest window.
 fn window(node: &mut Consensus, peer: u64) -> usize {
     acknowledge_all(node, peer);
     let mut sent = Vec::new();
@@ -40,6 +50,7 @@ fn a_lost_append_halves_the_window_until_the_peer_has_kept_up_for_a_while() {
     assert_eq!(window(&mut node, 2), 16);
     reject(&mut node, 2, 7);
     assert_eq!(window(&mut node, 2), 8);
+    // This is the time for which a member may lack an entry and still keep up.
     for _ in 0..=node.lag_ticks_max() {
         acknowledge_all(&mut node, 2);
         node.tick();
@@ -50,6 +61,8 @@ fn a_lost_append_halves_the_window_until_the_peer_has_kept_up_for_a_while() {
 #[test]
 fn a_rejected_probe_of_a_new_leader_is_no_loss() {
     let mut node = leader();
+    // A new leader *probes* for the end of each peer's log, with an append after its own last
+    // entry.
     reject(&mut node, 3, 5);
     assert_eq!(window(&mut node, 3), 16);
 }
@@ -65,6 +78,7 @@ fn a_peer_keeps_up_while_it_lacks_only_recent_entries_that_are_still_in_memory()
     assert!(cluster.node(1).keeps_up(id(3)));
 
     let last_index = cluster.node(1).last_index();
+    // Once the missed entry is compacted, member 3 needs a snapshot.
     cluster.node(1).compact(last_index);
     cluster.node(1).unreachable(id(3));
     cluster.cut.clear();
@@ -80,6 +94,8 @@ fn a_peer_that_has_never_responded_does_not_keep_up_with_a_leader_that_was_just_
     node.expect_snapshot(Some((9, 2)));
     let snapshot = Some(meta(9, 2, &[1, 2, 3], &[]));
     let install = RaftMessage { snapshot, ..message(SNAPSHOT, 2) };
+    // The empty node gets a snapshot at index 9 with the voters 1 to 3, and is then made the
+    // leader.
     for received in [install, message(TIMEOUT_NOW, 2), message(VOTE_RESPONSE, 3)] {
         node.step(id(2), received).unwrap();
         flush(&mut node);
@@ -102,7 +118,9 @@ fn a_silent_learner_is_not_promoted_although_it_lacks_no_entry() {
 fn a_message_promises_only_what_its_sender_has_made_durable() {
     let node = follower();
     let rejected = |kind| RaftMessage { index: 9, reject: true, ..message(kind, 3) };
-    // A vote of 0 or an index of 0 promises nothing about that part.
+    // A vote of 0 or an index of 0 promises nothing about that part. The sender is member 2, so its
+    // vote request shows a vote for itself, and its grant one for this node. A pre-vote names a
+    // term that its sender has not entered.
     let promise = |vote, index| Some(Promise { term: 3, vote, index });
     for (received, expected) in [
         (vote_request(PRE_VOTE, 3, 9, 2), None),
@@ -120,6 +138,7 @@ fn a_message_promises_only_what_its_sender_has_made_durable() {
 
 #[test]
 fn an_append_that_leaves_after_its_term_has_ended_promises_no_durable_index() {
+    // The leader's log is durable up to 6 when it sends the new entry.
     for (is_deposed, durable) in [(false, 6), (true, 0)] {
         let mut node = leader();
         node.propose(Bytes::from_static(b"x")).unwrap();
@@ -135,6 +154,7 @@ fn an_append_that_leaves_after_its_term_has_ended_promises_no_durable_index() {
 /// Hazard H20: raft's own order differs between targets.
 #[test]
 fn messages_leave_in_the_order_of_their_receivers() {
+    // raft keeps its peers in a hash map, so the ids are spread out.
     let voters: Vec<u64> = (1..=9).map(|number| number * number).collect();
     let mut node = Consensus::open(options(1), founding(&voters, &[])).unwrap();
     node.campaign().unwrap();

@@ -1,5 +1,15 @@
 //! The validation of each field of a message before raft-rs sees it, in the tests whose names begin
-//! with `v_`. The parent module describes the fixtures.
+//! with `v_`.
+//!
+//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
+//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
+//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
+//! their way from follower to leader, in the terms 2 and 3.
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
+//! the candidate's last entry. `meta` describes a snapshot.
 
 use super::*;
 
@@ -47,7 +57,8 @@ fn v_ten_types_pass_and_no_other_number_does() {
 #[test]
 fn v_each_type_has_its_own_fields_only() {
     type Set = fn(&mut RaftMessage);
-    // Each row sets one field, and lists the types that may have it.
+    // Each row sets one field, and lists the types that may have it. A heartbeat's context names a
+    // read, and has 16 bytes. raft's context for the vote of a transfer happens to have 16 too.
     let fields: [(Set, &[u32]); 7] = [
         (|m| m.entries = entries(6, 6, 2), &[APPEND]),
         (|m| m.snapshot = Some(meta(9, 2, &[1], &[])), &[SNAPSHOT]),
@@ -86,6 +97,7 @@ fn v_snapshot_requests_are_rejected() {
 #[test]
 fn v_a_candidate_has_a_log_of_an_earlier_term() {
     for kind in [VOTE, PRE_VOTE] {
+        // No log ends at index 0 or in term 0, or in the term 3 for which the candidate campaigns.
         for (index, log_term) in [(0, 0), (0, 2), (5, 0), (5, 3)] {
             let request = vote_request(kind, 3, index, log_term);
             let expected = Rejected::Misbehaving(Misbehaving::LogTerm);
@@ -106,6 +118,7 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
         let expected = Rejected::Misbehaving(Misbehaving::Entries);
         assert_eq!(judged(2, with(data)), expected);
     }
+    // An empty change is a no-op, and the second record adds the learner 4.
     follower().step(id(2), with(b"")).unwrap();
     follower().step(id(2), with(b"\x10\x02\x18\x04")).unwrap();
     // raft can decode the encoding of this module.
@@ -172,6 +185,7 @@ fn v_each_refusal_is_counted_under_its_reason() {
     for _ in 0..3 {
         let _ = node.step(id(2), message(APPEND, 0));
     }
+    // The three appends have the invalid term 0, and this message has an unknown kind.
     let _ = node.step(id(2), message(77, 2));
     let counted: Vec<_> = node.rejected_counts().iter().map(|(_, &count)| count).collect();
     assert_eq!(counted.iter().sum::<u64>(), 4);

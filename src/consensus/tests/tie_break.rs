@@ -5,6 +5,10 @@
 //! a number in the anchor's record. A voter that has lost its partner may *claim* the offer, and
 //! the one that *wins* it goes on alone (docs/design/tie-break.md, "The rules"). A process is named
 //! by its member id and its boot nonce, which are equal here.
+//!
+//! `Cluster::new` takes the voters and the learners. `cut` has the links that drop messages, as
+//! (sender, receiver), and `settle` delivers all others. `flush` drains a node and persists its
+//! writes. `break_tie` makes a winner the leader, and returns the partner that it goes on without.
 
 use super::*;
 
@@ -23,7 +27,9 @@ fn pair() -> Cluster {
 #[test]
 fn an_unapplied_entry_prevents_a_claim_only_if_it_can_free_the_partner() {
     use MembershipChange::*;
-    // `may_claim` is for the members 1 and 2.
+    // `may_claim` is for the members 1 and 2. An entry *frees* the partner if it gives it a quorum
+    // without this member, as a promotion does for both, and the end of member 2's vote for
+    // member 1.
     for (change, may_claim) in [
         (AddLearner(id(4)), [true, true]),
         (Remove(id(3)), [true, true]),
@@ -48,6 +54,7 @@ fn an_unapplied_entry_prevents_a_claim_only_if_it_can_free_the_partner() {
 fn an_unapplied_confirmation_prevents_a_claim_and_delays_changes() {
     let mut cluster = pair();
     cluster.cut.insert((2, 1));
+    // The leader proposes to confirm a newer offer, which cannot be committed.
     cluster.node(1).set_open_offer(Some(OfferId::MAX));
     cluster.node(1).confirm_offer(Process { member: id(2), boot_nonce: 2 });
     cluster.settle();
@@ -81,6 +88,7 @@ fn a_winner_that_is_deposed_before_the_demotion_needs_its_partner_or_its_win_aga
     winner.set_won_offer(OFFER);
     assert_eq!(winner.break_tie(), Some(id(1)));
     let later_term = winner.term() + 1;
+    // Any message of a later term deposes a leader.
     winner.step(id(1), message(HEARTBEAT_RESPONSE, later_term)).unwrap();
     flush(winner);
 
@@ -140,6 +148,8 @@ fn a_confirmation_outlasts_a_change_of_the_learners_but_not_of_the_voters() {
 #[test]
 fn a_member_that_cannot_claim_does_not_ignore_its_restarted_partner() {
     let mut cluster = pair();
+    // Another boot nonce may belong to a copy of the partner's store. Member 2 must not form a
+    // quorum with that process as long as it can win the offer instead.
     let restarted = Process { member: id(1), boot_nonce: 99 };
     let request = message(PRE_VOTE, 3);
     assert!(cluster.node(2).must_ignore(restarted, &request));

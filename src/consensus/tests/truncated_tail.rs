@@ -3,6 +3,13 @@
 //! Such a node may not vote until it has a durable commit of a term after its *opening term*, the
 //! one in which it started. Before that, the old leader may still count an acknowledgement that the
 //! node has lost. "Storage rule S5" is in docs/design/storage.md, "Rules".
+//!
+//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
+//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
+//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
+//! the candidate's last entry. `flush` drains a node and persists its writes, and `persisted`
+//! completes only the oldest write. A *barrier* is a write of a term, a vote or a snapshot, during
+//! which the node takes no input.
 
 use super::*;
 
@@ -47,6 +54,7 @@ fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     assert!(!node.may_vote(), "not durable yet");
     flush(&mut node);
     assert!(node.may_vote());
+    // Every randomized election timeout is over after 20 ticks.
     for _ in 0..20 {
         node.tick();
     }
@@ -73,6 +81,7 @@ fn the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
     assert_eq!((node.term(), sent), (3, vec![]));
     node.tick();
     assert_eq!(node.term(), 3, "once");
+    // The response to a heartbeat of the old term tells the leader of the new one.
     node.step(id(2), heartbeat(2, 4)).unwrap();
     let (sent, _) = flush(&mut node);
     assert_eq!((sent[0].1.kind, sent[0].1.term), (APPEND_RESPONSE, 3));
@@ -88,6 +97,8 @@ fn the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
 #[test]
 fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
     let mut node = without_tail();
+    // Once it has caught up with the old leader, the node must leave its opening term at the next
+    // tick, although entry 6 is still being written.
     node.step(id(2), append(2, (4, 2), 5, vec![entry(5, 2)])).unwrap();
     flush(&mut node);
     node.step(id(2), append(2, (5, 2), 6, vec![entry(6, 2)])).unwrap();
@@ -97,6 +108,7 @@ fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
     node.persisted();
     flush(&mut node);
 
+    // It may vote once a commit of the new term is durable, although entry 9 is not.
     node.step(id(2), append(4, (6, 2), 6, vec![entry(7, 4)])).unwrap();
     flush(&mut node);
     node.step(id(2), append(4, (7, 4), 8, vec![entry(8, 4)])).unwrap();
@@ -112,6 +124,7 @@ fn a_node_without_its_tail_catches_up_although_a_write_is_always_in_flight() {
 #[test]
 fn only_the_leader_of_the_opening_term_gets_the_vote_of_a_node_without_its_tail() {
     let may_not = Err(Rejected::Ignored(Ignored::MayNotVote));
+    // The opening term is 2. `suspect` reports that the leader's connection has closed.
     for (leaders_term, expected) in [(2, Ok(())), (3, may_not)] {
         let mut node = without_tail();
         node.step(id(2), heartbeat(leaders_term, 0)).unwrap();
@@ -132,7 +145,7 @@ fn a_pre_vote_for_a_later_term_does_not_keep_a_node_from_catching_up() {
     assert!(node.may_vote());
 }
 
-/// Hazard C3.
+/// Hazard C3 (docs/design/raft.md): raft must get no input during a barrier.
 #[test]
 fn a_node_leaves_its_opening_term_only_after_it_has_caught_up_and_outside_a_barrier() {
     let mut empty =

@@ -3,6 +3,10 @@
 //! A response repeats the *number* of its request, and 0 is that of a message that answers none. A
 //! *contender* is a position in the queue of a lock. Its *claim* is its znode, whose presence the
 //! member must *check* before the lock is granted (docs/design/claims.md).
+//!
+//! To *pump* is to submit the requests that contenders and followers have ready. A lease
+//! is *suspended* while its holder cannot be sure that it lives, and *lost* once it has ended. Time
+//! starts at 0, and passes only with `set_time`.
 
 use std::{
     sync::{
@@ -100,6 +104,7 @@ impl Host {
         self.link.receive(frame.freeze()).unwrap();
     }
 
+    /// Passes the outputs of the link to the dispatcher.
     fn deliver_outputs(&mut self) {
         while let Some(event) = self.link.next_event() {
             match event {
@@ -112,6 +117,7 @@ impl Host {
         }
     }
 
+    /// Passes the calls of the handles to the dispatcher.
     fn take_calls(&mut self) {
         let mut calls = Calls::new();
         self.dispatcher.shared.mailbox.take(&mut calls);
@@ -176,10 +182,12 @@ impl Host {
         let Some(Op::Create { path: prefix, .. }) = txn.ops().next() else {
             panic!("no znode is created")
         };
+        // The member appends the sequence number to the name of the contender's znode.
         let own = path(&format!("{prefix}0000000000"));
         let name = own.name().to_owned();
         self.tell(create.number, reply(Ok(Outcome::Created { path: own, stat: Stat::default() })));
 
+        // The contender then asks for the check of its claim, and lists the queue.
         let [claim, list] = self.sent().try_into().unwrap();
         let children = vec![Child { name, stat: None, data: None }];
         let page = Page { children, resume: None, stat: Stat::default(), count: None };
@@ -199,6 +207,7 @@ fn path(text: &str) -> Path {
     text.parse().unwrap()
 }
 
+/// Returns the response to a write.
 fn reply(result: Result<Outcome, OpError>) -> ServerPayload {
     ServerPayload::Reply { zxid: Zxid::ZERO, result: result.map(Some).map_err(Into::into) }
 }
@@ -232,6 +241,7 @@ impl Wake for WakeFlag {
 #[test]
 fn the_observer_of_a_lease_is_woken_at_once_by_whatever_ends_or_suspends_it() {
     type Change = fn(&mut Host, &Lease);
+    // Each case has an event, and the state that the lease must have directly after it.
     let cases: [(Change, LeaseState); 6] = [
         // The handles do not wait for the host.
         (|_, lease| drop(lease.clone().revoke()), LeaseState::Lost),
@@ -265,6 +275,7 @@ fn the_observer_of_a_lease_is_woken_at_once_by_whatever_ends_or_suspends_it() {
 #[test]
 fn a_lease_from_an_earlier_attachment_is_held_only_after_a_renewal() {
     let (mut host, session) = Host::with_session();
+    // This handle is for a lease that already exists, so it knows of no renewal yet.
     let mut kept = session.lease(LEASE);
     let stat = LeaseStat { lease: LEASE, session: SESSION, ttl: TTL, remaining: TTL, nodes: 0 };
     host.answer(ServerPayload::Found { zxid: Zxid::ZERO, outcome: ReadOutcome::Lease(stat) });
@@ -312,6 +323,7 @@ fn the_claim_of_a_connection_is_routed_until_it_is_removed() {
     let (mut host, _session) = Host::with_session();
     let claim = Claim { session: SESSION, path: path("/a"), as_of: Zxid::ZERO };
     let (watch, _) = host.link.track_claim(claim).unwrap();
+    // The claim belongs to a client in another process, which knows it by the number 5.
     let client = ConnectionId::remote(1, 1);
     host.dispatcher.routes.watch(watch, WatchOwner::Connection(client, 5));
     for (status, is_tracked) in [(ClaimStatus::Present, true), (ClaimStatus::Removed, false)] {
@@ -347,6 +359,7 @@ fn a_release_that_gets_no_response_times_out() {
     let (guard, _) = host.lock(&session);
     let mut released = guard.release();
     host.turn();
+    // This times out everything that has begun before the first second.
     host.dispatcher.give_up(SECOND);
     assert_eq!(released.try_take(), Some(Err(Error::timed_out())));
 }
@@ -378,7 +391,8 @@ fn a_release_that_is_denied_or_refused_fails_and_is_tried_again_later() {
 #[test]
 fn the_calls_of_a_handle_fail_once_another_handle_has_its_session() {
     let (mut host, old) = Host::with_session();
-    // The refusal of this write would withhold the next one.
+    // This write is invalid, because only a sequential znode may have such a path. As long as its
+    // refusal is unread, later writes of the session are withheld. The move must take precedence.
     let path_of_directory = Path::sequential_prefix("/a/").unwrap();
     let mode = CreateMode::Persistent;
     let invalid = Op::Create { path: path_of_directory, data: "".into(), mode, acl: None };
@@ -451,6 +465,8 @@ fn a_queue_learns_the_outcome_of_its_write_however_late() {
 
 #[test]
 fn a_follower_of_a_replaced_node_is_loaded_again_by_the_time_that_a_write_has_succeeded() {
+    // These handles count as those of a member, whose node can be replaced. A follower with the id
+    // 1 first waits for a *barrier*, a linearizable read, and is then loaded through a watch.
     let mut host = Host::new(Shared::new);
     let shared = Arc::clone(&host.dispatcher.shared);
     let who = Identities::none();
@@ -461,6 +477,8 @@ fn a_follower_of_a_replaced_node_is_loaded_again_by_the_time_that_a_write_has_su
     let watch = host.sent()[0].number;
     host.dispatcher.content(WatchId(watch), Zxid::ZERO, Vec::new());
 
+    // The next dispatcher finds no leader for its barrier. The success of a write shows that there
+    // is one again, so the follower must not wait for a tick.
     host.dispatcher.end(&NodeGone::Closed("the node is replaced".to_owned()));
     host.dispatcher = Dispatcher::new(shared, Entropy::new(|| Ok([1; 16])));
     host.answer(ServerPayload::Refused(SubmitError::NoLeader));

@@ -3,6 +3,10 @@
 //! A *follower* is a local copy of some znodes. It starts as a *group* of one with its own watch,
 //! and groups are *merged* when their watches have delivered the same transaction. The helpers take
 //! the id of a follower, and then a zxid.
+//!
+//! To *arm* a group is to give it a watch, and to *load* it is to give it that watch's snapshot. It
+//! is *in sync* once the watch has caught up after the snapshot. A *barrier* is a linearizable read
+//! for which a group may wait before it is armed.
 
 use super::*;
 use crate::{
@@ -72,10 +76,12 @@ fn a_follower_does_not_join_one_that_was_removed_after_the_same_transaction() {
     pair.deliver(1, 2);
     pair.follows.remove(1, &mut pair.link, &mut pair.routes);
     pair.deliver(2, 2);
+    // `group_of` maps each follower to its group, so follower 2 is still in its own.
     assert_eq!(pair.follows.group_of, BTreeMap::from([(2, 2)]));
 }
 
-/// The second follower would otherwise miss the changes up to the new snapshot of the first.
+/// If it joined the group of the first follower, the second would miss the changes up to that
+/// group's new snapshot. The successor is the watch that replaces the one that has ended.
 #[test]
 fn a_watch_that_has_ended_is_not_shared_until_its_successor_has_caught_up() {
     let mut pair = Pair::new();
@@ -92,6 +98,7 @@ fn a_watch_that_has_ended_is_not_shared_until_its_successor_has_caught_up() {
 #[test]
 fn a_watch_is_shared_only_after_its_reload() {
     let mut pair = Pair::new();
+    // The group has asked for a new snapshot, which has not arrived yet.
     pair.follows.reload(2, &mut pair.link, &mut pair.routes);
     assert!(!pair.merges_at(2));
     pair.load(2, 2);

@@ -3,6 +3,9 @@
 //! These are the probes of a `Host` for an orchestrator. One voter at a time holds the *permission*
 //! to stop, and gets it only if the *remainder*, which is the other voters, is a quorum. A member
 //! whose disk hangs cannot write the permission, and *withdraws* from the cluster instead.
+//!
+//! A voter is *synced* if the leader reports that it has caught up. A *stranger* is a member of
+//! another cluster with the same name. The tests edit the status that the probes have last seen.
 
 use super::*;
 use crate::{ClusterId, Config, Host, node::MemberEntry, store::MemoryStore};
@@ -22,6 +25,7 @@ fn of_follower() -> (Probes, Arc<Mutex<Duration>>) {
     let probes = builder.open(MemoryStore::new()).unwrap().probes();
 
     let mut state = probes.shared.state.lock();
+    // Each entry is that of a voter.
     state.status.members = voters.map(|voter| (voter, MemberEntry::new(true, None))).into();
     state.status.configured = voters.into();
     state.status.leader = Some(id(2));
@@ -37,7 +41,8 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
     let (probes, now) = of_follower();
     let since = probes.client.now();
     let nonce = probes.shared.state.lock().status.incarnation.boot.nonce;
-    // Delivers the answer of member `from`. Only the leader's has a list of the synced voters.
+    // Delivers the answer of member `from`. Only the leader's has a list of the synced voters. The
+    // nonce and the time match it with the request, and `OTHER` holds the permission.
     let report = |from, synced: Option<&[u64]>| {
         let synced = synced.map(|voters| voters.iter().copied().map(id).collect());
         probes.receive(ReportMessage {
@@ -50,6 +55,7 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
     };
     let remainder = || probes.remainder(since, since);
 
+    // The leader's word alone is not enough. `OTHER` counts as down once its own answer is overdue.
     report(LEADER, Some(&[LEADER, OTHER]));
     assert!(matches!(remainder(), Remainder::Undecided(_)));
     *now.lock() += REPORT_TIMEOUT;
@@ -61,6 +67,7 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
     probes.shared.state.lock().status.waiting = Some(Waiting::Disk);
     assert!(matches!(remainder(), Remainder::Undecided(_)));
     probes.shared.state.lock().status.waiting = None;
+    // An answer is not enough either, if the leader does not report the voter as synced.
     report(LEADER, Some(&[LEADER]));
     assert!(matches!(remainder(), Remainder::Undecided(_)));
 
@@ -77,6 +84,7 @@ fn a_learner_needs_the_permission_only_if_self_healing_will_promote_it() {
         let builder = builder.simulated(Clock::new(|| Duration::ZERO), || [7; 16]);
         let host = builder.open(MemoryStore::new()).unwrap();
         let probes = host.probes();
+        // Member 1 is configured as a voter, but is only a learner so far.
         probes.shared.state.lock().status.members = [(id(1), MemberEntry::new(false, None))].into();
         assert_eq!(probes.needs_permission(), Ok(is_numbered));
     }
@@ -106,6 +114,7 @@ fn a_member_that_has_withdrawn_acknowledges_no_write_that_completes_later() {
         let builder = builder.simulated(Clock::new(move || *time.lock()), entropy);
         builder.open(MemoryStore::new()).unwrap()
     });
+    // Turns one host, and passes its messages to the other.
     let turn = |from: &mut Host, to: &Host| {
         for message in from.turn(from.now()).messages {
             to.step(from.id(), message.bytes);
@@ -129,6 +138,7 @@ fn a_member_that_has_withdrawn_acknowledges_no_write_that_completes_later() {
     turn(follower, leader);
     let permission = Arc::clone(&follower.probes().shared.permission);
     permission.set_disk_hung(true);
+    // The follower withdraws for an hour. The write needs both voters, so it must stay pending.
     assert!(permission.withdraw_if_hung(Duration::from_secs(3_600)));
     for _ in 0..10 {
         turn(follower, leader);

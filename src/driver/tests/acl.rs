@@ -3,6 +3,11 @@
 //! The user `ann` owns `/ann`, whose ACL admits only its creator. `owner` and `session` have her
 //! identity, and `world` and `stranger` have none. "Hers" in an `expect` means that she has the
 //! right, and "open" that everybody has it.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail.
 
 use testkit::log::LogCapture;
 
@@ -72,10 +77,12 @@ fn a_handle_has_the_permissions_of_its_identities() {
             let below = at.join(&format!("n{}", $n)).expect("valid");
             ask!(testbed, $owner, create(&below, "", CreateMode::Persistent)).expect("hers");
             let found = ask!(testbed, $owner, quota(&at, Linearizable)).expect("hers");
+            // The usage counts `/ann` and its one child.
             assert_eq!(found.map(|(quota, usage)| (Some(quota), usage.nodes)), Some((quota, 2)));
             let page =
                 ask!(testbed, $owner, list(List::of(at.clone()), Linearizable)).expect("hers");
             assert_eq!(page.children.len(), 1);
+            // The flag says whether the count was cut off at its limit.
             let count = ask!(testbed, $owner, descendants(&at, Linearizable)).expect("hers");
             assert_eq!(count, (1, false));
             ask!(testbed, $owner, set(&below, "", None)).expect("hers");
@@ -105,12 +112,14 @@ fn a_handle_has_the_permissions_of_its_identities() {
             ask!(testbed, $owner, delete_tree(&below)).expect("hers");
         }};
     }
+    // The last argument gives each run its own child and its own quota.
     alike!(owner, world, 0);
     alike!(session, stranger, 1);
     // The session's client acts outside the session, with the same identities.
     assert_eq!(*session.client().identities(), ann());
     let ephemeral = path("/ann/e");
     ask!(testbed, session, create(&ephemeral, "", CreateMode::Ephemeral)).expect("hers");
+    // The list of a session's znodes omits those that the caller may not see.
     for (owned, count) in [
         (ask!(testbed, owner, owned(session.id().lease(), None, Linearizable)), 1),
         (ask!(testbed, stranger, owned(session.id().lease(), None, Linearizable)), 0),
@@ -196,6 +205,7 @@ fn an_attached_session_has_the_identities_of_the_attaching_client() {
     ask!(testbed, owner, set_acl(&at, Acl::creator(), None)).expect("open");
     let session = session_of(&mut testbed, &owner);
     let key = session.leave();
+    // Each attachment needs a higher epoch than the last.
     let next = |key: SessionKey| SessionKey::new(key.session, key.secret, key.epoch + 1);
     let attached = testbed.client(2).attach(next(key));
     let session = testbed.wait(attached).expect("it lives");
@@ -214,6 +224,7 @@ fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
     testbed.hosts[0] = None;
     let (board, now) = (testbed.board.clone(), Arc::clone(&testbed.now));
     testbed.hosts[0] = Some(host_with(1, &board, &now, |config| config));
+    // A sole voter with a rate limit replaces the three hosts.
     let board = MemoryNetwork::new();
     let restored = Restored::new(StoreId::from_bytes([9; 16]), Boot { counter: 1, nonce: 9 });
     let config = Config::founding(ClusterId::named("alone"), id(1), [id(1)])
@@ -282,11 +293,13 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     // Only the owner can read the password hash, and `Debug` output never shows it.
     let (hers, _) = ask!(testbed, owner, get_acl(&at, Linearizable)).expect("hers");
     assert!(matches!(&hers.grants()[0].principal, Principal::Digest(id) if id.hash() == HASH));
+    // Like ZooKeeper, the member shows `x` in place of the hash to a client without ADMIN.
     let (masked, _) = ask!(testbed, world, get_acl(&at, Linearizable)).expect("it may be read");
     assert!(matches!(&masked.grants()[0].principal, Principal::Digest(id) if id.hash() == "x"));
     let in_txn = ask!(testbed, world, txn(Op::GetAcl { path: at.clone() }.into())).expect("read");
     assert!(!format!("{:?}", in_txn.outcome).contains(HASH));
     show(&(hers, masked, in_txn, &made));
+    // These two writes fail, so that errors are shown too.
     show(&ask!(testbed, world, set(&at, "", None)));
     show(&ask!(testbed, session, txn(made.into())));
     show(&take(&mut testbed, &mut watcher));
@@ -294,6 +307,7 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     show(&ask!(testbed, owner, attach(forged)).map(drop));
     show(&view(&mut testbed, || owner.view()));
     show(&testbed.hosts[0].as_ref().map(|host| (host, host.node())));
+    // The crash of member 1 gives the others something to log.
     let restarted = testbed.hosts.remove(0);
     drop(restarted);
     testbed.hosts.insert(0, None);

@@ -5,6 +5,15 @@
 //!
 //! After a session's write is refused, its later writes are *withheld* until the application has
 //! read that refusal. They would otherwise leave a *hole* in the order of its writes.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail. Setting an entry of `hosts` to `None` is a crash. `board` is the network,
+//! and `wall_ms: 7` an arbitrary wall-clock time.
+//!
+//! The log is a sequence of *segments*. It prepares a *spare* one in advance, and a *scrub* rereads
+//! old ones to find corruption. Both are background tasks, which a turn returns as `housework`.
 
 use std::path::Path as FsPath;
 
@@ -16,6 +25,7 @@ use crate::{
     wal::{Fault, Fs, MemoryFs, Wal, WalOptions},
 };
 
+/// The directory of each member's log.
 pub(super) const DIR: &str = "/data";
 
 /// Opens the log of member `n`. `draw` varies its random bytes, and must differ at each reopening.
@@ -82,6 +92,7 @@ fn a_disk_failure_stops_its_host_and_the_others_continue() {
             why.contains(&format!("/data{}", std::path::MAIN_SEPARATOR)),
             "names the file: {why}"
         );
+        // The remedy for a failed operation is a restart on the same data.
         let told = ended(&testbed, leader).expect("it has");
         assert!(matches!(&told, Ended::DiskFailed { fault: DiskFault::Failed, .. }), "{told:?}");
         assert!(told.to_string().contains("on the same data"), "{told}");
@@ -149,7 +160,8 @@ fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
     testbed.wait(make(&client, "/old", 1)).expect("there is room");
     let mono = *testbed.now.lock().unwrap();
     fill_up(&mut testbed, &disks, leader);
-    // The disk counts as full until the log retries.
+    // The disk counts as full until the log retries. These calls are therefore all taken in one
+    // turn, at the time of the failure and before that turn's background tasks run.
     let status = client.status();
     let mut refused = make(&client, "/refused", 1);
     let mut opened = client.open_session(Duration::from_secs(3));
@@ -189,6 +201,7 @@ fn corruption_at_rest_stops_an_idle_node() {
     let first = names.iter().filter(full).min().expect("there are segments");
     let file = FsPath::new(DIR).join(first);
     let mut bytes = disks[1].contents(&file).expect("it is there");
+    // The first record of a segment starts at byte 512.
     bytes[512 + 100] ^= 1;
     disks[1].put(&file, &bytes);
     let why = reason(&mut testbed, 2);
@@ -253,6 +266,7 @@ fn too_many_writes_are_refused_in_order_and_it_recovers() {
     testbed.run(Duration::from_secs(1));
     // Submitted when there is capacity again, but before the refusal has been read.
     let unseen = write(12);
+    // Eight writes fit, the ninth is refused, and the rest are withheld.
     let mut answers = Vec::new();
     for write in writes.drain(..9) {
         answers.push(testbed.wait(write));
@@ -303,7 +317,9 @@ fn a_full_inbox_leaves_no_hole_in_a_session() {
     let seen = write(5);
     testbed.wait(seen).expect("seen, so it goes on");
     assert_eq!(testbed.wait(unseen).expect_err("it would leave a hole"), Error::Withheld);
-    // Reading a refusal from the inbox does not count as reading one from the node.
+    // Reading a refusal from the inbox does not count as reading one from the node. The node
+    // refuses this write, which exceeds the limit of a payload. With the next, it fills the
+    // mailbox.
     let big = session.create(&path("/big"), vec![0; 2 << 20], CreateMode::Persistent);
     let (_room, full) = (write(6), write(7));
     testbed.run(Duration::from_millis(100));
@@ -341,6 +357,7 @@ fn without_random_bytes_there_are_no_secrets_and_the_node_continues() {
     let error = testbed.wait(client.open_session(Duration::from_secs(3))).expect_err("no secret");
     assert!(matches!(error, Error::NoRandomness { .. }), "{error:?}");
     assert!(!error.outcome_unknown());
+    // A lock also needs random bytes, for the name of its znode. That must not stop the node.
     let lock = session.lock(&path("/l"));
     drop(lock);
     testbed.wait(make(&client, "/on", 1)).expect("it goes on");
@@ -358,6 +375,8 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let (log, restored) = open(&fs, 1, 1);
     let mut host =
         Host::new(config.build().expect("valid"), log, restored, line, inbox).expect("it opens");
+    // The writes of the log wait in this queue until a thread works on it. The node is blocked once
+    // it has to write its first term.
     let queue = host.offload_disk().expect("it has one");
     let client = host.client();
     let signal = Arc::clone(client.signal());
@@ -404,7 +423,7 @@ fn every_call_ends_within_the_request_timeout_while_the_disk_hangs() {
     let guard = testbed.until("the lock", |_| locking.try_take()).expect("it is free");
     // This is the request timeout, at 10 ms per tick.
     let timeout = Duration::from_millis(10) * Limits::default().request_ticks_max;
-    // Nothing works on this queue.
+    // The writes of the log go to this queue, on which no thread works, so the disk hangs.
     let _queue = testbed.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();
     let under_way = make(&client, "/under-way", 1);
     testbed.until("the pause", |testbed| testbed.wait(client.status()).ok()?.waiting);

@@ -3,6 +3,13 @@
 //! A *gateway* lets an adapter, such as the ZooKeeper listener, run the sessions of its own clients
 //! on a host. It numbers them freely, and 7 is the usual one here. Each attachment of a session has
 //! a higher *epoch* than the last.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail. `sole_voter` is a testbed with one host. Taking a host out of `hosts`
+//! stalls it. A gateway calls its clients *guests*, and the argument of `gateway` is a callback for
+//! new events.
 
 use super::*;
 use crate::{
@@ -24,6 +31,7 @@ fn next_response(testbed: &mut Testbed, gateway: &Gateway, client: u64) -> Gatew
     })
 }
 
+/// Returns the request of an anonymous client that has seen no transaction to take over a session.
 fn attach(session: SessionId, secret: Secret) -> GatewayRequest {
     let (identities, seen) = (Identities::none(), Zxid::ZERO);
     GatewayRequest::Attach { session, secret, identities, seen }
@@ -116,6 +124,7 @@ fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
         }
     });
     gateway.send(vec![(1, GatewayRequest::Leave)]);
+    // Both clients send keep-alives for over three TTLs, but that of client 1 must have no effect.
     for _ in 0..10 {
         testbed.run(Duration::from_secs(1));
         gateway.send(vec![(1, GatewayRequest::KeepAlive), (2, GatewayRequest::KeepAlive)]);
@@ -159,8 +168,8 @@ fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one
     gateway.send(vec![(7, open)]);
     next_response(&mut sole, &gateway, 7);
 
-    // A member is crowded above half of `pending_count_max`. These reads keep it so until they time
-    // out after 300 ms.
+    // A member is *crowded* above half of `pending_count_max`. These reads wait for a zxid that
+    // never comes, and so keep it crowded until they time out after 30 ticks.
     let client = sole.client(1);
     let never = Consistency::AtLeast(Zxid::new(1 << 40));
     let reads = Vec::from_iter((0..2_100).map(|_| client.get(&Path::root(), never)));
@@ -170,11 +179,13 @@ fn a_crowded_member_takes_small_writes_one_by_one_but_none_overtakes_a_large_one
         (7, GatewayRequest::Txn(op.into()))
     };
     let stat = |sole: &mut Testbed| sole.host(1).node().view().read(&Path::root()).expect("root").1;
+    // A crowded member still takes a small request from a client that has none in flight.
     gateway.send(vec![write(1), write(1), write(1)]);
     sole.run(Duration::from_millis(100));
     assert_eq!(stat(&mut sole).version, 3);
     assert!(!reads[0].is_done());
 
+    // The large write waits until the reads have timed out. The final size shows which came last.
     gateway.send(vec![write(100_000), write(2)]);
     sole.until("both writes", |sole| (stat(sole).version == 5).then_some(()));
     assert_eq!(stat(&mut sole).data_length, 2);

@@ -1,4 +1,9 @@
 //! Misuse of handles, and their use at awkward times.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail. Setting an entry of `hosts` to `None` is a crash.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -36,6 +41,7 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
 fn a_permanent_refusal_ends_the_wait_to_join_a_queue() {
     let mut testbed = Testbed::new();
     let session = testbed.session(1);
+    // The candidate's data of 2 MiB exceeds the limit of a payload.
     let mut acquire = session.campaign(&path("/election"), vec![7; 2 << 20]);
     let error = testbed.until("it is refused", |_| acquire.try_take()).expect_err("too large");
     assert!(
@@ -56,7 +62,8 @@ fn a_guard_says_held_when_it_is_handed_out() {
     let mut second = waiter.lock(&path("/l"));
     testbed.run(Duration::from_millis(500));
     assert_eq!(second.ahead(), Some(1));
-    // All hosts are suspended for longer than any session's TTL. Missed ticks are not made up.
+    // All hosts are suspended for longer than any session's TTL. Missed ticks are not made up, so
+    // the sessions live on, but their holders cannot be sure of that until the next renewal.
     *testbed.now.lock().unwrap() += Duration::from_secs(60);
     drop(first);
     let second = testbed.until("its turn comes", |_| second.try_take()).expect("both live on");
@@ -115,6 +122,7 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     let watch = client.watch(Filter::Subtree(path("/")), None);
     let mut watcher = testbed.wait(watch).expect("armed");
     let mut observation = client.observe(&path("/election"));
+    // There is one waker each for a watch, the observation of an election and a gateway.
     let panics = [(); 3].map(|()| Arc::new(PanickingWaker(AtomicBool::new(false))));
     let wakers = panics.clone().map(Waker::from);
     assert!(watcher.poll_next(&mut Context::from_waker(&wakers[0])).is_pending());
@@ -132,7 +140,7 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     assert!(testbed.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
 }
 
-/// A waker that reads the tree at the moment when it is woken.
+/// A waker that reads a view through its client when it is woken, and stores that view's zxid.
 struct ReadingWaker(Client, Mutex<Option<Zxid>>);
 
 impl Wake for ReadingWaker {
@@ -149,7 +157,8 @@ fn a_view_reflects_every_response_of_its_client() {
     let watch = client.watch(Filter::Subtree(path("/")), None);
     let mut watcher = testbed.wait(watch).expect("armed");
     for n in 0..10 {
-        // From here on views are published.
+        // While views are being read, the host publishes one in each turn, so the waker's `view`
+        // completes at once.
         let view = client.view();
         testbed.wait(view).expect("the node lives");
         let looks = Arc::new(ReadingWaker(client.clone(), Mutex::default()));
@@ -179,6 +188,7 @@ fn every_call_on_an_ended_session_reports_the_end() {
 
     let session = testbed.session(1);
     let clone = session.clone();
+    // To leave a session is to stop renewing it, so that it can be attached elsewhere.
     let _key = session.leave();
     testbed.run(Duration::from_millis(50));
     assert_eq!(clone.over(), Some(Detach::Moved));

@@ -1,4 +1,9 @@
 //! Idle hosts, turned as a driver does: on input and at their requested wakeup time.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. Setting an entry of `hosts` to `None` is a crash. A host's *signal* records that it
+//! has input, and `request_turn` raises it. An idle host may sleep through ticks, which it takes
+//! later with their due times. `wall_ms: 7` is an arbitrary wall-clock time.
 
 use std::{
     pin::pin,
@@ -9,6 +14,7 @@ use std::{
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
+/// The tick of a testbed's hosts.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Turns the hosts of a testbed only when a driver would, in steps of 1 ms.
@@ -25,6 +31,7 @@ impl IdleHosts {
         Self { testbed, wake_at: [Duration::ZERO; 3], wakes: [0; 3] }
     }
 
+    /// Runs for `ms` steps. All turns of a host within a step count as one wakeup.
     fn run(&mut self, ms: u32) {
         for _ in 0..ms {
             *self.testbed.now.lock().unwrap() += MS;
@@ -41,9 +48,11 @@ impl IdleHosts {
     fn turn(&mut self, at: usize) -> bool {
         let mono = *self.testbed.now.lock().unwrap();
         let Some(host) = &mut self.testbed.hosts[at] else { return false };
+        // `false` says that the host is not blocked by its disk, so any input wakes it.
         if mono < self.wake_at[at] && !host.client().signal().has_work(false) {
             return false;
         }
+        // As in a driver, this clears the request for a turn.
         host.client().signal().poll_stopped();
         let turn = host.turn(Now { mono, wall_ms: 7 });
         self.wake_at[at] = if turn.more { mono } else { host.sleep_until(turn.next_tick) };
@@ -76,6 +85,7 @@ fn an_idle_member_wakes_once_for_each_heartbeat() {
 
 #[test]
 fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
+    // Each result is the time in milliseconds until a follower notices the crash of its leader.
     let [awake, asleep] = [true, false].map(|is_kept_awake| {
         let mut all = IdleHosts::new(Testbed::new());
         let leader = all.testbed.leader();
@@ -149,6 +159,8 @@ fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
         let waker = Waker::from(Arc::clone(&rung));
         let mut sleep = pin!(all.testbed.client(1).sleep(MS * ms));
         assert!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        // An alarm that is due within the current tick of 10 ms may ring only at the end of that
+        // time.
         let took = all.until(|_| rung.0.load(Ordering::SeqCst));
         assert!((ms..=ms.max(10)).contains(&took), "{took} ms for {ms}");
     }

@@ -2,6 +2,11 @@
 //!
 //! Regular keep-alives are a third of the TTL apart. The tests run until 100 ms before one is due,
 //! disturb the next 200 ms, and check at every tick how long the lease is still guaranteed.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `board` is their network. `forced_refusal` makes a node refuse all requests with the
+//! given error. A *gateway* runs the sessions of an adapter's clients, its *guests*, here one with
+//! the number 7.
 
 use super::*;
 use crate::{
@@ -12,10 +17,12 @@ use crate::{
 const TTL: Duration = Duration::from_secs(3);
 /// One tick.
 const STEP: Duration = Duration::from_millis(10);
-/// The least guarantee that may be left. After a dropped keep-alive, less than a third is.
+/// The least time for which a lease must always be guaranteed. If a failed keep-alive were not
+/// repeated, less than a third of the TTL would be left before the next one is confirmed.
 const LEFT_MIN: Duration = Duration::from_millis(1_100);
 
-/// Returns a session and a lease of it whose keep-alives are due in the same tick, or nearly so.
+/// Opens a session on member `n`, and returns a lease of it. Both have the TTL `TTL`, so their
+/// keep-alives are due in the same tick, or nearly so.
 fn leased(testbed: &mut Testbed, n: u64) -> Lease {
     let session = testbed.session(n);
     testbed.wait(session.grant_lease(TTL)).expect("granted")
@@ -43,12 +50,14 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     let clock = Arc::clone(&now);
     let host = Host::manual(config.build().expect("valid"), MemoryStore::new()).expect("it opens");
     let mut host = host.simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16]);
+    // The disk makes progress only when this writer works.
     let mut writer = host.simulated_writer().expect("it has a store");
     let client = host.client();
     // Takes one tick, in which the disk works unless `is_stalled`. Returns whether the node waits
     // for its disk.
     let mut step = |is_stalled: bool| {
         *now.lock().unwrap() += STEP;
+        // Several rounds let a write be issued, completed and applied within the tick.
         for _ in 0..4 {
             host.turn(Now { mono: client.now(), wall_ms: 7 });
             if !is_stalled {
@@ -59,6 +68,8 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
         host.node().is_blocked()
     };
     let opening = client.open_session(TTL);
+    // In these ticks the node elects itself, during which it may wait for its disk, and opens the
+    // session.
     (0..30).for_each(|_| assert!(!step(false) || !opening.is_done()));
     let session = opening.wait().expect("opened");
     let granting = session.grant_lease(TTL);

@@ -2,6 +2,12 @@
 //!
 //! A session can grant leases with TTLs of their own, which own znodes and end with it. A lease is
 //! *suspended* while its holder cannot be sure that it lives, and *lost* once it has ended.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail. `board` is their network. The `until` of a lease or a session is the
+//! earliest time at which it can expire.
 
 use super::*;
 use crate::client::{Lease, LeaseState, SessionKey};
@@ -31,12 +37,15 @@ fn a_lease_lives_while_its_handle_does_and_is_revoked_alone() {
     let prefix = Path::sequential_prefix("/seq-").expect("valid");
     testbed.wait(lease.create_sequential(prefix, "")).expect("made");
     testbed.wait(session.create(&own, "", CreateMode::Ephemeral)).expect("made");
+    // These are four TTLs.
     for _ in 0..12 {
         testbed.run(Duration::from_secs(1));
         assert!(is_held(&lease));
     }
     let left = testbed.wait(lease.remaining()).expect("it lives");
     assert_eq!((left.nodes, left.ttl, lease.ttl()), (2, TTL, TTL));
+    // The lease is renewed after each third of its TTL. Its two znodes are the ones made through
+    // it.
     assert!(left.remaining > Duration::from_secs(1) && left.remaining < TTL * 2);
     let owned = testbed.wait(lease.owned(None)).expect("it lives");
     assert_eq!(
@@ -106,6 +115,7 @@ fn a_lease_moves_with_its_session() {
     let here = testbed.session(1);
     let lease = granted(&mut testbed, &here);
     testbed.wait(lease.create(&path("/leased"), "")).expect("made");
+    // The session is left without closing it, and attached on member 2 with the next epoch.
     let key = here.leave();
     assert_eq!(lease.state(), LeaseState::Lost, "here it is over");
     let next = SessionKey::new(key.session, key.secret, key.epoch + 1);
@@ -137,6 +147,7 @@ fn a_session_or_lease_that_was_granted_late_is_renewed_in_time() {
     testbed.run(Duration::from_secs(3));
     let session = testbed.client(1).open_session(ttl);
     let lease = older.grant_lease(ttl);
+    // A lease counts from its request, so little of it is left when the grant arrives.
     testbed.run(ttl * 2 / 3);
     testbed.board.heal();
     let session = testbed.wait(session).expect("opened");

@@ -1,4 +1,7 @@
 //! The exact values of metrics, in virtual time. `tests/metrics.rs` has those of real members.
+//!
+//! A `Testbed` has three hosts with the ids 1 to 3, and `board` is their network. Setting an entry
+//! of `hosts` to `None` is a crash, and taking it out for a while is a stall.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +38,7 @@ impl Recording {
         self.0.lock().unwrap()[key.trim_end()].0.lock().unwrap().clone()
     }
 
+    /// Returns the value of a counter or a gauge, which is the sum of its samples.
     fn value(&self, name: &str, member: u64, labels: &str) -> f64 {
         self.samples(name, member, labels).iter().sum()
     }
@@ -95,6 +99,7 @@ fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     let recording = Recording::default();
     let _guard = metrics::set_default_local_recorder(&recording);
     let mut testbed = Testbed::unturned(|config| config).ready();
+    // The crash of the first leader causes an election, and leaves a quorum that needs both others.
     let absent = testbed.leader();
     testbed.hosts[absent as usize - 1] = None;
     let leader = testbed.leader();
@@ -125,7 +130,8 @@ fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     testbed.run(INTERVAL);
     assert_eq!(recording.value("lag_entries", leader, &absent.to_string()), 0.0);
 
-    // The end of a member publishes its last counts at once.
+    // The end of a member publishes its last counts at once. The test counts one refused ZooKeeper
+    // client, and then ends the node as if an invariant were violated.
     testbed.host(leader).inbox().mailbox.count_refused_client();
     testbed.host(leader).node_mut().end_with_violation("a gap".to_owned());
     testbed.step();
@@ -157,6 +163,7 @@ fn a_write_that_a_deposed_leader_has_lost_is_not_timed_as_a_commit() {
     testbed.board.isolate(id(deposed));
     let commits = recording.samples("commit_seconds", deposed, "");
     let _lost = testbed.client(deposed).set(&Path::root(), "lost", None);
+    // In this time the others elect a leader, whose entries replace the lost write.
     testbed.run(Duration::from_millis(400));
     testbed.board.heal();
     testbed.run(Duration::from_millis(100));

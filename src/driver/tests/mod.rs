@@ -7,6 +7,10 @@
 //!
 //! `board` is the network in memory, and a `line` one host's transport on it. The wall-clock time,
 //! `wall_ms: 7`, is arbitrary. The text of an `expect` says why the call must succeed or fail.
+//!
+//! After a session's write is refused, its later writes are *withheld* until the application has
+//! read that refusal. They would otherwise leave a *hole* in the order of its writes. A watch
+//! is *armed* once it is registered. `housework` is the background tasks that a turn returns.
 
 mod acl;
 pub(crate) mod failures;
@@ -58,6 +62,7 @@ fn patient_limits() -> crate::Limits {
     crate::Limits { request_ticks_max: 12_000, ..crate::Limits::default() }
 }
 
+/// Returns the configuration of member 1 as the only voter, which bootstraps without a wait.
 fn sole_founder() -> crate::ConfigBuilder {
     Config::founding(ClusterId::named("testbed"), id(1), [id(1)]).found_at_once(true)
 }
@@ -67,6 +72,7 @@ pub(crate) struct Testbed {
     /// The host of member `n` is at index `n - 1`.
     pub(crate) hosts: Vec<Option<Host>>,
     pub(crate) board: MemoryNetwork,
+    /// The virtual time, which all hosts read.
     pub(crate) now: Arc<Mutex<Duration>>,
 }
 
@@ -202,6 +208,7 @@ impl Testbed {
         opened.expect("the cluster is whole")
     }
 
+    /// Steps until the call `answer` has completed.
     pub(crate) fn wait<T>(&mut self, mut answer: crate::client::Completion<T>) -> Result<T, Error> {
         self.until("an answer", |_| answer.try_take())
     }
@@ -346,6 +353,7 @@ fn locks_are_fair_timed_out_waits_leave_no_node_and_fences_hold() {
     let sessions: Vec<Session> = (1..=3).map(|n| testbed.session(n)).collect();
     let mut first = sessions[0].lock(&at);
     let first = testbed.until("the first", |_| first.try_take()).expect("free");
+    // A contender with the znode names of the Kazoo library shares the queue with the others.
     let mut second = sessions[1].lock_with(Layout::Kazoo, &at, "second");
     testbed.until("its place", |_| second.ahead());
     assert_eq!(second.ahead(), Some(1));
@@ -385,6 +393,8 @@ fn an_election_is_observed_through_a_proclamation_and_a_succession() {
     let mut seen = testbed.client(3).observe(&at);
     let mut first = one.campaign(&at, "one");
     let first = testbed.until("a leader", |_| first.try_take()).expect("alone");
+    // Returns the next change of the leader or of its data, the *proposal*, if there is one
+    // already.
     let now = |it: &mut crate::client::Observation| it.next_timeout(Duration::ZERO);
     let told = testbed.until("it is seen", |_| now(&mut seen));
     assert_eq!(told.expect("open").proposal, "one");
@@ -500,6 +510,7 @@ fn a_watch_from_an_unapplied_zxid_waits_for_it() {
 fn a_view_is_at_most_one_turn_old_while_views_are_read() {
     let mut testbed = Testbed::new();
     let client = testbed.client(1);
+    // A host publishes views only while they are being read, so the first must be requested.
     let first = client.view();
     assert!(!first.is_done(), "the first waits for a turn");
     let first = testbed.wait(first).expect("it runs");
@@ -638,7 +649,8 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
         let mut lock = session.lock(&path("/locks/g"));
         let guard = testbed.until("the lock", |_| lock.try_take()).expect("free");
         assert!(held(guard.state()));
-        // The other members apply the end of the session, but its own member is partitioned.
+        // The session's member is partitioned, so no response can arrive. The guard must learn of
+        // the end from the call itself.
         testbed.board.isolate(id(away));
         let session = session.clone();
         let waiting = match leave {

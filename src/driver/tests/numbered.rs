@@ -6,6 +6,10 @@
 //! a learner, an *applicant* waits to be added, and a *synced* member has caught up.
 //!
 //! Most tests build a `Scene` in which a change is due, and then edit one fact at a time.
+//!
+//! The *supervisor* makes these decisions, and the *controller* submits its membership changes.
+//! The *policy* is its rules. `Scene::add_member` takes whether the member votes, and `connect`
+//! whether the handshake has completed. A `Testbed` runs hosts in virtual time.
 
 use std::{collections::BTreeSet, io, path::Path as FsPath};
 
@@ -87,10 +91,12 @@ impl Scene {
         });
     }
 
+    /// Lets the cluster record the address of `member`.
     fn record(&mut self, member: u64) {
         self.recorded.insert(id(member), address(member));
     }
 
+    /// Returns what a new supervisor does in this scene.
     fn actions(&self) -> Vec<Action> {
         let mut supervisor = Supervisor::by_member_id(ensemble());
         supervisor.member_started(self.status.id);
@@ -113,6 +119,7 @@ impl Scene {
 
 #[test]
 fn a_new_id_is_added_only_if_it_has_applied_and_is_authenticated() {
+    // `NEW` answers at the address of server 2, has completed a handshake, and applies to be added.
     let mut scene = Scene::new();
     scene.connect(2, false, Some(NEW));
     scene.connect(NEW, true, None);
@@ -129,6 +136,8 @@ fn a_new_id_is_added_only_if_it_has_applied_and_is_authenticated() {
 
 #[test]
 fn a_replaced_voter_is_removed_first_unless_its_successor_would_then_never_vote() {
+    // `NEW` is a learner that has caught up. Only a configured voter is promoted after the removal
+    // of its old id, so any other successor must be promoted first.
     let mut scene = Scene::new();
     scene.connect(2, false, Some(NEW));
     scene.connect(NEW, true, None);
@@ -198,6 +207,7 @@ fn an_applicant_is_added_only_as_a_configured_observer_or_to_rebuild_a_restored_
     scene.status.members.remove(&id(3));
     scene.connect(3, true, None);
     scene.status.applicants = ids([3]);
+    // A cluster has a predecessor if it was restored from a backup.
     scene.status.predecessors = vec![Lineage::from_bytes([1; 16])];
     scene.check(&[
         ("a voter of a restored cluster", |_| {}, Some(Change::Add(id(3)))),
@@ -211,6 +221,8 @@ fn only_a_change_that_has_succeeded_is_reported() {
     let mut sole = Testbed::sole_voter(|config| config);
     let mut controller = Controller::new(sole.client(1));
     for (change, succeeds) in [(Change::Promote(id(2)), false), (Change::Add(id(2)), true)] {
+        // `carry_out` starts a change, and returns the previous one once that has succeeded. Member
+        // 2 is no learner, so its promotion fails.
         assert_eq!(controller.carry_out(Some(change)), None);
         sole.run(Duration::from_millis(200));
         assert_eq!(controller.carry_out(None), succeeds.then_some(change));
@@ -245,6 +257,8 @@ fn an_empty_server_bootstraps_only_if_nothing_suggests_that_a_cluster_exists() {
     let empty =
         StoreFacts { state: StoreState::Empty, id: id(1), was_removed: false, hides_data: false };
     let listed = || Supervisor::by_member_id(ensemble());
+    // `hides_data` means that the server has other data, such as ZooKeeper's. The last server is
+    // told to join. The 0 below is the random number for a new id.
     for (mut supervisor, store, role) in [
         (listed(), empty, numbered::Role::Founder),
         (listed(), StoreFacts { was_removed: true, ..empty }, numbered::Role::Joiner),
@@ -296,6 +310,7 @@ fn store_dir(fs: &MemoryFs) -> StoreDir {
 
 #[test]
 fn a_server_reopens_the_store_of_its_new_id_and_remembers_a_removal() {
+    // A store is set aside, in place of being discarded, only after the removal of its member.
     for (action, was_removed) in [(StoreAction::Discard, false), (StoreAction::SetAside, true)] {
         let mut dir = store_dir(&MemoryFs::new());
         let old = dir.open(id(2)).expect("it is created");
@@ -317,13 +332,16 @@ fn a_change_of_the_files_that_fails_leaves_no_store() {
     assert_eq!(dir.open(id(3)).expect("a new store is created").id, id(3));
 }
 
-/// A marked directory also has the file `INCOMPLETE`, so neither file may ever be alone.
+/// While its files change, a directory is marked by the file `INCOMPLETE`. After a power cut,
+/// neither of the two new files may therefore be the only one.
 #[test]
 fn a_power_cut_leaves_the_files_of_a_change_complete_or_marked() {
     let fs = MemoryFs::new();
     fs.record();
     let create = |name| fs.create(&FsPath::new("/data").join(name)).map(drop);
     store_dir(&fs).change_files(|| ["a", "b"].into_iter().try_for_each(create)).expect("changed");
+    // Each moment is the disk at one operation. A crash keeps a random part of the unsynced
+    // changes.
     for moment in fs.recorded() {
         for seed in 0..32 {
             let survivor = moment.fork();

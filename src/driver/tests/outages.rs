@@ -1,4 +1,9 @@
 //! Requests time out during outages, and shutdown completes all pending requests.
+//!
+//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
+//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
+//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
+//! must succeed or fail. `board` is their network, and a `step` is one tick of 10 ms.
 
 use super::*;
 use crate::node::Unknown;
@@ -46,6 +51,7 @@ fn a_graceful_shutdown_does_not_delay_other_members() {
     let mut next = testbed.session(first % 3 + 1).lock(&path("/l"));
     testbed.run(Duration::from_millis(100));
     drop((guard, session));
+    // Advances the graceful stop, and returns whether the host needs further turns for it.
     let leaves = |testbed: &mut Testbed| {
         testbed.hosts[first as usize - 1].as_mut().unwrap().prepare_to_stop()
     };

@@ -3,6 +3,10 @@
 //! A *worker* is a `ClientHost`: a remote client on the application's transport, here with frames
 //! of at most 1,200 bytes. With *disk jobs*, the application runs the host's disk operations
 //! itself. The time of a loop may have any origin, for which 2^30 s stands.
+//!
+//! `Testbed::sole_voter` is one host with the id 1 in virtual time, whose `step` is a tick of 10
+//! ms. `end_with_violation` ends a node as if an invariant were violated. `arm` sets the faults of
+//! a disk in memory. `wall_ms: 7` is an arbitrary wall-clock time.
 
 use std::{
     pin::pin,
@@ -24,6 +28,7 @@ fn a_turn_that_leaves_a_write_asks_for_the_next_one_after_a_yield() {
     assert_eq!((turn.more, turn.timeout), (true, Duration::ZERO));
     let mut woken = pin!(host.woken());
     let mut context = Context::from_waker(Waker::noop());
+    // The first poll yields, so that a busy host does not starve the other tasks of its runtime.
     assert!(woken.as_mut().poll(&mut context).is_pending());
     assert!(woken.as_mut().poll(&mut context).is_ready());
 }
@@ -46,7 +51,8 @@ fn a_worker_with_an_id_is_answered_in_the_messages_of_a_turn() {
     let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     let mut worker = worker.simulated(Clock::new(move || *time.lock().unwrap()), || [7; 16]);
     let mut write = worker.client().set(&Path::root(), "new", None);
-    // Time stands still, so no step may depend on a retransmission.
+    // Time stands still, so no step may depend on a retransmission. The application's transport
+    // names the worker by the id 9.
     let host = sole.host(1);
     for _ in 0..20 {
         for message in worker.turn(worker.now()).messages {
@@ -83,6 +89,7 @@ fn disk_threads_take_the_log_only_from_a_host_without_a_transport() {
         }
         let host = builder.open(MemoryStore::new()).expect("it opens");
         let host = host.with_disk_threads().expect("threads start");
+        // The host has this flag only while its log has stayed on its own thread.
         assert_eq!(host.closed_flag().is_some(), has_transport);
     }
 }
@@ -114,6 +121,7 @@ fn a_request_before_the_first_turn_is_dated_on_the_clock_of_the_loop() {
     assert!(opening.wait().expect("opened").until() > mono);
 }
 
+/// Opens the log of member 1 on `fs`.
 fn wal(fs: &MemoryFs) -> (Wal, Restored) {
     match failures::open(fs, 1, 1) {
         (Log::Wal(wal), restored) => (*wal, restored),
@@ -150,7 +158,8 @@ fn with_disk_jobs_no_turn_touches_the_disk() {
     let fs = MemoryFs::new();
     let (mut sole, jobs) = with_disk_jobs(&fs, with_early_snapshots());
     let _write = sole.client(1).set(&Path::root(), vec![0; 10_000], None);
-    // These 1.1 s include a snapshot, and the first scrub after it, which comes after a second.
+    // These 1.1 s include a snapshot, and the first scrub (a check of the files for corruption)
+    // after it, which comes after a second.
     for _ in 0..110 {
         let operations = fs.operations();
         sole.step();
@@ -178,6 +187,7 @@ fn the_end_of_a_host_is_reported_as_soon_as_its_last_write_has_run() {
         host.turn(host.now());
     }
     let turn = host.turn(host.now());
+    // `told` means that the handles may have been notified.
     assert!(turn.ended.is_some() && turn.told, "{turn:?}");
 }
 
@@ -191,6 +201,7 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_taken_again_later() {
     while write.try_take().is_none() {
         host.turn(host.now());
     }
+    // The write is durable, and all later writes fail, including those of its snapshot.
     fs.arm(&[Fault::NoSpace(1)]);
     sole.run(Duration::from_millis(100));
     assert!(snapshot_bytes(&mut sole) < 10_000);
@@ -205,6 +216,7 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_taken_again_later() {
 #[cfg(feature = "tcp")]
 #[test]
 fn the_handles_read_no_older_tree_from_the_next_host() {
+    // The hosts of a `Member` follow each other in one context, whose handles outlive each of them.
     let clock = Clock::new(|| Duration::ZERO);
     let inbox = Inbox::new();
     let shared = crate::client::Shared::new(Arc::clone(&inbox.mailbox), clock);
@@ -235,6 +247,7 @@ fn the_exit_of_a_process_waits_for_a_worker_whose_mailbox_is_full() {
     let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
     // A call that is refused completes at once, so this fills the mailbox.
     while !worker.client().get(&Path::root(), Consistency::Local).is_done() {}
+    // A process that exits waits for this call. It must be queued even in a full mailbox.
     let (flushed, promise) = crate::client::Completion::pair();
     worker.inbox().mailbox.call(crate::client::call::Call::Flush(promise));
     assert!(!flushed.is_done());

@@ -3,6 +3,10 @@
 //! The tests pass messages straight to a host, without a link or sockets. A *claim* is the
 //! ephemeral znode by which a session holds a lock, whose removal the member must report
 //! (docs/design/claims.md). A client of release 0.5 tracks one with a watch.
+//!
+//! A `Testbed` runs a host in virtual time, in steps of 10 ms. The `number` of a message also names
+//! the watch or the claim that it registers. The second argument of `Watch::of` is its credit.
+//! A *gateway* runs the sessions of an adapter's clients, such as those of ZooKeeper.
 
 use super::*;
 use crate::{
@@ -42,6 +46,7 @@ impl Server {
         server
     }
 
+    /// Passes events to the host, each with the number of its connection, and runs one step.
     fn deliver(&mut self, connection_events: Vec<(u64, ConnectionEvent)>) {
         let call = Call::Remote { remote_queue: Arc::clone(&self.queue), connection_events };
         self.sole.host(1).inbox().mailbox.call(call);
@@ -98,6 +103,7 @@ impl Server {
             mode: CreateMode::Ephemeral,
             acl: None,
         }));
+        // This is the first write of the session's first attachment.
         let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
         self.ask(OWNER, ClientPayload::Request(Request::SessionTxn { seq, txn }));
         let as_of = self.sole.host(1).node().status().zxid;
@@ -150,7 +156,7 @@ fn the_removal_of_a_claim_is_reported_to_its_owner_while_it_is_tracked() {
     let checked = |status| [ServerPayload::ClaimChecked(status)];
     assert_eq!(server.ask(OTHER, track(&first)), checked(ClaimStatus::Detached));
 
-    // The second claim takes the number of the first.
+    // The second claim takes the number of the first, which is then no longer tracked.
     for claim in [&first, &second] {
         assert_eq!(server.ask(OWNER, track(claim)), checked(ClaimStatus::Present));
     }
@@ -178,15 +184,18 @@ fn a_client_of_release_0_5_gets_the_messages_of_a_watch_for_its_claim() {
     };
     assert!(matches!(server.ask(OTHER, track(&first))[..], [Refused(_)]));
     assert!(matches!(server.ask(OWNER, track(&first))[..], [Armed { .. }]));
+    // A request for progress is answered only while the connection has a watch.
     assert!(matches!(server.ask(OWNER, ClientPayload::Progress)[..], [Progress(_)]));
     assert!(is_deletion(&server.write(delete(&first))));
     assert_eq!(server.ask(OWNER, ClientPayload::Progress), []);
 
+    // A claim that is already gone is reported as a watch that fires at once.
     let messages = server.ask(OWNER, track(&first));
     assert!(matches!(messages[0], Armed { .. }) && is_deletion(&messages[1..]), "{messages:?}");
 
     server.ask(OWNER, track(&second));
     let identities = Identities::none();
+    // The watch ends when another connection takes the session.
     let attach = Request::Attach { session: second.session, secret: SECRET, epoch: 2, identities };
     server.deliver(vec![(OTHER, message(ClientPayload::Request(attach)))]);
     assert!(server.take(OWNER).contains(&WatchEnded(WatchEnd::Detached)));
@@ -203,6 +212,8 @@ fn a_burst_of_keep_alives_is_confirmed_once() {
 #[test]
 fn only_its_owner_can_shorten_a_session() {
     const SHORT: Duration = Duration::from_millis(200);
+    // With fast takeover, a session may ask for a TTL below the minimum. Each confirmation shows
+    // whether the short TTL is in force.
     let mut server = Server::connected(|config| config.fast_takeover(SHORT));
     let session = server.open_session(Duration::ZERO);
     for (connection, confirmation) in
@@ -221,6 +232,8 @@ fn only_the_client_of_a_scan_can_end_it() {
     let mut server = Server::connected(|config| {
         config.limits(Limits { history_count_max: 8, ..Limits::default() })
     });
+    // Requests a page of one znode. Returns the id of the scan's snapshot, or `None` if the given
+    // snapshot is gone.
     let scan = |server: &mut Server, snapshot| {
         let op = ReadOp::Scan { list: Box::new(List::of(Path::root()).limit(1)), snapshot };
         let read = Read { caller: Caller::world(), op, consistency: Consistency::Local };
@@ -233,7 +246,7 @@ fn only_the_client_of_a_scan_can_end_it() {
     };
     server.write(Txn::all([put("/a", 0), put("/b", 0)]));
     let snapshot = scan(&mut server, None).expect("a page");
-    // The history must not be able to rebuild the snapshot.
+    // These are more changes than the history keeps, so it cannot rebuild the snapshot.
     server.write(Txn::all(vec![put("/a", 0); 20]));
     for (connection, is_kept) in [(OTHER, true), (OWNER, false)] {
         server.ask(connection, ClientPayload::EndScan(snapshot.1));
@@ -339,6 +352,7 @@ fn a_server_that_takes_a_new_id_disconnects_its_clients() {
     let config = Config::founding(ClusterId::named("testbed"), id(1), [1, 2, 3].map(id));
     let mut server = Server::on(Testbed::of_one(config, HostBuilder::self_healing));
     server.connect(OWNER);
+    // A violated invariant makes a self-healing server give up its store, and take a new id.
     server.sole.host(1).node_mut().end_with_violation("a gap".to_owned());
     server.sole.until("a new id", |sole| (sole.host(1).node().status().id != id(1)).then_some(()));
     assert!(server.queue.outgoing.is_over());
@@ -356,5 +370,6 @@ fn the_load_report_still_counts_a_client_that_has_left_a_gateway() {
     }
     let clients = server.loads().clients;
     let closed = clients.iter().find(|client| client.kind == ClientKind::Closed).expect("a row");
+    // The one write is the opening of the session.
     assert_eq!(closed.load.writes, 1);
 }

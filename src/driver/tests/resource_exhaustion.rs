@@ -1,4 +1,11 @@
 //! A member keeps running when it is out of disk space or file descriptors.
+//!
+//! `on_disks` returns a `Testbed` of three hosts in virtual time, and their disks in memory. The
+//! ids are 1 to 3, so `leader % 3 + 1` is a follower. `make(client, path, bytes)` creates a znode
+//! of that size, and `ended` returns why a node has stopped, if it has. A segment of the log has 64
+//! KiB, and the log keeps a *spare* one ready. `arm` sets the faults of a disk, each of which
+//! begins at the operation with its number. The text of an `expect` says why the call must succeed
+//! or fail.
 
 use testkit::log::LogCapture;
 
@@ -114,6 +121,7 @@ fn a_sole_voter_whose_disk_is_filled_at_once_reports_a_full_disk_and_not_a_slow_
         .tick_interval(Duration::from_millis(10))
         .renewal_interval(Duration::from_millis(100))
         .logger(lines.logger());
+    // This is the first opening of the log of member 1, with `config` in place of the usual one.
     let host = host_on(open(&disk, 1, 1), 1, &board, &now, |_| config);
     let mut solo = Testbed { hosts: vec![Some(host)], board, now };
     let client = solo.client(1);

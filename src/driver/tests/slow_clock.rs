@@ -1,4 +1,8 @@
 //! A host whose caller supplies a time that falls behind the machine's clock.
+//!
+//! The handles measure their leases on the machine's clock, which `Client::now` reads. A lease
+//! is *suspended* while its holder cannot be sure that it lives. `wall_ms: 7` is an arbitrary
+//! wall-clock time.
 
 #![expect(clippy::disallowed_methods, reason = "the machine's clock must really advance")]
 
@@ -35,6 +39,7 @@ impl Laptop {
             .limits(Limits { session_ttl_min: TTL, ..Limits::default() })
             .logger(log.logger());
         let host = Host::manual(config.build().expect("valid"), MemoryStore::new());
+        // The caller's clock may have any origin.
         Self { host: host.expect("it opens"), mono: Duration::from_secs(1_000), log }
     }
 
@@ -88,6 +93,8 @@ fn stale_readings_do_not_make_the_time_run_fast() {
     let mut laptop = Laptop::new();
     let client = laptop.host.client();
     let hour = Duration::from_secs(3_600);
+    // Each round jumps ahead of the host's time, and then passes an older reading. If the host
+    // counted each jump after such a step back as new time, it would gain many hours.
     for _ in 0..10 {
         let now = Now { mono: laptop.host.now().mono + 2 * hour, wall_ms: 7 };
         laptop.host.turn(now);

@@ -2,6 +2,11 @@
 //!
 //! One voter at a time holds the *permission*, as the znode `/quorate/stopping`. It gets that only
 //! if the *remainder*, which is the other voters, is a quorum.
+//!
+//! A `Testbed` runs hosts in virtual time: three with the ids 1 to 3, or the one of `sole_voter`.
+//! Its `finish` turns them until a future is ready. A `Permission` is one process's own record of
+//! whether it holds the permission. The znode is *stale* if it names a member whose process was not
+//! granted it.
 
 use super::*;
 use crate::{
@@ -64,6 +69,7 @@ fn a_permission_excludes_others_and_is_not_released_while_it_is_granted() {
 #[test]
 fn a_host_releases_a_permission_in_its_name_that_another_process_has_obtained() {
     let mut sole = Testbed::sole_voter(|config| config);
+    // The request is in the name of the host's member, but not with the host's own `Permission`.
     request(&mut sole, (1, &Arc::default()), Remainder::Quorum).expect("it is free");
     assert!(!is_held(&mut sole));
 }
@@ -83,6 +89,7 @@ fn a_voter_whose_disk_hangs_needs_a_quorum_and_no_write() {
 fn a_leader_gets_the_permission_and_renews_it_while_it_shuts_down() {
     let mut testbed = Testbed::unturned(|config| config).ready();
     let leader = testbed.leader();
+    // The leader asks first, so the follower is refused.
     for (member, is_granted) in [(leader, true), (leader % 3 + 1, false)] {
         let probes = testbed.host(member).probes();
         let result = testbed.finish(probes.may_stop_async());
@@ -92,6 +99,7 @@ fn a_leader_gets_the_permission_and_renews_it_while_it_shuts_down() {
     testbed.client(leader).shared().services.begin_shutdown(Duration::ZERO);
     testbed.run(Duration::from_millis(50));
     let view = testbed.host(leader).node().view();
+    // A renewal is a write, which raises the znode's version from 0.
     assert_eq!(view.read(&path(reserved::STOPPING)).expect("it is held").1.version, 1);
 }
 

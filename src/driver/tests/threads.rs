@@ -4,6 +4,11 @@
 //! its disk. The loop's thread performs a *lone write*, which is a small write of an otherwise idle
 //! member, itself. If that stalls, the other thread takes over the loop (docs/design/run-loop.md,
 //! "Lone writes").
+//!
+//! After a session's write is refused, its later writes are *withheld*, because they would leave
+//! a *hole* in its order. A node ends with `TokenDropped` if a write never reports its outcome.
+//! `board` is a network in memory, and a `line` one host's transport on it. With `patient_limits`,
+//! no request times out. The text of an `expect` says why the call must succeed or fail.
 
 use std::{
     fmt, io,
@@ -51,6 +56,8 @@ struct FaultControl {
     released: Condvar,
 }
 
+/// An operation other than a sync that can be made to stall: the read of a file, or the release of
+/// the directory's lock.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Operation {
     Read,
@@ -332,7 +339,8 @@ fn with_faults_on_loop_thread() -> (Driver, FaultyFs) {
     let (cluster, disk, inbox) = (ClusterId::named("alone"), FaultyFs::default(), Inbox::new());
     disk.control.only_on_loop.store(true, Ordering::SeqCst);
     let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
-    // With this tick, a write may take 10 ms and still count as quick.
+    // The loop's thread performs lone writes only while they are quick, which is relative to the
+    // tick. With this tick, a write may take 10 ms.
     let config = config.tick_interval(Duration::from_millis(500));
     let line = NullTransport(Arc::clone(&disk.control));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
@@ -341,7 +349,8 @@ fn with_faults_on_loop_thread() -> (Driver, FaultyFs) {
     (Driver::spawn(host.expect("it opens")).expect("threads"), disk)
 }
 
-/// Writes repeatedly until the run loop's thread stalls in a write, and returns that write.
+/// Writes repeatedly until the run loop's thread stalls in a write, and returns that write. The
+/// writes that the disk's thread performs in the meantime are unaffected, and complete.
 fn stall_lone_write(client: &Client, disk: &FaultyFs) -> Completion<Written> {
     let waited = || disk.control.waited.load(Ordering::SeqCst);
     let before = waited();
@@ -406,6 +415,7 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
     make(client, "/a").wait().expect("it leads");
     disk.stall(true);
     for _ in 0..50 {
+        // With reads between its writes, the member is not idle, so no write is a lone one.
         let reads = [(); 8].map(|()| client.exists(&root, Consistency::Linearizable));
         assert!(reads.into_iter().all(|read| read.wait().is_ok()));
         client.set(&root, "x", None).wait().expect("the disk's thread writes it");
@@ -487,6 +497,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     assert_ne!(status.lineage, image.lineage());
     #[cfg(feature = "tcp")]
     {
+        // A restored member refuses writes while it knows of another cluster with its name.
         let conflict = crate::node::Conflict { address: "peer:7001".into(), lineage: None };
         drop(new.client().on_node(|node| node.set_conflict(Some(conflict))));
         let refused = new.client().set(&path("/7"), "split", None).wait();
@@ -497,6 +508,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let (data, stat) =
         again.client().get(&path("/7"), Consistency::Linearizable).wait().expect("read");
     assert_eq!((&data[..], stat.mzxid), (&b"new"[..], set.zxid));
+    // All 200 znodes are there, and the count has not reached its limit of 999.
     let view = again.client().view().wait().expect("it runs");
     assert_eq!(
         (view.lineage(), view.descendants(&Path::root(), 999)),
@@ -564,6 +576,7 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         });
         *fs.control.held.lock() = Some(operation);
         let has_stalled = || (fs.control.waited.load(Ordering::SeqCst) > 0).then_some(());
+        // The only reads are those of a scrub, the background check of the log for corruption.
         if operation == Operation::Read {
             until("a scrub", has_stalled);
         }

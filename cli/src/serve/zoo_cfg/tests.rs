@@ -1,4 +1,11 @@
 //! The meaning of `zoo.cfg` files.
+//!
+//! A server's line is
+//! `server.N=HOST:PEER_PORT:ELECTION_PORT[:ROLE][;CLIENT_ADDRESS][;TLS_ADDRESS]`, and the file
+//! `myid` has the server's own N. The tests use short hosts and ports, as in `a:1:2`. The host `*`
+//! stands for all interfaces. *Flags* are the options of the command line, and *remarks* are
+//! messages for the operator. A *restriction* is a key that limits access in a way that the server
+//! cannot enforce.
 
 use std::time::Duration;
 
@@ -6,7 +13,8 @@ use quorate::NodeId;
 
 use super::*;
 
-/// Parses `text` for the server with this `myid`.
+/// Parses `text` for the server with this `myid`. If `myid` is empty, that file is missing.
+/// `ignored` has the keys of `--ignore-setting`.
 fn parse_with(text: &str, myid: &str, ignored: &[&str], flags: Options) -> Result<ZooCfg, String> {
     let dir = tempfile::tempdir().unwrap();
     if !myid.is_empty() {
@@ -27,6 +35,7 @@ fn options(text: &str) -> Options {
     parse(text).unwrap().options
 }
 
+/// Formats addresses as `ID=ADDRESS`, each followed by a space.
 fn listed(addresses: &Option<server::Addresses>) -> String {
     addresses.iter().flatten().map(|(id, it)| format!("{id}={it} ")).collect()
 }
@@ -57,9 +66,12 @@ fn the_client_port_binds_the_narrowest_address_that_is_named() {
 fn an_ensemble_has_voters_observers_and_a_server_zero() {
     let text = "server.0=a:1:2;7\nserver.1=0.0.0.0:3:4;8\nserver.2=c:5:6:Observer;d:9";
     let options = options(text);
+    // Raft has no id 0, so server 0 gets the member id 10^12. Ids that are equal modulo that number
+    // belong to the same server.
     assert_eq!(listed(&options.peers), "1=0.0.0.0:3 1000000000000=a:1 ");
     assert_eq!(listed(&options.observers), "2=c:5 ");
     assert_eq!(listed(&options.clients), "1=0.0.0.0:8 2=d:9 1000000000000=a:7 ");
+    // This `myid` has a byte order mark and the line ending of Windows.
     let zero = parse_with(text, "\u{feff}0\r\n", &[], Options::default()).unwrap().options;
     assert_eq!((zero.id.unwrap().as_u64(), &*zero.peer.unwrap().value), (1_000_000_000_000, "a:1"));
 }
@@ -76,6 +88,9 @@ fn a_standalone_server_needs_no_myid_and_publishes_no_client_address() {
 
 #[test]
 fn numbers_and_words_are_read_as_in_java() {
+    // ZooKeeper reads `jute.maxbuffer` and `maxCnxns` as system properties, so `0x` starts a
+    // hexadecimal number and `0` an octal one. Other numbers are decimal. A timeout of -1 means the
+    // default, a limit of 0 means none, and the last value of a key counts.
     let cfg = parse(
         "clientPort=2181\nminSessionTimeout=-1\nmaxSessionTimeout=060000\njute.maxbuffer=0x400000\n\
          maxClientCnxns=2\nmaxClientCnxns=0\nmaxCnxns=010\nenforceQuota=FALSE\n\
@@ -90,6 +105,7 @@ fn numbers_and_words_are_read_as_in_java() {
     assert_eq!((options.jute_maxbuffer, options.connections), (Some(4 << 20), Some(8)));
     assert_eq!(options.connections_of_address, Some(i32::MAX as usize));
     assert_eq!((options.enforce_quota, options.reconfig), (Some(false), Some(false)));
+    // The list enables four-letter words, which are monitoring commands. `srvr` is always on.
     assert_eq!(options.words, Some([Word::Ruok, Word::Srvr].into()));
     assert_eq!(http.unwrap().value, "*:7001");
     for part in ["unknown word reqs", "unknown key foo", "not needed here: initLimit"] {
@@ -103,6 +119,7 @@ fn flags_override_the_file() {
     let text = "tickTime=2000\nclientPort=1\nserver.1=a:1:2\nserver.2=b:1:2";
     let options = parse_with(text, "1", &[], flags).unwrap().options;
     assert_eq!((&*options.peer.unwrap().value, options.tick_ms), ("b:1", Some(Duration::ZERO)));
+    // No line has the id 4, so the address is that of the line for `myid`.
     let flags = Options { id: NodeId::new(4), ..Options::default() };
     let options = parse_with(text, "1", &[], flags).unwrap().options;
     assert_eq!((&*options.peer.unwrap().value, options.id), ("a:1", NodeId::new(4)));
@@ -130,6 +147,8 @@ fn errors_name_the_key() {
 
 #[test]
 fn a_restriction_that_cannot_be_enforced_stops_the_start_unless_it_is_waived() {
+    // These lines open the TLS port, the member port and the metrics port, so that each restriction
+    // below applies. The first key of a case is the one that the error must name.
     let base = "secureClientPort=2281\nserver.1=a:1:2\nmetricsProvider.httpPort=7000\n";
     for lines in [
         "sessionRequireClientSASLAuth=TRUE",
@@ -157,6 +176,7 @@ fn a_restriction_that_cannot_be_enforced_stops_the_start_unless_it_is_waived() {
 #[test]
 fn a_restriction_of_a_closed_port_or_one_that_is_met_does_not_stop_the_start() {
     parse("clientPort=1\nssl.crl=true\nssl.quorum.crl=true\nenforce.auth.enabled=false").unwrap();
+    // A shared secret authenticates the members, which is the purpose of this key.
     let text = "clientPort=1\nserver.1=a:1:2\nquorum.auth.serverRequireSasl=true";
     let flags = Options { secret_file: Some("secret".into()), ..Options::default() };
     parse_with(text, "1", &[], flags).unwrap();
@@ -169,9 +189,11 @@ fn tls_settings_are_applied() {
         let options = tls(&format!("ssl.clientAuth={mode}"));
         assert_eq!(options.clients_without_certificate, Some(is_optional), "{mode}");
     }
+    // The list of enabled protocols takes precedence over the single protocol.
     let settings = tls("ssl.protocol=TLSv1.2\nssl.enabledProtocols=TLSv1.3").zoo_cfg.client_tls;
     assert!(settings.disables_tls12 && !settings.disables_tls13);
     let options = tls("sslQuorum=true\nportUnification=true\nssl.quorum.keyStore.location=q.pem");
+    // `portUnification` admits members without TLS, which have not proven their identity.
     assert_eq!(options.accept_unproven, Some(true));
     assert_eq!(options.zoo_cfg.verified_hosts.unwrap(), ["a"]);
     assert_eq!(options.zoo_cfg.quorum_tls.unwrap().key_store, Some("q.pem".into()));
@@ -190,6 +212,7 @@ fn a_data_directory_that_has_lost_its_backslashes_is_refused() {
 #[test]
 fn a_packet_limit_above_the_maximum_is_lowered_with_a_warning() {
     let cfg = parse("clientPort=2181\njute.maxbuffer=0x7fffffff").unwrap();
+    // The largest packet has 64 MiB.
     assert_eq!(cfg.options.jute_maxbuffer, Some(64 << 20));
     assert!(
         cfg.remarks
@@ -203,6 +226,8 @@ fn only_the_word_that_zookeeper_takes_skips_acls() {
     for (value, skips) in [("yes", true), ("true", false), ("YES", false), ("no", false)] {
         let cfg = parse(&format!("clientPort=2181\nskipACL={value}")).unwrap();
         assert_eq!(cfg.options.zoo_cfg.skips_acls, skips, "{value}");
+        // `yes` is reported because it turns the ACLs off, and the other values except `no` because
+        // they look as if they did.
         assert_eq!(cfg.remarks.iter().any(|remark| remark.contains("skipACL")), value != "no");
     }
 }
@@ -215,6 +240,7 @@ fn an_error_in_the_dynamic_file_names_it() {
     let text = format!("dataDir={data}\nclientPort=2181\ndynamicConfigFile={data}/servers.dynamic");
     std::fs::write(&file, text).unwrap();
     std::fs::write(dir.path().join("myid"), "1").unwrap();
+    // The cases are a missing port, an invalid number, no voter, and no line for this server.
     for lines in [
         "server.1=a:1",
         "server.x=a:1:2",
@@ -229,6 +255,8 @@ fn an_error_in_the_dynamic_file_names_it() {
 
 #[test]
 fn each_value_without_effect_gets_a_warning() {
+    // The first key of each case is the one without effect. The value `hidden` is a password, which
+    // no warning may repeat.
     for lines in [
         "client.portUnification=yes",
         "maxClientCnxns=",
@@ -250,6 +278,7 @@ fn each_value_without_effect_gets_a_warning() {
         "ssl.enabledProtocols=TLSv1.1,TLSv1.2\nsecureClientPort=2",
         "ssl.protocol=TLSv1.2\nssl.enabledProtocols=TLSv1.3\nsecureClientPort=2",
     ] {
+        // This flag overrides `maxCnxns`.
         let flags = Options { connections: Some(1), ..Options::default() };
         let text = format!("clientPort=1\nserver.1=a:1:2\n{lines}");
         let cfg = parse_with(&text, "1", &[], flags).unwrap();

@@ -3,12 +3,20 @@
 //!
 //! ZooKeeper writes a snapshot while its tree changes, so the snapshot is *fuzzy*: it may have
 //! parts of later transactions, and is consistent only once the log is replayed. A *digest* is
-//! ZooKeeper's checksum of the whole tree, which newer servers log with each transaction. The
-//! parent module explains the names of the files.
+//! ZooKeeper's checksum of the whole tree, which newer servers log with each transaction. The name
+//! of a snapshot has the zxid at which it began, and that of a log its first zxid, both in
+//! hexadecimal. The upper 32 bits of a zxid are its *epoch*, which grows with each leader.
+//!
+//! A `Migration` is a directory of such files. `Migration::of` writes a snapshot at zxid 1 and an
+//! empty log. `import` returns the command's output, as an error if it fails, and `start` runs a
+//! member on the result. `write_log` and `Snapshot::write` take the zxid for the file's name.
+//! `Txn::create` takes a path, data, an ACL and an owning session, `Txn::set` a path, data and the
+//! new version, and `Txn::close` a session and its ephemeral znodes.
 
 use super::*;
 
-/// Returns the files of a ZooKeeper 3.8 with these names.
+/// Returns a migration with these files of a real ZooKeeper 3.8. Their last transaction is 0x1e.
+/// The znode `/plain` is set to `two` in `log.11`.
 fn real_files(names: &[&str]) -> Migration {
     let migration = Migration::new();
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/zookeeper/files");
@@ -66,7 +74,7 @@ fn the_replay_is_checked_against_the_digests() {
     let migration = real_files(&["snapshot.0", "log.1", "log.11", "log.1a"]);
     let output = migration.import(&[]).unwrap();
     assert_contains(&output, "the tree matches ZooKeeper's digest at transaction 0x1e");
-    // Other data with the same Adler-32 checksum.
+    // `uup` has the same Adler-32 checksum as `two`, so the entry itself still looks intact.
     edit(&migration.dir().join("log.11"), |log| {
         let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
         log[at..at + 3].copy_from_slice(b"uup");
@@ -78,7 +86,8 @@ fn the_replay_is_checked_against_the_digests() {
 fn a_snapshot_that_is_ahead_of_its_logs_fails_the_import() {
     let migration = real_files(&["snapshot.10.gz", "log.1"]);
     assert_contains(&migration.import(&[]).unwrap(), "digest at transaction 0x10");
-    // Now it seems to have begun earlier, and replaying an older write makes it fuzzy.
+    // Under its new name, the snapshot seems to have begun at zxid 1. The replay then takes
+    // `/plain` back to an older value, and the log ends long before 0x10.
     let dir = migration.dir();
     fs::rename(dir.join("snapshot.10.gz"), dir.join("snapshot.1.gz")).unwrap();
     write_log(dir, 2, &[Txn::set("/plain", "older", 0)]);
@@ -94,7 +103,7 @@ fn digests_that_zookeeper_has_computed_wrongly_are_no_damage_but_hide_none() {
     fs::write(&log, include_bytes!("wrong-digests.bin")).unwrap();
     migration.import(&[]).unwrap();
     edit(&log, |log| {
-        // Other data with the same Adler-32 checksum, so that only the digests reveal the change.
+        // `uup` has the same Adler-32 checksum as `two`, so only the digests reveal the change.
         let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
         log[at..at + 3].copy_from_slice(b"uup");
     });
@@ -131,6 +140,7 @@ fn files_in_the_wrong_directory_fail_the_import_only_if_they_have_more_transacti
     let import = || migration.import_from(&["--config", config.to_str().unwrap()], &[]);
     write_log(dir, 2, &[Txn::create("/a", "", OPEN, None)]);
     assert_contains(&import().unwrap_err(), "log.2 has transactions that are not read");
+    // This snapshot covers the only transaction of the misplaced log.
     Snapshot { znodes: &[znode("/a")], ..Snapshot::default() }.write(dir, 2);
     import().unwrap();
     Snapshot::default().write(&logs, 9);
@@ -146,7 +156,7 @@ fn a_write_to_a_znode_that_does_not_exist_shows_a_loss() {
     let migration = Migration::of(&Snapshot::default());
     write_log(migration.dir(), 0x3_0000_0001, &[Txn::set("/b", "", 9)]);
     assert_contains(&migration.import(&[]).unwrap_err(), "the logs write to /b, which does not");
-    // A snapshot that was still being written in that epoch would explain this.
+    // If `/b` is deleted later, a fuzzy snapshot may already lack it, so nothing is lost.
     write_log(migration.dir(), 0x3_0000_0002, &[Txn::close(7, Some(&["/b"]))]);
     migration.import(&[]).unwrap();
 }
@@ -176,7 +186,9 @@ fn a_single_snapshot_that_lacks_changes_fails_the_import_unless_the_loss_is_acce
     let migration = real_files(&["snapshot.10.gz"]);
     let packed = fs::File::open(migration.dir().join("snapshot.10.gz")).unwrap();
     std::io::copy(&mut flate2::read::GzDecoder::new(packed), &mut bytes).unwrap();
-    // The file ends with a digest, a checksum and "/". It now seems to have begun earlier.
+    // The file ends with a digest, a checksum (8 bytes) and the string "/" (5 bytes). The digest is
+    // changed and the checksum corrected, so that the tree seems to lack a change. The new name
+    // says that the snapshot began before the transaction of its digest.
     let checksum = bytes.len() - 13;
     bytes[checksum - 1] ^= 1;
     let sum = u64::from(adler2::adler32_slice(&bytes[..checksum]));

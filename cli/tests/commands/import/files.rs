@@ -57,6 +57,8 @@ impl Snapshot<'_> {
         }
         let system = ["", "/zookeeper"].map(|path| Znode { zxid: 0, ..znode(path) });
         for znode in system.iter().chain(self.znodes) {
+            // The order is path, data, ACL (-1 for the open one), `czxid`, `mzxid`, `ctime`,
+            // `mtime`, the three versions, the owner and `pzxid`.
             out = out.text(znode.path).buffer(znode.data).long(znode.acl.unwrap_or(-1));
             out = out.long(znode.zxid).long(znode.zxid).long(TIME_MS).long(TIME_MS + 1);
             out = out.int(znode.version).int(znode.children_made).int(znode.aversion);
@@ -69,7 +71,8 @@ impl Snapshot<'_> {
     }
 }
 
-/// A transaction in a log. `kind` is ZooKeeper's opcode.
+/// A transaction in a log. `kind` is ZooKeeper's opcode. Session 1 makes the transactions that need
+/// no particular one.
 pub(super) struct Txn {
     session: i64,
     kind: i32,
@@ -101,6 +104,7 @@ impl Txn {
 
 /// Writes a log whose first transaction has the zxid `first`.
 pub(super) fn write_log(dir: &Path, first: i64, txns: &[Txn]) {
+    // The header has a magic number, the format version and a database id.
     let mut out = Record(b"ZKLG".to_vec()).int(2).long(0);
     for (zxid, txn) in (first..).zip(txns) {
         // The 0 is the client's request id.
@@ -134,6 +138,7 @@ impl Record {
         self.int(items.len().try_into().unwrap())
     }
 
+    /// Appends bytes with their count, or the count -1 for ZooKeeper's null.
     fn buffer(self, bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes else { return self.int(-1) };
         let mut record = self.count(bytes);

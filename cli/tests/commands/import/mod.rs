@@ -83,6 +83,7 @@ impl Migration {
         let driver = Driver::spawn(host.unwrap()).unwrap();
         let mut options = ListenerOptions::default();
         let superuser = DigestId::of_password("super", "test").unwrap();
+        // This makes the credentials `SUPERUSER` valid.
         options.connection.super_digest = Some(format!("super:{}", superuser.hash()));
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
         let listener = Listener::spawn(driver.client(), address, options).unwrap();
@@ -104,6 +105,7 @@ impl Member {
     /// Returns the current tree as the superuser sees it.
     fn view(&self) -> View {
         let client = self.driver.client().with_identities(Identities::superuser());
+        // The linearizable read waits until the member has applied all committed writes.
         client.exists(&path("/"), Consistency::Linearizable).wait().unwrap();
         client.view().wait().unwrap()
     }
@@ -149,11 +151,13 @@ fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in:\n{text}");
 }
 
+/// The credentials of the superuser, as `--to-auth` and `--from-auth` take them.
 const SUPERUSER: &str = "digest:super:test";
 /// The high byte with which ZooKeeper marks a znode's `owner` as a TTL. The low 40 bits then have
 /// the TTL in milliseconds.
 const TTL: i64 = 0xff << 56;
-/// An ACL with a scheme that quorate does not support.
+/// An ACL with a scheme that quorate does not support. The permission bits 31 allow everything, and
+/// 1 allows reading.
 const SASL: Acl<'static> = &[(31, "sasl", "kafka"), (1, "world", "anyone")];
 /// An ACL that has the same entry twice.
 const DUPLICATES: Acl<'static> = &[(31, "digest", "ann:hash"), (31, "digest", "ann:hash")];

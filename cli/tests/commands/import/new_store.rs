@@ -3,6 +3,17 @@
 //! Each test writes a snapshot or a log for a `Migration`, imports it, and reads the result from a
 //! member that it starts on the store. `Migration::of` writes its snapshot at zxid 1, so the logs
 //! of the tests start at 2. A znode's `acl` is an index into the snapshot's `acls`.
+//!
+//! `import` returns the command's output, as an error if it fails. `write_log` takes the first zxid
+//! of the log, whose upper 32 bits are its *epoch*. `Txn::create` takes a path, data, an ACL and an
+//! owning session, `Txn::set` a path, data and the new version, and `Txn::close` a session and its
+//! ephemeral znodes, which old servers do not log. `children_made` is a znode's next sequence
+//! number.
+//!
+//! An ACL entry has permission bits (31 for all, 1 for reading), a scheme and an id. `SASL` gives
+//! all rights to `sasl:kafka`, whose scheme quorate lacks, and lets everyone read. `DUPLICATES` has
+//! one `digest` entry twice. An `owner` of `TTL | n` marks a TTL znode of n ms, and `i64::MIN` a
+//! container.
 
 use std::time::Duration;
 
@@ -13,7 +24,8 @@ use super::{files::TIME_MS, *};
 #[test]
 fn counters_zxids_and_times_are_kept_at_any_size() {
     let zxid = 0x7fff_0000_0005;
-    // `--counters-max` must not apply to a new store. The version -5 has wrapped around 32 bits.
+    // `--counters-max` limits the writes with which an import into a running cluster raises a
+    // counter, and must not apply to a new store. The version -5 has wrapped around 32 bits.
     let queue = Znode { zxid, children_made: 2_000_000_000, ..znode("/queue") };
     let wrapped = Znode { data: None, version: -5, aversion: 70_000, ..znode("/wrapped") };
     let migration = Migration::of(&Snapshot { znodes: &[queue, wrapped], ..Snapshot::default() });
@@ -57,6 +69,7 @@ fn ephemeral_znodes_are_told_from_ttl_znodes_whatever_their_server() {
         owned("/listed", listed),
         owned("/unlisted", unlisted),
         owned("/ttl", TTL | hour),
+        // ZooKeeper 3.5.3 marked a TTL with only the highest bit.
         owned("/ttl-of-3.5.3", i64::MIN | hour),
         owned("/container", i64::MIN),
     ];
@@ -65,6 +78,7 @@ fn ephemeral_znodes_are_told_from_ttl_znodes_whatever_their_server() {
     migration.import(&[]).unwrap();
     let member = migration.start();
     let lifetime = |path| member.stat(path).map(|stat| stat.lifetime);
+    // Ephemeral znodes are not imported.
     assert_eq!(["/listed", "/logged", "/unlisted"].map(lifetime), [None; 3]);
     let ttl = Some(Lifetime::Ttl(Duration::from_secs(3_600)));
     assert_eq!(["/ttl", "/ttl-of-3.5.3"].map(lifetime), [ttl; 2]);
@@ -147,6 +161,7 @@ fn acl_entries_can_be_replaced_or_removed_but_an_empty_acl_is_refused() {
 
 #[test]
 fn a_subtree_is_imported_from_files_or_from_a_server() {
+    // `/a/b-` only shares a prefix with `/a/b`, and is not part of that subtree.
     let private = Znode { acl: Some(0), version: 50_000, ..znode("/a/b/private") };
     let znodes = &[znode("/a"), znode("/a/b"), private, znode("/a/b-"), znode("/z")];
     let old = Migration::of(&Snapshot { acls: &[DUPLICATES], znodes, sessions: &[] });
@@ -191,6 +206,8 @@ fn the_report_counts_lost_descendants_and_warns_of_rules_without_effect() {
     let output = migration.import(&options).unwrap();
     assert_contains(&output, "warning: --skip /typo matches no znode");
     assert_contains(&output, "warning: --map-acl sasl:x matches no ACL entry");
+    // `/a` is lost with its two descendants, so only the root is verified. The format is that of a
+    // row of the report.
     for (row, count) in [("skipped: their known descendants", 2), ("verified: equal", 1)] {
         assert_contains(&output, &format!("{row:<44} {count:>10}"));
     }

@@ -2,6 +2,12 @@
 //!
 //! A client cannot set a *counter* (a version, an ACL version or the next sequence number), so the
 //! import raises it by repeating writes, at most `--counters-max` times for each.
+//!
+//! `Migration::of` writes a ZooKeeper snapshot, and `start` runs a member, which is empty unless
+//! `import` has created its store. `import_to` returns the command's output, as an error if it
+//! fails. In a `Znode`, `children_made` is the next sequence number, `acl` is an index into the
+//! snapshot's `acls`, and the `owner` `TTL | 1` means a TTL of 1 ms. The ACL `SASL` has a scheme
+//! that quorate lacks, and `DUPLICATES` has one entry twice.
 
 use quorate::CreateMode;
 
@@ -68,13 +74,14 @@ fn an_unsupported_acl_is_named_and_can_be_skipped_or_mapped() {
     assert!(member.stat("/kafka/ids").is_some());
 }
 
-/// Starts a member with these znodes.
+/// Starts a member with these znodes. The migration owns its directory, and so must outlive it.
 fn source_with(znodes: &[Znode<'_>]) -> (Member, Migration) {
     let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
     migration.import(&[]).unwrap();
     (migration.start(), migration)
 }
 
+/// Copies the tree of the server at `from` to the one at `to`. An address may end in a chroot.
 fn copy(from: &str, to: &str) -> Result<String, String> {
     run(quorate().args(["import", "--from", from, "--to", to]))
 }
@@ -106,6 +113,7 @@ fn a_znode_named_zookeeper_below_a_chroot_is_copied_or_reported() {
 
 #[test]
 fn a_refusal_of_small_data_is_not_blamed_on_its_size() {
+    // The cluster reserves this path, and refuses the import's write to it.
     let reserved = Znode { data: Some(b"x"), ..znode("/quorate/stopping") };
     let znodes = &[znode("/quorate"), reserved];
     let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });

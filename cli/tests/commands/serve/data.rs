@@ -1,7 +1,10 @@
 //! `serve` and `import` on data directories that already hold ZooKeeper's files or a store.
 //!
-//! The parent module explains the arguments of `Servers`. In ZooKeeper's files, `/plain` has the
-//! value `two`, so reading that shows that the import has reached a server.
+//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
+//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
+//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
+//! the given text in its output. In ZooKeeper's files, `/plain` has the value `two`, so reading
+//! that shows that the import has reached a server.
 
 use std::path::Path;
 
@@ -86,6 +89,7 @@ fn a_store_in_the_data_dir_itself_is_not_hidden() {
 fn a_raised_jute_maxbuffer_applies_to_an_existing_cluster() {
     let mut servers = Servers::new();
     let lines = servers.lines(&[1]);
+    // `jute.maxbuffer` is ZooKeeper's limit for a packet, and thus for a value.
     servers.start(1, &format!("{lines}jute.maxbuffer=1000"), &[]);
     let set = ["set", "/large", &"x".repeat(2_000)];
     servers.wait_for_voters(&[1]);

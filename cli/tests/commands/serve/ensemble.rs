@@ -1,8 +1,14 @@
 //! Membership that follows from `zoo.cfg`.
 //!
-//! The parent module explains the arguments of `Servers`. Removing `path(n)` stands for the loss of
-//! a server's disk. The server then rejoins under a new member id, and the leader removes the old
-//! one.
+//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
+//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
+//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
+//! the given text in its output. Removing `path(n)` stands for the loss of a server's disk. The
+//! server then rejoins under a new member id, and the leader removes the old one.
+//!
+//! `peers[n]` is a server's member address, and `clients[n]` its ZooKeeper port. There, the command
+//! `srvr` reports a `Mode` only while the server serves clients. An *observer* is ZooKeeper's name
+//! for a learner, and a *participant* for a voter.
 
 use super::*;
 
@@ -12,7 +18,7 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
     let lines = servers.lines(&[0, 1, 2]);
     (0..3).for_each(|n| servers.start(n, &lines, &[]));
     servers.wait_for(0, &["set", "/a", "kept"], "");
-    // The last round finds no server under its first id.
+    // In the last round, all three servers have already replaced their first member ids.
     for n in [2, 1, 0, 2] {
         servers.kill(n);
         fs::remove_dir_all(servers.path(n)).unwrap();
@@ -36,6 +42,8 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
     [0, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
     servers.wait_for(2, &["get", "/a"], "kept");
     let status = String::from_utf8(servers.run(2, &["status"]).stdout).unwrap();
+    // `status` must not warn that the voters differ from the configured ones, despite their new
+    // ids.
     assert!(!status.contains("differ"), "{status}");
 }
 
@@ -109,6 +117,7 @@ fn an_observer_becomes_a_learner_and_stays_one_on_a_new_disk() {
 fn a_wildcard_for_oneself_is_not_published() {
     let mut servers = Servers::new();
     for n in [1, 2] {
+        // Each server lists itself as 0.0.0.0, so only the other one knows its real address.
         let own = &servers.peers[n];
         servers.start(
             n,
@@ -116,6 +125,7 @@ fn a_wildcard_for_oneself_is_not_published() {
             &[],
         );
     }
+    // The published lines have the election port 0, because there is no such port.
     let [_, one, two, ..] = &servers.peers;
     let expected = format!("server.1={one}:0:participant\nserver.2={two}:0:participant");
     servers.wait_for(1, &["get", "/zookeeper/config"], &expected);

@@ -2,8 +2,10 @@
 //!
 //! The tests send ZooKeeper's `reconfig` request over a plain socket. Its `joining` has `server.N`
 //! lines, its `leaving` has numbers, and its `members` replaces the whole list. A `config_id` of -1
-//! makes it unconditional. A *participant* is a voter, and an *observer* a learner. The parent
-//! module explains the arguments of `Servers`.
+//! makes it unconditional. A *participant* is a voter, and an *observer* a learner. The first
+//! argument of a method of `Servers` is a server's number `n`. `peers[n]` is its member address,
+//! `clients[n]` its ZooKeeper port, and `path("n/quorate")` its store. ZooKeeper's command `srvr`
+//! reports a `Mode` only while a server serves clients.
 
 use quorate::zookeeper::proto::{
     ConnectRequest, ReconfigRequest, Request, Response, WatchedRequest,
@@ -26,7 +28,7 @@ impl Servers {
         self.start(n, &format!("{SETTINGS}{lines}"), &[]);
     }
 
-    /// Sends a `reconfig` to server 1, without credentials.
+    /// Sends a `reconfig` to server 1 without credentials, and returns the new configuration.
     fn reconfig(&self, joining: &str, leaving: &str) -> String {
         self.reconfig_at(1, ReconfigRequest { joining, leaving, members: "", config_id: -1 })
     }
@@ -65,7 +67,8 @@ impl Servers {
                 (_, Response::Node(node)) => {
                     Ok(String::from_utf8(node.data.unwrap().to_vec()).unwrap())
                 }
-                // NewConfigNoQuorum and ReconfigInProgress.
+                // NewConfigNoQuorum and ReconfigInProgress pass by themselves, so the request is
+                // repeated.
                 (header, _) if [-13, -14].contains(&header.err) => Err(header.err),
                 (header, _) => {
                     panic!("{header:?} for {request:?}: {}", self.log(n))
@@ -75,6 +78,7 @@ impl Servers {
     }
 }
 
+/// Server 1 as a voter, for the lists of `start_with`.
 const ONE: (usize, &str) = (1, "participant");
 
 /// Starts server 1 as the only member of a new cluster.
@@ -97,7 +101,7 @@ fn a_joiner_may_list_itself_in_either_role() {
     servers.reconfig(&servers.line(3, "participant"), "");
     servers.wait_for_voters(&[1, 2, 3]);
 
-    // This one is added before it starts.
+    // Server 4 is added before it starts. Its role is that of the `reconfig`, not of its own file.
     servers.reconfig(&servers.line(4, "observer"), "");
     servers.start_with(4, &[ONE, (2, "participant"), (3, "participant"), (4, "participant")]);
     servers.wait_for_mode(4, &["observer"]);
@@ -115,7 +119,8 @@ fn clients_see_the_number_of_a_server_whatever_its_member_id_is() {
     fs::remove_dir_all(servers.path(2)).unwrap();
     servers.start_with(2, &listed);
     servers.wait_for_voters(&[2]);
-    // The servers and the commands still need the member id, which now differs from the number.
+    // The servers and the commands still need the member id, which differs from the number after
+    // the loss of the disk. It is the number plus a multiple of 10^12, so it ends in zeros and a 2.
     servers.wait_for(2, &["get", "/zookeeper/config"], "00000002=");
 
     let lines = [0, 1, 2].map(|n| servers.line(n, "participant")).join("\n");
@@ -142,6 +147,7 @@ fn an_observer_is_promoted_by_removing_and_adding_its_number() {
     servers.wait_for_mode(2, &["observer"]);
     assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
     servers.wait_for_log(2, "waiting to be added as an observer");
+    // A removed server sets its store aside in this directory.
     assert!(servers.path("2/quorate/removed/MANIFEST").exists());
     let status = servers.run(1, &["get", "/zookeeper/config"]);
     assert!(
@@ -187,7 +193,8 @@ fn a_removed_first_server_never_bootstraps_again_and_can_be_added() {
     servers.reconfig_at(2, change(&line, ""));
     servers.wait_for_voters(&[1, 2]);
 
-    // A crash just after the store was moved leaves the directory like this.
+    // A removed server moves its store into a subdirectory. A crash just after that leaves only
+    // this subdirectory, which must keep the server from founding a new cluster.
     [1, 2].into_iter().for_each(|n| servers.kill(n));
     for entry in fs::read_dir(servers.path("1/quorate")).unwrap() {
         let path = entry.unwrap().path();

@@ -1,7 +1,9 @@
 //! The HTTP port of `quorate serve`: `/alive`, `/ready` and `/metrics`.
 //!
-//! The parent module explains the arguments of `Servers`. `exchange` sends raw text to a port, and
-//! returns the response.
+//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
+//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
+//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
+//! the given text in its output. `exchange` sends raw text to a port, and returns the response.
 
 use super::*;
 
@@ -20,11 +22,14 @@ fn the_http_port_serves_metrics_and_probes() {
     wait::until("readiness", || get("/ready?verbose").starts_with("HTTP/1.1 200"));
     wait::until("the metric", || get("/metrics").contains("quorate_has_leader{member=\"1\"} 1"));
     let metrics = get("/metrics");
+    // These are ZooKeeper's names. The four znodes are the root, `/zookeeper` and its two children,
+    // and `quorum_size` is the number of voters.
     for sample in
         ["znode_count 4", "quorum_size 2", "num_alive_connections 0", "readlatency_count 0"]
     {
         assert!(metrics.lines().any(|line| line == sample), "{sample}: {metrics}");
     }
+    // ZooKeeper reports these two as text, which is not valid in a metric.
     assert!(!metrics.contains("\nversion ") && !metrics.contains("\nserver_state "), "{metrics}");
     for kind in ["znode_count gauge", "readlatency summary", "snapshottime summary"] {
         assert!(metrics.contains(&format!("\n# TYPE {kind}\n")), "{kind}: {metrics}");
@@ -53,7 +58,8 @@ fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
     (0..20)
         .for_each(|_| servers.wait_for(0, &["set", "/a", "--file", value.to_str().unwrap()], ""));
     let clients = servers.clients;
-    // `hash` reports the local state whether or not the server is ready.
+    // The ZooKeeper command `hash` reports the local zxid, in hexadecimal before a colon, whether
+    // or not the server is ready.
     let zxid =
         |n: usize| u64::from_str_radix(exchange(clients[n], "hash").split_once(':')?.0, 16).ok();
     let missed = wait::until_some("the last zxid", || zxid(0));
@@ -65,7 +71,8 @@ fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
     assert!(wait::until_some("the zxid", || zxid(2)) >= missed);
 }
 
-/// A unit test checks that the probe does not wait for their timeout.
+/// The port accepts fewer connections than this test leaves idle, so it must close some for a
+/// probe. A unit test checks that the probe does not wait for their timeout.
 #[test]
 fn idle_connections_give_way_to_a_probe() {
     let mut servers = Servers::new();

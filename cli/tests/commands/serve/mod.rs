@@ -14,7 +14,7 @@ mod ensemble;
 mod founding;
 mod growth;
 mod http;
-// It uses signals and `ulimit`.
+// These tests use signals and `ulimit`.
 #[cfg(unix)]
 mod process;
 #[cfg(feature = "tls")]
@@ -53,7 +53,7 @@ impl Servers {
         self.dir.path().join(name.to_string())
     }
 
-    /// Returns the `server.N` lines of these participants.
+    /// Returns the `server.N` lines of these voters. ZooKeeper's election port, 3888, is not used.
     fn lines(&self, numbers: &[usize]) -> String {
         numbers.iter().map(|n| format!("server.{n}={}:3888\n", self.peers[*n])).collect()
     }
@@ -63,6 +63,8 @@ impl Servers {
         let (data, file) = (self.path(n), self.path(format!("{n}.cfg")));
         fs::create_dir_all(&data).unwrap();
         fs::write(data.join("myid"), n.to_string()).unwrap();
+        // The digest is that of the superuser `super` with the password `test`. `property` escapes
+        // the backslashes of a path.
         let text = format!(
             "dataDir={}\nclientPort={}\nclientPortAddress=127.0.0.1\n\
              DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n{lines}",
@@ -80,6 +82,7 @@ impl Servers {
         self.kill(n);
         let log = File::create(self.path(format!("{n}.log"))).unwrap();
         let mut command = self.configure(n, lines);
+        // A founder would otherwise listen for an existing cluster first, which slows the tests.
         command.args(["serve", "--found-at-once", "yes"]).args(options);
         self.running
             .insert(n, command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());

@@ -2,8 +2,10 @@
 //!
 //! The server keeps a share of its limit of open files from its clients (src/net/descriptors.rs),
 //! so the tests lower that limit with `ulimit` and open more connections than fit. `ruok`, `srvr`
-//! and `mntr` are ZooKeeper's four-letter words, which need no session. The parent module explains
-//! the arguments of `Servers`.
+//! and `mntr` are ZooKeeper's four-letter words, which need no session. The first argument of a
+//! method of `Servers` is a server's number. `start` also takes text for its `zoo.cfg`, such as the
+//! `server.N` lines from `lines`, and options of `serve`. `refused` returns the log of a start that
+//! must fail. `wait_for` repeats a command until it succeeds with the given text in its output.
 
 use std::{os::unix::net::UnixStream, process::Stdio};
 
@@ -65,7 +67,9 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     assert!(is_alive(http));
     assert_eq!(exchange(client, "ruok"), "imok");
     drop(idle);
-    // An idle connection is admitted if it gets a low descriptor that has been closed meanwhile.
+    // Of the 130 + 70 connections to the client port, all that were not admitted count as rejected.
+    // Besides the sessions, an idle connection is admitted if it gets a low descriptor that has
+    // been closed meanwhile.
     let admitted = sessions.len()..64;
     wait::until_ok("the count", || {
         let report = exchange(client, "mntr");
@@ -99,6 +103,7 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
 
 #[test]
 fn a_server_at_a_connection_limit_answers_words_and_reports_the_refused_clients() {
+    // The first key limits all connections, and the second those of one address.
     for key in ["maxCnxns", "maxClientCnxns"] {
         let mut servers = Servers::new();
         let http = ports::port();
@@ -136,6 +141,7 @@ fn a_host_that_leaks_connections_leaves_descriptors_for_other_hosts() {
     while let Some(session) = open_sessions(port, 1).pop() {
         leaked.push(session);
     }
+    // One address may take most of the 512 descriptors, but not the last ones for clients.
     assert!(leaked.len() > 256, "{} sessions", leaked.len());
 
     let other_host = || ports::connect_from([127, 0, 0, 2], ([127, 0, 0, 1], port).into());
@@ -146,6 +152,7 @@ fn a_host_that_leaks_connections_leaves_descriptors_for_other_hosts() {
 #[test]
 fn the_soft_limit_of_open_files_is_raised() {
     let servers = Servers::new();
+    // The hard limit is 512. Under the soft limit of 64, 100 sessions would not fit.
     let _server = start_limited(&servers, "ulimit -n 512 && ulimit -S -n 64", ports::port());
     assert_eq!(open_sessions(servers.clients[1], 100).len(), 100);
 }
@@ -205,6 +212,7 @@ fn text_from_the_configuration_cannot_forge_a_line_of_the_log() {
 #[test]
 fn the_member_port_takes_unauthenticated_clients_only_at_the_client_address() {
     let mut servers = Servers::new();
+    // The client ports are at 127.0.0.1, so the member port of server 2 is at another address.
     servers.peers[2] = format!("127.0.0.2:{}", ports::port());
     let lines = servers.lines(&[1, 2]);
     [1, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
@@ -215,6 +223,7 @@ fn the_member_port_takes_unauthenticated_clients_only_at_the_client_address() {
 
     let secret = servers.path("secret").display().to_string();
     fs::write(&secret, "0123456789abcdef").unwrap();
+    // `--accept-unproven` admits server 1, which has no secret. It must not admit commands.
     servers.start(2, &lines, &["--secret-file", &secret, "--accept-unproven=yes"]);
     servers.wait_for(2, &["--secret-file", &secret, "get", "/a"], "1");
     assert!(!servers.run(2, &["get", "/a"]).status.success());

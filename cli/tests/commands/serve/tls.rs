@@ -2,7 +2,11 @@
 //!
 //! Keys with the prefix `ssl.quorum.` secure the member port, and those with `ssl.` the client
 //! port. An `Authority` is a test CA, whose `write` takes a certificate's names, its subject and
-//! its last year. The parent module explains the arguments of `Servers`.
+//! its last year. It returns the files of the certificate, its key and the CA. The first argument
+//! of a method of `Servers` is a server's number. `start` also takes text for its `zoo.cfg`, such
+//! as the `server.N` lines from `lines`, and options of `serve`. `refused` returns the log of a
+//! start that must fail. `wait_for` repeats a command until it succeeds with the given text in its
+//! output.
 
 use testkit::certificates::Authority;
 
@@ -44,6 +48,8 @@ fn quorum_tls_accepts_certificates_for_the_listed_hosts_only() {
 #[test]
 fn a_key_store_for_clients_is_used_between_members_only_if_it_has_their_name() {
     let authority = Authority::new();
+    // A member's certificate has the name `member.` followed by that of the cluster. A command
+    // without a certificate succeeds only if the member port uses no TLS.
     for (name, is_plaintext) in [("localhost", true), ("member.zookeeper", false)] {
         let mut servers = Servers::new();
         servers.start(1, &(servers.lines(&[1]) + &stores(&authority, name, "ssl.")), &[]);
@@ -112,6 +118,8 @@ fn a_unified_port_warns_and_never_serves_tls_without_a_restriction() {
     let mut servers = Servers::new();
     let authority = Authority::new();
     let usable = stores(&authority, "localhost", "ssl.");
+    // A unified port serves both TLS and plaintext. The server cannot enforce `ssl.crl`, and in the
+    // last case it has no key store.
     for (keys, warning, takes_tls) in [
         (usable.clone(), "lets clients choose", true),
         (usable + "ssl.crl=true", "refuses TLS, because ssl.crl", false),
