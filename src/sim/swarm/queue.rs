@@ -1,4 +1,4 @@
-//! A workload that writes numbered items in a worker's session, several at a time.
+//! A workload that writes numbered items in one session, several at a time.
 //!
 //! Each item is a sequential child of `QUEUE`, and has the writer's name and its number as its
 //! data. At the end, `Records` checks that the items were created exactly once, and in the order of
@@ -24,6 +24,7 @@ use super::{
 /// The items of one session.
 #[derive(Debug)]
 pub(super) struct Queue {
+    /// The writer's name, which is unique to one attachment of the session.
     pub(super) name: String,
     key: SessionKey,
     /// The number of the next item.
@@ -35,7 +36,8 @@ pub(super) struct Queue {
     /// The first refused item, from which writing continues once all later items have their
     /// responses.
     refused: Option<u64>,
-    /// The number of refusals that had been read in the session when the last item was written.
+    /// The number of refusals that any workload of the session had read when the last item was
+    /// written.
     refusals: u64,
     /// Whether an item has an unknown outcome, after which no more are written.
     over: bool,
@@ -55,8 +57,8 @@ impl Queue {
         }
     }
 
-    /// Writes three items at once, of which the second may be too large to wait behind the first.
-    /// Then the third must not be written either.
+    /// Writes three items at once. The second is refused if the first is still pending, because
+    /// together they exceed the session's limit. The third must then fail too.
     pub(super) fn push_large(&mut self, session: &Session, queued: &mut ExactlyOnce) {
         [0, LARGE_BYTES, 0].into_iter().for_each(|bytes| self.push(session, bytes, queued));
     }
@@ -66,13 +68,16 @@ impl Queue {
         if self.over || self.refused.is_some() || self.out.len() >= IN_FLIGHT_MAX {
             return;
         }
-        // Other workloads share the session, so their refusals can hold back pending items.
+        // After a refusal, a session fails its later writes until the application has read that
+        // refusal. If another workload has read one, a new item could overtake pending items that
+        // have failed.
         let refusals = session.cell().refusals_seen();
         if refusals != self.refusals && !self.out.is_empty() {
             return;
         }
         self.refusals = refusals;
-        // This number may have been refused before.
+        // This number may have been refused before. The checker must allow it to take effect this
+        // time.
         queued.asked_again(&self.name, self.next);
         let prefix = Path::sequential_prefix(&format!("{QUEUE}/i-")).expect("valid");
         let data = format!("{} {} {}", self.name, self.next, ".".repeat(bytes));
@@ -102,11 +107,14 @@ impl Queue {
             match answer {
                 Ok(written) => {
                     records.queued.acknowledged(&self.name, number);
+                    // The check of moves compares the writes and events of a session's attachments.
                     let zxid = written.stat().map_or(written.zxid, |stat| stat.czxid);
                     records.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);
                 }
-                // The cluster retains every response that a live attachment has not received.
+                // This error means that the member has skipped the write with a snapshot that lacks
+                // its response. That is a bug, because the cluster retains every response that a
+                // live attachment has not received.
                 Err(Error::Request(RequestError::Unknown(Unknown::SnapshotInstalled))) => {
                     let name = &self.name;
                     records.broken(
@@ -128,14 +136,16 @@ impl Queue {
         if self.out.is_empty() {
             if let Some(number) = self.refused.take() {
                 self.next = number;
-                // The read was requested before these numbers were reused.
+                // The read was requested before these numbers are reused, so it need not follow the
+                // new writes.
                 self.look = None;
             }
         }
         made
     }
 
-    /// Checks that a read of the session sees all its earlier writes.
+    /// Checks that the read `look`, which was requested behind item `after`, is not answered before
+    /// any item up to that one.
     fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, records: &mut Records) {
         // The oldest write without a response. The read must not be answered before it.
         let first = self.out.front().map_or(u64::MAX, |(number, _)| *number);
@@ -151,6 +161,8 @@ impl Queue {
     }
 }
 
+/// The limit on the pending writes of one queue.
 const IN_FLIGHT_MAX: usize = 6;
-/// With any other pending write, this exceeds the session's limit.
+/// The padding of an item that, with any other pending write, exceeds the session's limit on
+/// pending bytes.
 const LARGE_BYTES: usize = SESSION_BYTES_MAX;

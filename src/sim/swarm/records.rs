@@ -1,4 +1,5 @@
 //! The state shared by the workers of a run: requests, responses, lease deadlines and held locks.
+//! Here, a *worker* is the core workload of one simulated process.
 //!
 //! The workloads record here what they were told, and the checks compare that with the cluster at
 //! three points: `observe` after each step, and `check_final_tree` and `check_histories` at the
@@ -7,6 +8,10 @@
 //! Three clocks occur. Virtual time is the simulator's own. A member's clock may drift, and starts
 //! anew with each of its *lives* (starts). The replicated clock is part of the state machine, and
 //! decides what expires.
+//!
+//! An *orphan* is a lease whose owner has died or has stopped renewing it, and which must therefore
+//! expire. `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this
+//! run.
 
 use std::{
     cell::RefCell,
@@ -47,27 +52,33 @@ use super::{
 pub(super) struct Records {
     /// The mean interval between two requests of a worker.
     pub(super) pace: Duration,
+    /// The time limits that follow from the latencies of this run.
     pub(super) bounds: Bounds,
     /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
-    /// The reads and writes of the registers.
+    /// The reads and writes of the *registers*, the znodes whose histories must be linearizable.
     pub(super) linear: Linear,
     /// The writes to the queue.
     pub(super) queued: ExactlyOnce,
+    /// The events that the workers' watches have delivered.
     pub(super) watches: Watches,
     /// The sessions and leases of the workers.
     pub(super) leases: Leases,
-    /// The sessions of `AbandonedSessions`. For the check of orphans, each is recorded with the end
-    /// of its TTL on the replicated clock.
+    /// The sessions that a workload opens and then never renews. For the check of orphans, each is
+    /// recorded with the end of its TTL on the replicated clock.
     pub(super) abandoned: Leases,
     /// Newly abandoned sessions, with their TTLs.
     pub(super) newly_abandoned: Vec<(LeaseId, Duration)>,
-    /// The same, each with the last log index at the time when it was abandoned.
+    /// Abandoned sessions whose TTL the check has not started yet, each with the leader's last log
+    /// index at the time when it was abandoned.
     abandoned_at_index: Vec<(u64, LeaseId, Duration)>,
+    /// The transactions over several znodes.
     pub(super) transactions: Transactions,
     /// The versions of the subtree that is scanned.
     pub(super) versions: Versions,
+    /// The writes and events of each attachment of a session that moves between workers.
     pub(super) moves: Moves,
+    /// The check that no client is shown a znode that an ACL hides from it.
     pub(super) leaks: Leaks,
     /// Expiring znodes that have not yet been seen to disappear.
     pub(super) lifetimes: Vec<Lifetime>,
@@ -83,26 +94,30 @@ pub(super) struct Records {
     pub(super) epochs: BTreeMap<SessionId, u64>,
     /// The virtual time.
     pub(super) now: Duration,
-    /// Whether a possible lock holder has made progress. Only then can there be a new holder.
+    /// Whether a contender that may hold its lock was polled in this step. Only then can there be a
+    /// new holder.
     pub(super) contested: bool,
-    /// By the path of the lock or election.
+    /// The contenders, by the path of their lock or election.
     contenders: BTreeMap<&'static str, LockRecord>,
     /// The zxid at which each member's watch resumes.
     pub(super) resume: BTreeMap<NodeId, Zxid>,
+    /// The progress of a client that reads on one member after another.
     pub(super) client_position: ClientPosition,
     /// The start count of each member at the last check.
     lives: BTreeMap<NodeId, u64>,
     /// The pending request of each member's worker, at the end of the run.
     pub(super) open: BTreeMap<NodeId, Option<&'static str>>,
+    /// The sequential znodes that ZooKeeper clients create.
     pub(super) appends: Appends,
     /// The machines whose ZooKeeper clients have not closed their sessions for good.
     pub(super) zookeeper_clients: BTreeSet<NodeId>,
-    /// The responses to ZooKeeper clients, and their fenced writes.
+    /// The number of responses to ZooKeeper clients.
     pub(super) zookeeper_answers: u64,
+    /// The number of their fenced writes.
     pub(super) zookeeper_locks: u64,
     /// The last value that a register or a transaction was given. No value is written twice.
     pub(super) next_value: u64,
-    /// The register with the most recently acknowledged write.
+    /// The register whose write was answered most recently.
     pub(super) fresh: u64,
     /// The number of responses, for the report.
     pub(super) answered: u64,
@@ -117,10 +132,11 @@ pub(super) struct Records {
 /// The contenders for one lock.
 #[derive(Debug, Default)]
 struct LockRecord {
+    /// The checker of exclusion and of the tokens.
     locks: Locks,
     /// A contender is dropped with its process, and then holds nothing.
     contenders: Vec<Weak<RefCell<Contender>>>,
-    /// The holders at the last check, as positions and tokens.
+    /// The holders at the last check, each with its index in `contenders` and its token.
     held: Vec<(usize, Zxid)>,
 }
 
@@ -172,8 +188,8 @@ impl Records {
         self.bounds.steady_ttl()
     }
 
-    /// Returns the time within which an abandoned session expires: its TTL, two renewal intervals,
-    /// three ticks and a margin for clock drift. Before that, a leader must be established.
+    /// Returns the time within which an orphan expires: its TTL, two renewal intervals of 500 ms,
+    /// three ticks of 50 ms, and margins for clock drift and for establishing a leader.
     pub(super) fn orphans_max(&self) -> Duration {
         self.ttl() + self.bounds.sum(2 * 500 + 3 * 50 + 100 + 1_000, 6, 8)
     }
@@ -186,7 +202,7 @@ impl Records {
     pub(super) fn add_contender(&mut self, path: &'static str, contender: &Rc<RefCell<Contender>>) {
         let lock = self.contenders.entry(path).or_default();
         lock.contenders.retain(|contender| contender.strong_count() > 0);
-        // The positions have changed.
+        // `held` has indexes into the list, which may just have shifted.
         lock.held.clear();
         lock.contenders.push(Rc::downgrade(contender));
     }
@@ -236,14 +252,17 @@ impl Records {
         self.next_check = cluster.now() + CHECK_INTERVAL;
         for node in cluster.nodes() {
             let life = cluster.clock(node).map_or(0, |clock| clock.0);
+            // A process that has restarted or is down no longer renews its leases.
             if self.lives.insert(node, life) != Some(life) || !cluster.is_up(node) {
                 self.leases.gone(node, cluster.now());
-                // The remaining members may not have applied the promised renewals. Sessions that
-                // were abandoned earlier must still expire.
+                // The promises to this process are void, because the remaining members may not have
+                // applied its renewals. `Duration::MAX` sets no time by which the sessions must
+                // expire, but those that were abandoned earlier keep theirs.
                 self.abandoned.gone(node, Duration::MAX);
             }
         }
-        // A plain host does not heal. The simulated operator replaces it.
+        // Only members that heal themselves must regain their votes. The simulated operator
+        // replaces a plain host.
         if cluster.kind != MachineKind::Host {
             check_votes(cluster, |_| true).map_err(|why| ("votes", why))?;
         }
@@ -290,13 +309,16 @@ impl Records {
         let now = self.now;
         let mut early = None;
         let expired = &mut self.expired;
-        // The member that reported a znode may have died before the others applied it.
+        // The member that reported a znode may have died before the others applied it, so a view
+        // without the transaction that `made` the znode proves nothing.
         self.lifetimes.retain_mut(|lifetime| {
             if view.zxid() < lifetime.made {
                 return true;
             }
-            // The znode was created shortly after its request, and before now.
+            // The znode was created before now, so it is due at most one TTL from now.
             let due = *lifetime.due.get_or_insert(clock + lifetime.ttl);
+            // The znode must last until `until` on the replicated clock, and also until the virtual
+            // time that was `promised` to its writer.
             if clock >= lifetime.until && now >= lifetime.promised {
                 expired.push((lifetime.path.clone(), due));
                 return false;
@@ -331,7 +353,8 @@ impl Records {
     }
 
     /// Checks the clients' histories, regardless of the cluster's state. Returns the number of
-    /// undecided histories, or the failed check and the reason.
+    /// histories that had too many possible orders to be decided, or the failed check and the
+    /// reason.
     pub(super) fn check_histories(&self) -> Result<u64, (&'static str, String)> {
         let undecided = self.linear.check().map_err(|why| ("linearizability", why))?;
         let decided = self.transactions.check().map_err(|why| ("transactions", why))?;
@@ -351,12 +374,13 @@ impl Records {
     ) -> Result<(), (&'static str, String)> {
         let view = live.iter().find_map(|node| cluster.view(*node));
         let view = view.ok_or(("progress", "no member is running".to_owned()))?;
-        // A member may have found its disk damaged only just now.
+        // Recent orphans are excused, because a member may have stopped over a damaged disk only
+        // just now.
         let orphans = self.leases.orphans(cluster.now().saturating_sub(self.orphans_max()));
         if let Some(lease) = orphans.into_iter().find(|lease| view.lease(*lease).is_some()) {
             return Err(("orphans", format!("lease {lease} outlives its owner")));
         }
-        // The clock runs on while an expiry is being committed.
+        // The replicated clock runs on while an expiry is being committed.
         let delay_max = EXPIRY_DELAY_MAX + self.bounds.sum(0, 2, 4);
         let overdue = self.abandoned.orphans(view.clock().saturating_sub(delay_max));
         if let Some(lease) = overdue.into_iter().find(|lease| view.lease(*lease).is_some()) {
@@ -366,6 +390,7 @@ impl Records {
         if let Some((path, due)) = late.into_iter().find(|(path, _)| view.stat(path) != Ok(None)) {
             return Err(("lifetimes", format!("{path} still exists, but was due at {due:?}")));
         }
+        // These are the parents of the znodes that belong to a session or a lease.
         for path in self.contenders.keys().chain([&LEASED, &SCANNED]) {
             if let Some(name) = ownerless(&view, path) {
                 return Err(("orphans", format!("{name} below {path} outlives its owner")));
@@ -394,6 +419,7 @@ impl LockRecord {
             return Ok(());
         }
         self.held = holders.collect();
+        // The checker forgets the previous holders, and is then told the current ones.
         self.locks.nobody();
         for (at, token) in &self.held {
             if let Some(contender) = self.contenders[*at].upgrade() {
@@ -442,6 +468,6 @@ fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
 pub(super) const QUEUE: &str = "/queue";
 /// The interval of the checks that read the tree, which would be too slow after every step.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// On the replicated clock, a lease expires at most one renewal interval and one spare tick after
-/// its deadline. Two more ticks allow for the delivery.
+/// On the replicated clock, a lease expires at most one renewal interval (500 ms) and one spare
+/// tick (50 ms) after its deadline. Two more ticks allow for the delivery.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(500 + 3 * 50);

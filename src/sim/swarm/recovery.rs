@@ -8,6 +8,10 @@
 //! - It stops the workloads, and waits until abandoned sessions have expired, all members agree,
 //!   and every request has a response.
 //! - It checks that a backup of the final state can be restored.
+//!
+//! This is unrelated to the automatic recovery with an anchor. A cluster *has rotted* if a fault
+//! has corrupted a member's memory. `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round
+//! trips and `c` commits of this run. `rng.chance` takes parts per million.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -31,12 +35,16 @@ use crate::{
 
 /// The context of the recovery.
 pub(super) struct Recovery<'a> {
+    /// The conditions of the run that are not faults, such as round trips and disks.
     pub(super) world: World,
+    /// The time limits that follow from those conditions.
     pub(super) bounds: Bounds,
     /// The members that have failed permanently.
     pub(super) excluded: &'a [NodeId],
     pub(super) records: &'a RefCell<Records>,
     pub(super) services: &'a Workload,
+    /// The check that healthy clients make progress. It is stopped from the start if the run does
+    /// not use it.
     pub(super) progress: &'a RefCell<Progress>,
 }
 
@@ -56,11 +64,13 @@ impl Recovery<'_> {
         self.await_votes(cluster)?;
         // A corrupt state may be detected and replaced only now.
         if self.excluded.is_empty() && !cluster.has_rotted() {
+            // The fixed limits of `responsiveness` hold only on short links and fast disks.
             if self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX {
                 responsiveness::check(cluster, &self.live(cluster), rng)?;
             }
             if !self.progress.borrow().is_stopped() {
-                // The probes have their own pace, and the workload is only their background now.
+                // The progress check makes its own calls, so the other workloads are slowed to a
+                // background load.
                 self.records.borrow_mut().pace *= 4;
                 single_faults::inject(
                     cluster,
@@ -73,13 +83,14 @@ impl Recovery<'_> {
                 if is_fast && rng.chance(500_000) {
                     slow_turns::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }
-                // This always runs with an even number of voters, where exactly half of them is no
-                // quorum.
+                // An even number of voters is always checked, because it has the edge case that
+                // exactly half of them is no quorum.
                 if cluster.voters().len() % 2 == 0 || rng.chance(125_000) {
                     stops::check(cluster, &self.live(cluster), self.bounds, rng)?;
                 }
             }
         }
+        // Distant members agree only once the background writes have stopped.
         cluster.set_load(0);
         self.records.borrow_mut().close();
         self.services.stop();
@@ -88,7 +99,7 @@ impl Recovery<'_> {
         cluster.run_for(orphans_max)?;
         self.agree(cluster)?;
         self.settle(cluster)?;
-        // A backup of a corrupted state is rejected.
+        // The restore would reject a backup of a corrupted state, so that is not tried.
         let leader = cluster.leader().filter(|_| !cluster.has_rotted());
         if let Some(leader) = leader.and_then(|id| cluster.node(id)) {
             check_restores(leader, |config| small(config, &self.world))
@@ -100,6 +111,8 @@ impl Recovery<'_> {
     /// Returns the members that are expected to work fully.
     pub(super) fn live(&self, cluster: &Cluster) -> Vec<NodeId> {
         let mut live = cluster.members();
+        // This excludes temporary learners that are being removed, and members whose data a fault
+        // has destroyed.
         let is_departing = |node| cluster.is_temporary(node) && cluster.is_leaving(node);
         live.retain(|&node| self.stays(node) && !cluster.is_destroyed(node) && !is_departing(node));
         live
@@ -117,7 +130,9 @@ impl Recovery<'_> {
 
     /// Waits until the founders that replace lost data by themselves vote again.
     fn await_votes(&self, cluster: &mut Cluster) -> Result<(), Violation> {
-        // Damage to a disk may go unnoticed.
+        // A founder must vote if its disk is intact, or if it was `wiped`, which its member always
+        // notices. One whose data was `destroyed` in another way is excused, because such damage
+        // may go unnoticed.
         let must_vote = |machine: &&Machine| {
             machine.heals() && self.stays(machine.id) && (machine.wiped || !machine.destroyed)
         };
@@ -163,6 +178,7 @@ impl Recovery<'_> {
             };
             writes.iter_mut().any(done).then_some(())
         })?;
+        // The read is made again whenever it fails.
         let mut read: Option<Completion<_>> = None;
         cluster.run_until(self.limit(WRITE_MAX), |cluster| {
             match read.as_mut().map(Completion::try_take) {
@@ -176,7 +192,8 @@ impl Recovery<'_> {
         })
     }
 
-    /// Returns the round trips in which a remote watch with little credit delivers its backlog.
+    /// Returns the round trips in which a remote watch delivers its backlog, if it has a credit of
+    /// only `CREDIT` events. That is the case in runs with `marks` (progress notifications).
     fn credit_trips(&self, cluster: &Cluster) -> u32 {
         let records = self.records.borrow();
         let backlogs =
@@ -193,9 +210,11 @@ impl Recovery<'_> {
             let core = self.records.borrow().awaited(live.clone());
             core.or_else(|| live.into_iter().find_map(|node| self.services.unsettled(node)))
         };
-        // The contenders of a lock are served one after another.
+        // The contenders of a lock are served one after another, for which this allows 100 round
+        // trips and commits.
         let limit = ANSWER_MAX + self.bounds.sum(0, 100 + self.credit_trips(cluster), 100);
         let settled = cluster.run_until(limit, |cluster| awaited(cluster).is_none().then_some(()));
+        // `run_until` reports its timeout as `progress`. Name the missing response instead.
         match awaited(cluster) {
             Some(what) if settled.as_ref().is_err_and(|found| found.check == "progress") => {
                 Err(cluster.violation("answers", what))
@@ -211,6 +230,8 @@ pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId>
     let nodes = cluster.nodes();
     let mut excluded = Vec::new();
     if rng.chance(500_000) {
+        // Destructive faults have affected only these members, so the others are a quorum with
+        // intact data.
         excluded = cluster.victims().to_vec();
     }
     let killed = rng.chance(500_000);
@@ -232,14 +253,17 @@ pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId>
     excluded
 }
 
-/// Ten election timeouts.
+/// The time in which a leader must be elected: ten election timeouts.
 const LEADER_MAX: Duration = Duration::from_secs(5);
+/// The interval between two attempts at the first write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The time in which that write must succeed, and then the time for its read.
 const WRITE_MAX: Duration = Duration::from_secs(15);
 /// The time in which a founder that has lost its data must vote again.
 const HEALING_MAX: Duration = Duration::from_secs(60);
+/// The time in which all members must reach the same state.
 const AGREE_MAX: Duration = Duration::from_secs(10);
-/// [`Limits::request_ticks_max`](crate::Limits::request_ticks_max), plus a margin.
+/// The request timeout of 200 ticks of 50 ms, plus a margin.
 const ANSWER_MAX: Duration = Duration::from_millis(200 * 50 + 500);
 /// Digests are compared 20 election timeouts after a change, and then a state is transferred.
 const COMPARED_MAX: Duration = Duration::from_secs(30);

@@ -11,7 +11,7 @@ use crate::sim::{Cluster, DeedKind, FaultKind};
 pub struct Report {
     /// The elapsed virtual time.
     pub simulated: Duration,
-    /// Turns of all members.
+    /// The number of turns that all members have taken.
     pub turns: u64,
     /// Operations that received a response.
     pub answered: u64,
@@ -52,8 +52,8 @@ pub struct Report {
     /// The times from the end of the faults to the first leader, and to the first write. `None` if
     /// the cluster still [needs an operator](Cluster::needs_operator).
     pub recovery: Option<(Duration, Duration)>,
-    /// Histories checked for linearizability: one per register, one of the transactions, and one of
-    /// the `Service` calls.
+    /// Histories checked for linearizability: one for each of the znodes that all members read and
+    /// write, one of the transactions, and one of the `Service` calls.
     pub histories: u64,
     /// Histories that had too many possible orders to be decided. One in 500 is usual.
     pub undecided: u64,
@@ -64,12 +64,15 @@ pub struct Report {
 }
 
 /// The coverage of the check that healthy clients make progress.
+///
+/// A fault *excuses* a client if it may delay that client's calls. The check is *in force* while at
+/// least one client has no excuse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Coverage {
     /// The time for which the check ran.
     pub time: Duration,
-    /// The part of that time in which no fault excused at least one client.
+    /// The part of that time in which the check was in force.
     pub in_force: Duration,
     /// The part of `in_force` in which another member was faulty or catching up.
     pub beside_faults: Duration,
@@ -95,9 +98,12 @@ impl Report {
             shown: records.leaks.seen(),
             zookeeper_answers: records.zookeeper_answers,
             zookeeper_locks: records.zookeeper_locks,
+            // `homes` has an entry for each member id that was ever used, and each machine starts
+            // with one.
             healed: cluster.homes.len().saturating_sub(cluster.machines.len()) as u64,
             faults: cluster.fault_counts().clone(),
             killed: count_deeds(cluster, |kind| kind == DeedKind::Kill),
+            // The operator's only repair is a restart with `accept_cut_tail`.
             interventions: count_deeds(cluster, |kind| kind == DeedKind::AcceptCutTail),
             trace_hash: cluster.trace_hash(),
             ..Self::default()

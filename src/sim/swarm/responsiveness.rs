@@ -23,6 +23,7 @@ struct Call {
     at: NodeId,
     /// The virtual time of the call.
     asked: Duration,
+    /// The kind of call, for the message of a violation.
     what: &'static str,
     /// Polls for the response, which is an error if the outcome is unknown.
     answered: Box<dyn FnMut() -> Option<Result<(), Error>>>,
@@ -35,7 +36,8 @@ pub(super) fn check(
     rng: &mut Rng,
 ) -> Result<(), Violation> {
     match cluster.run_until(QUIET_MAX, |cluster| is_quiet(cluster, live).then_some(())) {
-        // A member is waiting for an operator, or for members that are gone.
+        // The wait has timed out, because a member is waiting for an operator or for members that
+        // are gone. The limits of this check do not apply then.
         Err(failure) if failure.check == "progress" => return Ok(()),
         quiet => quiet?,
     }
@@ -59,7 +61,8 @@ pub(super) fn check(
             }
         }
         if cluster.now() < end {
-            // A call must be lost only once, not on every retry.
+            // Connections break less often than `ANSWERED_MAX`, so that a call is lost only once,
+            // and not on every retry.
             if cluster.now() >= next_break {
                 next_break += RESTARTS;
                 disconnect(cluster, live, &mut calls, rng)?;
@@ -97,6 +100,8 @@ fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<Node
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
     let leader = cluster.leader()?;
+    // The leader knows the number of entries that each peer has not acknowledged, and which peers
+    // are synced (up to date).
     let lags = cluster.node(leader)?.lags();
     let mut synced = cluster.status(leader)?.synced;
     // A member that has just installed a snapshot counts as synced, although the leader may be
@@ -163,12 +168,13 @@ fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result
     })
 }
 
-/// Removes the calls that have ended. Fails if one is late, or has an error that is not the result
-/// of its operation, such as a missing znode.
+/// Removes the calls that have ended. Fails if one is late or has an error. An error of the
+/// operation itself, such as a missing znode, counts as a response.
 fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     let now = cluster.now();
     let mut late = None;
-    // An earlier removal may take effect only now, which ends the member.
+    // A removal that was requested earlier may take effect only now. The calls on a machine whose
+    // member is no longer in the membership need no response.
     if let Some(status) = cluster.leader().and_then(|id| cluster.status(id)) {
         calls.retain(|call| {
             cluster.machine(call.at).is_some_and(|own| own.entry(&status).is_some())
@@ -191,6 +197,7 @@ fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
 
 /// The highest sum of a round trip and a commit for which the limits below hold.
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(10);
+/// The TTL of the sessions, which are closed at once.
 const TTL: Duration = Duration::from_secs(2);
 /// The time allowed for restarted members to catch up.
 const QUIET_MAX: Duration = Duration::from_secs(10);
@@ -200,7 +207,9 @@ const LAG_MAX: u64 = 16;
 const DOWN: Duration = Duration::from_millis(1);
 /// The interval between two rounds of calls.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The number of rounds of calls, which take four seconds in all.
 const ROUNDS: u32 = 80;
 /// The interval between two restarts, and between two broken connections.
 const RESTARTS: Duration = Duration::from_millis(1_300);
+/// The time in which every call must get its response.
 const ANSWERED_MAX: Duration = Duration::from_secs(1);

@@ -25,7 +25,7 @@ use crate::{
     sim::{Instance, Rng},
 };
 
-/// The versions that the workers have seen, each with the zxid that created it.
+/// The versions that any process has seen, each with the zxid that created it.
 #[derive(Debug, Default)]
 pub(super) struct Versions(BTreeMap<u64, Zxid>);
 
@@ -70,7 +70,8 @@ impl ScanWorkload {
         self.scan.is_some() || self.write.is_some()
     }
 
-    /// Takes the next step of a scan. The second page is read after a write, so that it is stale.
+    /// Takes the next step of a scan. Once the first page has arrived, this writes the next
+    /// version, and reads on only after that. The later pages must still show the earlier version.
     pub(super) fn poll(
         &mut self,
         session: Option<&Session>,
@@ -156,7 +157,8 @@ impl Step {
     }
 }
 
-/// Returns the transaction that follows `version`, and otherwise reads the current one.
+/// Returns a transaction that takes the subtree from `version` to the next. If the subtree has
+/// another version by then, the transaction reads the marker instead.
 fn advance(version: u64, lease: Option<LeaseId>) -> Txn {
     let Step { deleted: [start, end], put } = Step::to(version + 1);
     let put_leased =
@@ -164,7 +166,8 @@ fn advance(version: u64, lease: Option<LeaseId>) -> Txn {
     let is_current = Check::Value { is: Relation::Equal, to: data(version) };
     let ops = [
         put_leased(MARKER, None),
-        // The first is moved between sessions. The second loses its owner again below.
+        // Each put with `lease` makes the writer's session the owner. `LEASED` thus moves between
+        // sessions. The key `put[0]` loses its owner again in the puts that are chained below.
         put_leased(LEASED, lease),
         Op::DeleteRange(ChildRange::of(path("")).start(start).end(end)),
         put_leased(&put[0], lease),
@@ -182,7 +185,8 @@ fn model(version: u64) -> Vec<(String, Bytes)> {
         znodes.retain(|name: &String, _| !(&start..&end).contains(&name));
         znodes.insert(MARKER.to_owned(), data(version));
         for name in put {
-            // A put creates its group, if that is missing.
+            // A put creates its group, if that is missing. The group's name is the first two
+            // characters of the key.
             znodes.insert(name[..2].to_owned(), Bytes::new());
             znodes.insert(name, data(version));
         }
@@ -197,10 +201,12 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
         Err(error) if matches!(error.op(), Some(OpError::InTxn { .. })) => {
             return Err(format!("a valid transaction failed: {error}"));
         }
+        // Any other error is the effect of a fault, and reveals no version.
         Err(_) => return Ok(()),
     };
     let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
-    // These two put the same key, with a lease and without. Its version must grow with that move.
+    // The fourth and the fifth operation put the same key, with a lease and without. The version of
+    // that znode must grow, although its owner changes.
     if let [_, _, _, leased, released, ..] = &results[..] {
         let version = |outcome: &Outcome| match outcome {
             Outcome::Created { stat, .. } | Outcome::Set { stat } => Some(stat.version),
@@ -240,7 +246,8 @@ pub(super) const SCANNED: &str = "/scanned";
 const MARKER: &str = "a";
 /// The last child. It ends with a session, so scans leave it out.
 const LEASED: &str = "z";
-/// Small enough for the name of every bound to have one digit.
+/// The number of groups. It is so small that the bounds of all deleted ranges have one digit, and
+/// thus sort like their numbers.
 const GROUPS: u64 = 3;
 /// The znodes per page. Most versions need more than one page.
 const PAGE: u32 = 4;

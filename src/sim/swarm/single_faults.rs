@@ -3,8 +3,12 @@
 //! Random faults overlap so often that they leave few failovers for the progress check to measure.
 //!
 //! This file injects the faults, mostly into the leader, and the progress check judges their
-//! effects. Its only check of its own, `split votes`, limits the terms of an election among three
+//! effects. That check limits the time of each call, unless a recent fault *excuses* the client.
+//! The only check in this file, `split votes`, limits the Raft terms of an election among three
 //! voters.
+//!
+//! `Bounds` has the time limits for the latencies of this run: for a `call`, for the `renewal` of a
+//! session, for a `failover`, and for a member to `catch_up`. `rng.chance` takes parts per million.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -25,7 +29,7 @@ pub(super) fn inject(
 ) -> Result<(), Violation> {
     let voters = cluster.voters();
     let live_voters: Vec<NodeId> = live.iter().copied().filter(|id| voters.contains(id)).collect();
-    // Whether a quorum remains if one live voter fails. Otherwise members only stall.
+    // Whether a quorum remains if one live voter fails. If not, the only fault is a stalled disk.
     let has_spare = 2 * live_voters.len().saturating_sub(1) > voters.len();
     let end = cluster.now() + DURATION;
     while cluster.now() < end {
@@ -57,7 +61,8 @@ fn leader_term(cluster: &Cluster) -> Option<u64> {
     Some(cluster.status(cluster.leader()?)?.term)
 }
 
-/// Makes a member fail for longer than the others may take to do without it.
+/// Makes a member fail for longer than a failover and a call may take, so that the progress check
+/// covers a call without that member.
 fn fail(
     cluster: &mut Cluster,
     node: NodeId,
@@ -91,6 +96,8 @@ fn stall(
 ) -> Result<(), Violation> {
     let disk = cluster.machine(node).expect("a live member exists").disk.clone();
     let stall = rng.between(STALL_MIN, 2 * STALL_MIN);
+    // The second argument is the delay of each sync. It is removed again before a second sync can
+    // begin.
     disk.slow_down(Duration::ZERO, stall);
     cluster.run_for(STALL_MIN)?;
     disk.slow_down(Duration::ZERO, Duration::ZERO);

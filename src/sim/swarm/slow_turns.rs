@@ -3,6 +3,9 @@
 //!
 //! An application that runs a member on its own loop may do other work between two turns. Here a
 //! pause of the machine stands for that work.
+//!
+//! `Bounds` has the time limits for the latencies of this run: for a `call`, and for a member to
+//! `catch_up` after a fault.
 
 use std::time::Duration;
 
@@ -46,11 +49,13 @@ pub(super) fn check(
     let Some(Ok(session)) = opened else {
         return Err(cluster.violation("slow turns", format!("no session opens: {opened:?}")));
     };
+    // `leave` stops the keep-alives without closing the session.
     let lease = session.leave().session.lease();
     let opened_at = cluster.now();
     let is_gone = |cluster: &Cluster| cluster.view(leader)?.lease(lease).is_none().then_some(());
-    // A renewal interval, the time for which delays postpone expiries, and the turns for the
-    // renewal, the proposal and its commit.
+    // The expiry may be late by a renewal interval (500 ms), by the time for which the leader
+    // postpones expiries after a delay (1 s), and by seven slow turns for the renewal, the proposal
+    // and its commit.
     let late_max = Duration::from_millis(500 + 1_000) + 7 * work_max + bounds.call();
     let ended = loops.run_until(cluster, TTL + late_max, is_gone)?;
     let why = if term(cluster) != first_term {
@@ -92,10 +97,12 @@ impl Loops<'_> {
     }
 }
 
-/// With the heartbeat interval and the syncs of a turn, this stays below the election timeout.
+/// The longest pause of any run. Together with the heartbeat interval and the syncs of a turn, it
+/// stays below the election timeout.
 const WORK_MAX: Duration = Duration::from_millis(300);
 /// The least time for which a loop takes turns, between two pieces of other work.
 const STEP: Duration = Duration::from_millis(5);
+/// The TTL of the abandoned session.
 const TTL: Duration = Duration::from_secs(6);
 /// The time to wait for the session to open: the request timeout of 10 s, and a margin.
 const PATIENCE: Duration = Duration::from_secs(11);

@@ -3,6 +3,10 @@
 //! The permission is that of `may_stop`, which an instance asks for before a planned shutdown. One
 //! voter, the *asker*, asks repeatedly while more and more of the others fail. Only one voter may
 //! have the permission at a time.
+//!
+//! `Bounds` has the time limits for the latencies of this run: for a `call`, and for a member to
+//! `catch_up` after a fault. `crash(node, None, time)` ends a process without a loss of power, and
+//! restarts it after `time`.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -26,6 +30,7 @@ pub(super) fn check(
     cluster.run_for(bounds.catch_up())?;
     let mut others = cluster.voters();
     let count = others.len();
+    // The expected decisions hold only if this check controls which voters are down.
     if !others.iter().all(|voter| live.contains(voter) && !cluster.is_leaving(*voter)) {
         return Ok(());
     }
@@ -42,7 +47,8 @@ pub(super) fn check(
             return Err(cluster.violation("stops", why));
         }
     }
-    // With the `first` down, one voter is still spare. With the `last` too, none is.
+    // `spare` of the other voters fail, in two steps. Once those in `first` are down, the quorum
+    // can still lose one voter, so the asker may stop. Once `last` has failed too, it may not.
     let (last, first) =
         others[..spare].split_last().map_or((None, &[][..]), |(last, first)| (Some(*last), first));
     // They must stay down for the two decisions that follow.
@@ -58,8 +64,9 @@ pub(super) fn check(
     }
     let leader = cluster.leader().filter(|leader| *leader != asker && Some(*leader) != last);
     match (last, leader.filter(|_| rng.chance(500_000))) {
-        // The last one is cut off from the leader. It still responds to the asker, but gets no
-        // entries.
+        // In half of the runs with a third voter as the leader, `last` is only cut off from that
+        // leader. It still responds to the asker, but gets no entries, and so must not count for
+        // the quorum.
         (Some(last), Some(leader)) => {
             cluster.cut(leader, last);
             cluster.run_for(LAG + bounds.catch_up())?;
@@ -67,6 +74,7 @@ pub(super) fn check(
         (Some(last), None) => cluster.crash(last, None, 2 * DECISION_MAX),
         (None, _) => {}
     }
+    // The refusal must not depend on the time since the failure.
     cluster.run_for(rng.between(Duration::ZERO, Duration::from_secs(2)))?;
     if ask(cluster, asker, bounds)?.is_ok() {
         let why = format!("{asker} may stop, although {spare} other of {count} voters have failed");
@@ -76,7 +84,7 @@ pub(super) fn check(
     cluster.run_for(bounds.catch_up())
 }
 
-/// Returns the decision on one request.
+/// Returns the decision on one request of `voter`. The inner error is the reason for a refusal.
 fn ask(
     cluster: &mut Cluster,
     voter: NodeId,

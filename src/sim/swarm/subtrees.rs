@@ -1,10 +1,12 @@
-//! A workload on subtrees: one with a quota, which all workers fill, and others that are deleted
+//! A workload on subtrees: one with a quota, which all processes fill, and others that are deleted
 //! recursively while a session owns a znode in them.
 //!
 //! The usage that the cluster counts for the quota must equal the real one, and stay within the
 //! limits. A deleted subtree is created again with a persistent znode in place of the ephemeral
 //! one. That znode must outlive the session, which shows that the deletion has removed it from the
 //! session's znodes.
+//!
+//! `at` is the process that is being polled, and its `life` is the number of its starts.
 
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ pub(super) struct Subtrees {
     subtree: Option<Subtree>,
     /// The pending request that sets the quota.
     bounding: Option<Completion<Written>>,
-    /// Whether the quota is set. No worker fills the subtree before that.
+    /// Whether this process has set the quota. It does not fill the subtree before that.
     bounded: bool,
     /// The pending writes under the quota.
     filling: Vec<Completion<Written>>,
@@ -89,6 +91,7 @@ impl Subtrees {
                 self.subtree = Some(subtree);
                 return;
             }
+            // After an error the state of the subtree is unknown, so it is abandoned.
             Some(Err(_)) => return,
             Some(Ok(written)) => written,
         };
@@ -97,7 +100,7 @@ impl Subtrees {
             Step::Deleted => {
                 (Step::Remade, client.txn(planted(&subtree.path, CreateMode::Persistent)))
             }
-            // The znode no longer has an owner, whatever happens to the session.
+            // The child is persistent, so it must stay whatever happens to the session.
             Step::Remade => return records.lifetimes.push(stays(&subtree.path, written.zxid)),
         };
         self.subtree = Some(subtree);
@@ -124,7 +127,8 @@ fn tree_of(subtree: &Path) -> Path {
     format!("{subtree}/tree").parse().expect("valid")
 }
 
-/// Returns a lifetime which requires that the child of `subtree` never disappears.
+/// Returns the expectation, for the check of lifetimes, that the child of `subtree` never
+/// disappears after the transaction `made`.
 fn stays(subtree: &Path, made: Zxid) -> Lifetime {
     let path = tree_of(subtree);
     Lifetime {
@@ -180,7 +184,9 @@ pub(super) fn check(view: &View) -> Result<(), String> {
 pub(super) const QUOTA_ROOT: &str = "/pen";
 /// The quota on znodes, without the root of the subtree.
 const CHILDREN_MAX: u64 = 5;
+/// The quota on the data of the whole subtree.
 const BYTES_MAX: u64 = 40;
 /// Longer than any run.
 const FOR_EVER: Duration = Duration::from_secs(1 << 30);
+/// The limit on the pending writes under the quota, for each process.
 const IN_FLIGHT_MAX: usize = 2;

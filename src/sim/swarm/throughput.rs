@@ -38,11 +38,13 @@ pub(super) fn check(
         .plan(plan)
         .machines(machines)
         .clients(clients)
+        // The work of a turn takes virtual time.
         .costs(true)
         .round_trips(move |_, _| round_trip)
         .config(move |config| config.limits(limits.clone()));
     let mut cluster = builder.build().expect("these limits are valid");
-    // Each new connection would bring another refusal.
+    // The simulator must not break connections at random, because each new one would bring another
+    // refusal.
     cluster.break_ppm = 0;
     cluster.run_until(RECOVERY_MAX, |cluster| cluster.leader())?;
     let shared = Rc::new(Shared::default());
@@ -60,7 +62,8 @@ pub(super) fn check(
         let server = cluster.machine(own)?.process()?.outside.as_ref()?.server();
         server.filter(|_| shared.has_sent_burst.get())
     })?;
-    // The client repeats the burst on its next connection, so it must handle the refusal itself.
+    // The client's member restarts just after the burst. The client then repeats the burst on its
+    // next connection, and must handle the refusal itself.
     cluster.crash(server, None, Duration::from_millis(1));
     let result = cluster.run_until(2 * RECOVERY_MAX, |_| shared.outcome.take())?;
     result.map_err(|why| cluster.violation("throughput", why))
@@ -82,7 +85,8 @@ async fn load(client: &Client, shared: &Shared) -> Result<(), String> {
         sleep(client, (start + INTERVAL * round).saturating_sub(client.now())).await;
         take_results(&mut writes).map_err(|error| format!("a write has failed: {error}"))?;
         let since_burst = burst_at.map_or(Duration::ZERO, |at| client.now() - at);
-        // The burst itself is gone within a few round trips.
+        // The burst itself is gone within a few round trips, so a backlog that is still there after
+        // 500 ms shows that the client has slowed down.
         let is_behind = writes.len() > BACKLOG_USUAL;
         has_slowed |= is_behind && since_burst > Duration::from_millis(500);
         if has_slowed && !is_behind {
@@ -125,9 +129,11 @@ const WARM_UP_ROUNDS: u32 = 30;
 /// The number of writes in the burst.
 const BURST: usize = 512;
 const BURST_BYTES: usize = 200;
-/// Less than the burst and a link's least window, but more than the pace after a refusal needs.
+/// The member's limit on the pending bytes of a session. It is below the burst and below the
+/// smallest window of a link, so that the burst is refused. It is more than the client needs at its
+/// slower pace after a refusal.
 const PENDING_BYTES_MAX: usize = 32 << 10;
-/// The writes of 100 ms.
+/// The largest backlog of a client that keeps up: the writes of 100 ms.
 const BACKLOG_USUAL: usize = 10 * WRITES_PER_ROUND;
 /// The time in which the backlog must be gone. It is also the session's TTL, and the unit of the
 /// other waits.

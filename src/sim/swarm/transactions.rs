@@ -3,6 +3,9 @@
 //! Each is drawn as a `Transaction` of the checker's model, and then converted into a request on
 //! the znodes `/exchange-N`. At the end, `check::Transactions` searches for an order that explains
 //! all responses.
+//!
+//! In the model, a znode is its number `N`, and operations and guards are pairs with that number.
+//! `Told` is the result of a transaction, and `Seen` that of one operation.
 
 use bytes::Bytes;
 
@@ -21,7 +24,7 @@ use super::records::Records;
 /// The transactions in flight.
 #[derive(Debug, Default)]
 pub(super) struct TxnWorkload {
-    /// Each with its id in the history.
+    /// The pending transactions, each with its id in the checker's history.
     out: Vec<(usize, Completion<Written>)>,
 }
 
@@ -59,6 +62,8 @@ impl TxnWorkload {
                 return true;
             };
             records.answered += 1;
+            // A transaction ends with a result, or with `None` if its outcome is unknown. One that
+            // was not accepted has had no effect, and leaves the history.
             match &answer {
                 Ok(written) => records.transactions.end(*entry, done(&written.outcome)),
                 Err(error) if error.outcome_unknown() => records.transactions.end(*entry, None),
@@ -74,7 +79,8 @@ impl TxnWorkload {
     }
 }
 
-/// Generates a transaction, usually over two znodes, and often with the correct versions.
+/// Generates a transaction, usually over two znodes. Versions are guessed below 4, and are often
+/// right because deletions keep them low.
 fn draw(records: &mut Records, rng: &mut Rng) -> Transaction {
     let one = rng.below(NODES) as usize;
     let other = rng.below(NODES) as usize;
@@ -186,6 +192,6 @@ fn refused(error: &Error) -> Option<Told> {
 
 /// The number of znodes. It is small, so that transactions conflict.
 const NODES: u64 = 4;
-/// The limit for each worker. Overlapping transactions multiply the orders that the checker must
+/// The limit for each process. Overlapping transactions multiply the orders that the checker must
 /// try.
 const IN_FLIGHT_MAX: usize = 2;

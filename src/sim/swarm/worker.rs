@@ -11,6 +11,10 @@
 //! This file itself checks that local reads never go back (`local reads`), that an event precedes
 //! the response to its write (`events first`), and that a view is no older than a delivered event
 //! (`views`).
+//!
+//! `at` is the process that is being polled, and its `life` is the number of its starts.
+//! `rng.chance` takes parts per million. In runs with `Records::marks`, the watch requests progress
+//! notifications and has little credit. `Records::over` is set when the run is ending.
 
 mod session;
 
@@ -65,10 +69,10 @@ pub(super) struct Worker {
     /// The time of the next request, on the member's clock.
     next_at: Duration,
     session: SessionState,
-    /// The last request of a session before it was closed.
+    /// The last request of a session before it was closed, and that session.
     last_request: Option<(Completion<Written>, Session)>,
-    /// The number of sessions that it has opened or attached, which makes the names of their queues
-    /// unique.
+    /// The number of sessions that the worker has opened or attached, which makes the names of
+    /// their queues unique.
     sessions: u64,
     /// Pending writes, each with its id in the history, and its register.
     writes: Vec<(usize, u64, Completion<Written>)>,
@@ -78,13 +82,17 @@ pub(super) struct Worker {
     local: Vec<Completion<Answer>>,
     /// The highest zxid that a local read has reflected.
     local_zxid: Zxid,
+    /// The numbered writes of the current session.
     queue: Option<Queue>,
     contenders: Vec<(Resource, Rc<RefCell<Contender>>)>,
     watch: Watching,
     txn_workload: TxnWorkload,
     acl_reader: AclReader,
+    /// The reads of a client that moves between members, and must never see an older state.
     moving_client: MovingClient,
+    /// Sessions that are opened and then never renewed.
     abandoned: AbandonedSessions,
+    /// Leases and expiring znodes.
     expiry: ExpiryWorkload,
     subtrees: Subtrees,
     scans: ScanWorkload,
@@ -100,7 +108,8 @@ enum Watching {
     Not,
     /// The pending registration, and the zxid after which the watch resumes, if it does.
     Arming(Box<Completion<Watcher>>, Option<Zxid>),
-    /// An active watch, and the transaction up to which it must catch up.
+    /// An active watch, and the member's zxid at its registration. Up to that zxid, the watch
+    /// replays the history.
     On(Box<Watcher>, Zxid),
 }
 
@@ -156,6 +165,7 @@ impl Worker {
                 false
             }
         });
+        // After a failure, the next call makes all creations again.
         if failed {
             self.setup.clear();
         } else if self.setup.is_empty() {
@@ -210,11 +220,13 @@ impl Worker {
                         if self.views.len() < IN_FLIGHT_MAX && at.rng.chance(50_000) {
                             self.views.push((changes.zxid, at.client.view()));
                         }
-                        // This is ordered after any credit that was just returned.
+                        // This request reaches the member after any credit that was just returned.
                         if records.marks && at.rng.chance(200_000) {
                             watcher.ask_progress();
                         }
                     }
+                    // The watch has ended, as when its position has left the history. The next one
+                    // starts from the present.
                     Poll::Ready(_) => {
                         records.resume.remove(&self.node);
                         break Watching::Not;
@@ -234,7 +246,7 @@ impl Worker {
         records.watches.acknowledged(zxid);
         records.client_position.last_write = records.client_position.last_write.max(zxid);
         let caught_up = match &self.watch {
-            // A watch without credit delivers later.
+            // A watch with little credit may run out of it, and then delivers after the response.
             _ if records.marks => false,
             // A watch that still replays the history may lag behind the responses.
             Watching::On(_, current) => {
@@ -367,6 +379,7 @@ impl Worker {
             78..100 if self.writes.len() < IN_FLIGHT_MAX => {
                 records.next_value += 1;
                 let value = records.next_value;
+                // A version below 4 is often right, because deletions keep the versions low.
                 let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
                 let operation = match at.rng.below(100) {
                     0..15 => Operation::Create { value },
@@ -458,6 +471,7 @@ impl Worker {
             let mut contender = contender.borrow_mut();
             // At the end of the run, a contender gets no session, and so makes no new attempt.
             let done = contender.poll(session.filter(|_| !over), at);
+            // The holders are compared only after a step in which they can have changed.
             if contender.may_hold() {
                 self.records.borrow_mut().contested = true;
             }
@@ -488,12 +502,15 @@ fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
     }
 }
 
+/// The lock and the election for which all workers contend. Their holders make fenced writes to
+/// `written`.
 const RESOURCES: [Resource; 2] = [
     Resource { path: "/lock", written: "/by-holder", election: false },
     Resource { path: "/election", written: "/by-leader", election: true },
 ];
 /// The number of registers. It is small, so that the workers conflict.
 pub(super) const REGISTERS: u64 = 5;
+/// The limit on a worker's pending requests of each kind.
 const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
 pub(super) const CREDIT: u32 = 8;

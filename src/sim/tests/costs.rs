@@ -3,6 +3,8 @@
 //! The simulator can charge a member virtual time for the units of work that `cost` counts. A slow
 //! algorithm then shows as a slow response. An *offender* is a client that overloads the cluster in
 //! one particular way.
+//!
+//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use std::time::Duration;
 
@@ -15,13 +17,15 @@ use crate::{
     sim::Cluster,
 };
 
+/// Runs the cluster until `call` has succeeded, and returns its result.
 fn wait<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
     // This wakes the hosts, so that the call does not wait for their next tick.
     cluster.run_script_for(Duration::from_micros(1)).unwrap();
     cluster.run_until(Duration::from_secs(30), |_| call.try_take()).unwrap().unwrap()
 }
 
-/// Deletes a subtree under `watches` of the leader. Returns the time until the response.
+/// Deletes a subtree of 10,000 znodes, on which the leader has this many `watches`. Returns the
+/// time until the response. Work takes virtual time only if `has_costs`.
 fn watched_deletion(has_costs: bool, watches: u32) -> Duration {
     let mut cluster = Cluster::builder().costs(has_costs).build().unwrap();
     let leader = cluster.run_until(Duration::from_secs(30), |cluster| cluster.leader()).unwrap();
@@ -58,7 +62,8 @@ fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
 #[test]
 #[ignore = "slow"]
 fn no_offender_hurts_another_client() {
-    // The short length has the offenses that take the least time to simulate.
+    // The seeds take the 14 kinds of overload in turn, so the full length has each twice. Seed 1
+    // takes little time to simulate.
     let seeds = testkit::length::pick(vec![1], (0..28).collect());
     seeds.into_iter().for_each(|seed| crate::sim::swarm::run_offender(seed).unwrap());
 }

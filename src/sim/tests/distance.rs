@@ -4,6 +4,10 @@
 //! the time that the bytes need at the link's bandwidth. A *term* here is Raft's, so an unchanged
 //! term shows that there was no election. `set_load` takes writes per second. `kill` ends a
 //! process, which its peers notice at once. A `crash` with a loss of power is silent.
+//!
+//! `crash(node, power, down)` restarts the process after `down`, and loses power if `power` is set.
+//! `write` takes a member and a size in bytes. The content of values is irrelevant. `length::pick`
+//! returns its first argument by default, and its second in a run at full length.
 
 use std::time::Duration;
 
@@ -82,7 +86,10 @@ fn a_read_takes_two_round_trips_while_earlier_ones_are_in_flight() {
         let (mut cluster, _, follower) = ready(apart(round_trip));
         let client = cluster.client(follower).expect("it runs");
         let read = || client.get(&path("/"), Consistency::Linearizable);
+        // The result must hold for each of several reads in a row.
         for _ in 0..5 {
+            // This read is still in flight when the measured one begins, which must not wait for
+            // its read round.
             let _earlier = read();
             cluster.run_for(70 * MILLISECOND).expect("nothing breaks");
             let took = time(&mut cluster, read());
@@ -99,6 +106,7 @@ fn a_write_under_load_takes_one_round_trip_on_the_leader_and_two_on_a_follower()
     cluster.set_load(600);
     cluster.run_for(SECOND).expect("nothing breaks");
     for _ in 0..3 {
+        // Each bound has a margin of a tenth of a round trip.
         assert!(write(&mut cluster, leader, 1) <= round_trip * 11 / 10);
         assert!(write(&mut cluster, follower, 1) <= round_trip * 21 / 10);
     }
@@ -109,6 +117,7 @@ fn a_write_under_load_takes_one_round_trip_on_the_leader_and_two_on_a_follower()
 fn a_killed_leader_costs_one_term_and_seven_round_trips() {
     for seed in 0..seed_count() {
         let round_trip = [100, 250, 300][seed as usize % 3] * MILLISECOND;
+        // The seeds alternate between three and five members.
         let builder = apart(round_trip).seed(seed).nodes(3 + seed % 2 * 2);
         let (mut cluster, leader, follower) = ready(builder);
         let before = term(&cluster, follower);
@@ -141,7 +150,8 @@ fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
         let mut others = cluster.nodes();
         others.retain(|node| *node != leader);
         others.sort_unstable();
-        // The voter with the lowest id can still send, but receives nothing from the survivors.
+        // The voter with the lowest id campaigns first, and the others give way to it. It can still
+        // send, but receives nothing from the survivors.
         for &other in &others[1..] {
             cluster.cut_one_way(other, others[0]);
         }
@@ -156,6 +166,8 @@ fn a_voter_that_cannot_receive_does_not_keep_the_others_from_campaigning() {
 fn a_distant_learner_under_load_is_synced_and_promoted() {
     let (mut cluster, leader, follower) = ready(apart(300 * MILLISECOND));
     let client = cluster.client(leader).expect("it runs");
+    // This makes the follower a learner. It must count as synced although entries are always in
+    // flight to it.
     time(&mut cluster, client.demote(follower));
     cluster.set_load(1_200);
     for _ in 0..10 {
@@ -217,6 +229,7 @@ fn a_snapshot_uses_half_of_a_long_link_and_its_receiver_is_not_ready() {
     };
     let applied = cluster.run_until(LONG, is_ready).expect("it catches up");
     assert!(applied >= commit, "ready at {applied} of {commit}");
+    // This is the size in megabits, divided by the bandwidth in Mbit/s.
     let at_full_speed = SECOND * megabytes as u32 * 8 / (bits_per_second / 1_000_000) as u32;
     let took = cluster.now() - began;
     assert!(took <= 2 * at_full_speed, "{took:?} instead of {at_full_speed:?}");
@@ -240,12 +253,13 @@ fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
         writes.iter().all(Completion::is_done).then_some(())
     };
     cluster.run_until(LONG, is_done).expect("the burst ends");
-    // Otherwise the burst would be too short to exceed the bound.
+    // A member that lags by more than ten election timeouts (5 s) is not ready. The burst must
+    // outlast that bound.
     assert!(cluster.now() - began > 5 * SECOND);
     cluster.run_until(2 * SECOND, |cluster| are_all_ready(cluster).then_some(())).expect("ready");
 }
 
-/// The burst is 12 s of the link's time.
+/// The burst of 150 writes of 50 kB takes 12 s on a link, which is longer than the TTL.
 #[test]
 #[ignore = "slow"]
 fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
@@ -338,9 +352,12 @@ fn large_writes_fill_a_long_link() {
 #[ignore = "slow"]
 fn a_short_loss_does_not_slow_down_split_frames_for_long() {
     let round_trip = 200 * MILLISECOND;
+    // Each write of 20 kB is split into frames of 1,200 bytes.
     let builder = apart(round_trip).config(|config| config.frame_bytes_max(1_200));
     let (mut cluster, leader, follower) = ready(builder.bandwidth(10_000_000));
     let client = cluster.client(follower).expect("it runs");
+    // A step takes 50 ms. After one second, the link drops all frames for 120 ms, and it then has
+    // 7 s to recover.
     for step in 0..160 {
         let _load = client.set(&path("/"), vec![step; 20_000], None);
         cluster.run_for(5 * MILLISECOND).expect("nothing breaks");
@@ -376,6 +393,7 @@ fn learners_that_join_do_not_depose_a_leader_with_a_slow_disk() {
 #[test]
 #[ignore = "slow"]
 fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
+    // The leader keeps only 1 KiB of its log for peers that lag.
     let limits = Limits { log_tail_bytes_max: 1 << 10, ..Limits::default() };
     let builder = apart(10 * MILLISECOND).config(move |config| config.limits(limits.clone()));
     let (mut cluster, leader, follower) = ready(builder);
@@ -385,7 +403,8 @@ fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
     let before = session.state();
     let LeaseState::Held { until } = before else { panic!("{before:?}") };
     // A keep-alive is due a third of the TTL after the last. The follower's link from the leader is
-    // cut just before that, until the leader has dropped the entry from its log.
+    // cut just before that, until the writes have pushed the keep-alive out of the leader's short
+    // log. The follower then learns of it only from a snapshot.
     let next_keep_alive = until - LONG * 2 / 3;
     cluster.run_for(next_keep_alive - client.now() - 200 * MILLISECOND).expect("nothing breaks");
     cluster.cut_one_way(leader, follower);
@@ -427,6 +446,8 @@ fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
     cluster.run_until(20 * SECOND, is_ready).expect("it takes about twice the link's time");
 }
 
+/// The limits are raised while the follower is down. Its first requests arrive before it has caught
+/// up, so they must wait instead of being judged by the old limits.
 #[test]
 #[ignore = "slow"]
 fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
@@ -434,6 +455,7 @@ fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
     cluster.crash(follower, None, 2 * SECOND);
     let mut limits = Limits::default();
     limits.payload_bytes_max *= 2;
+    // The window of replies must hold two values of the largest size.
     limits.window_bytes_max *= 2;
     let put = |bytes: usize| Op::Put { path: path("/large"), data: vec![7; bytes].into() };
     let max = limits.payload_bytes_max;
@@ -455,11 +477,15 @@ fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
     for seed in 0..seed_count() {
         let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND).seed(seed);
         let faults = Faults::none().every(FaultKind::Wipe, 200 * MILLISECOND);
+        // The wipes begin after 2 s, while these slow founders are still bootstrapping. Only the
+        // simulator's built-in checks judge the run.
         let mut cluster = builder.faults(faults).grace(2 * SECOND).build().expect("valid");
         cluster.run_for(15 * SECOND).expect("no check fails");
     }
 }
 
+/// The cluster keeps up to 4 MiB of unacknowledged replies for a session, its *window*. A client
+/// that fills it must acknowledge early, instead of with its next regular keep-alive in up to 20 s.
 #[test]
 #[ignore = "slow"]
 fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
@@ -489,6 +515,8 @@ fn the_replies_to_writes_that_have_timed_out_do_not_block_their_session_for_long
     finish(&mut cluster, client.txn(put.into()));
     let session = finish(&mut cluster, client.open_session(30 * SECOND));
     let get = || session.txn(Op::Get { path: path("/large") }.into());
+    // The cluster keeps only 4 MiB of unacknowledged replies for a session. Each of these has 1 MB,
+    // so the last ones time out while they wait for room.
     let mut burst: Vec<_> = (0..300).map(|_| get()).collect();
     cluster.run_for(40 * SECOND).expect("nothing breaks");
     assert!(burst[299].try_take().expect("it has ended").is_err());
@@ -510,6 +538,7 @@ fn a_lasting_overload_still_completes_writes_and_opens_sessions() {
     cluster.run_for(10 * SECOND).expect("nothing breaks");
     let has_succeeded = |write: &mut Completion<_>| write.try_take().expect("it has ended").is_ok();
     let successes = writes[200..].iter_mut().map(has_succeeded).filter(|is_ok| *is_ok).count();
+    // The bandwidth allows for 50 of the last 100 writes.
     assert!(successes >= 30, "{successes} of the last 100");
     assert!(write(&mut cluster, follower, 1) <= 250 * MILLISECOND);
 }
@@ -523,6 +552,7 @@ fn a_lost_large_write_delays_the_next_one_only_briefly() {
     let lost = client.set(&path("/"), vec![7; 200_000], None);
     cluster.run_for(20 * MILLISECOND).expect("nothing breaks");
     cluster.mend(follower, leader);
+    // The follower waits 250 ms for an answer to the lost write before it sends another.
     assert!(write(&mut cluster, follower, 1) <= 350 * MILLISECOND);
     assert!(time(&mut cluster, lost) <= SECOND);
 }
@@ -562,7 +592,8 @@ fn a_follower_that_restarts_does_not_block_a_leader_with_a_slow_disk() {
 fn restarts_of_a_follower_under_load_do_not_depose_a_leader_with_a_slow_disk() {
     let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND);
     let mut cluster = builder.build().expect("a valid configuration");
-    // With the small segments of the simulator, every commit would start one, and count as slow.
+    // With the small log segments of the simulator, every commit would start a segment, and count
+    // as slow. The restart applies the default size.
     for at in 0..3 {
         cluster.machines[at].segment_bytes = WalOptions::default().segment_bytes;
         cluster.crash(cluster.machines[at].id, None, TICK);
@@ -574,6 +605,7 @@ fn restarts_of_a_follower_under_load_do_not_depose_a_leader_with_a_slow_disk() {
     let client = cluster.client(leader).expect("it runs");
     let value = Bytes::from(vec![7; 1_000_000]);
     for step in 0..120 {
+        // A step takes 100 ms, so the follower restarts every 4 s.
         if step % 40 == 20 {
             cluster.crash(follower, None, TICK);
         }

@@ -2,6 +2,10 @@
 //!
 //! The peers of a dead process notice at once that its connections are closed. A machine that loses
 //! power, or is partitioned, is silent, so they must wait for an election timeout.
+//!
+//! `kill` ends a process for good. `crash(node, power, down)` restarts it after `down`, and its
+//! machine loses power if `power` is set. `outside(true)` makes the clients remote. `length::pick`
+//! returns its first argument by default, and its second in a run at full length.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -18,6 +22,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
+/// The limit of a wait that should end much earlier, and the downtime of a member that stays away.
 const LONG: Duration = Duration::from_secs(60);
 
 /// Returns a cluster that has elected a leader, that leader, and a follower.
@@ -54,6 +59,8 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
         let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
         cluster.crash(leader, Some(Keep::Everything), LONG);
         let pause = write_time(&mut cluster, follower);
+        // The election timeout of 500 ms counts from the last heartbeat, which came before the
+        // crash.
         assert!(pause > 300 * MILLISECOND, "seed {seed}: {pause:?}");
     }
 }
@@ -69,6 +76,7 @@ fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
         let term = |it: &Cluster| it.status(candidate).expect("it runs").term;
         let (term_before, sync) = (term(&cluster), sync_ms * MILLISECOND);
         for member in cluster.machines.iter().filter(|it| is_candidate_slow || it.id != candidate) {
+            // The second argument is the delay of each sync.
             member.disk.slow_down(Duration::ZERO, sync);
         }
         cluster.kill(leader);
@@ -83,7 +91,8 @@ fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
 fn assert_sessions_held(seed: u64, ttl: Duration, fault: impl Fn(&mut Cluster, NodeId)) {
     let (mut cluster, leader, _) = elected(Cluster::builder().seed(seed));
     let mut sessions = Vec::new();
-    // The keep-alives of these sessions are spread over their interval.
+    // A keep-alive is sent every third of the TTL. Eight sessions that are opened a 24th of the TTL
+    // apart spread theirs evenly over that interval.
     for node in cluster.nodes().into_iter().filter(|it| *it != leader).cycle().take(8) {
         let opening = cluster.client(node).expect("it runs").open_session(ttl);
         sessions.push(finish(&mut cluster, opening));
@@ -157,7 +166,8 @@ fn a_remote_client_keeps_its_lease_and_writes_within_seconds_of_any_failure() {
             let victim = others.remove(victim);
             fault(&mut cluster, victim);
             cluster.run_for(10 * SECOND).expect("nothing breaks");
-            // Only the writes after the fault count.
+            // Reset the counts. A client that still writes after this has had no failed or late
+            // write since the fault.
             writes.take();
             cluster.run_for(SECOND).expect("nothing breaks");
             let still_writes = |node| writes.borrow().contains_key(node);

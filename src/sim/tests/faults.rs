@@ -3,6 +3,11 @@
 //! Most use scripted faults, which begin at fixed times after the *grace period*, the first 5 s of
 //! a run. The *victims* are the minority of the members that destructive faults may affect.
 //! `Cluster::faults` lists the faults that have occurred.
+//!
+//! `Writer` is an application that writes continuously, `answer` runs the cluster until a call has
+//! its result, and `LONG` is 30 s. `crash(node, None, time)` ends a process without a loss of
+//! power, and restarts it after `time`. `length::pick` returns its first argument by default, and
+//! its second in a run at full length.
 
 use std::path::Path as FilePath;
 
@@ -25,14 +30,15 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a fault that begins `at` seconds after the grace period, and lasts `lasts` seconds.
-/// `number` tells it from the other faults of its kind.
+/// `number` tells it from the other faults of its kind. `draw` seeds its random choices.
 fn event(kind: FaultKind, number: u32, at: u32, lasts: u32) -> FaultEvent {
     let id = FaultId { kind, number };
     FaultEvent { id, at: at * SECOND, lasts: lasts * SECOND, draw: 1 }
 }
 
-/// Returns a cluster that has run to the end of the grace period.
+/// Returns a cluster of `nodes` members that has run until just before the end of the grace period.
 fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
+    // A drift has a fixed strength, so that `lasts` can detect it.
     let strengths = Strengths { drift_ppm: 1_000..=1_000, ..Strengths::default() };
     let faults = Faults::scripted(script).strengths(strengths);
     let cluster = Cluster::builder().nodes(nodes).faults(faults).grace(5 * SECOND).build();
@@ -47,7 +53,7 @@ fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
 fn each_kind_occurs_when_it_is_requested() {
     let stride = length::pick(7, 1);
     for kind in FaultKind::ALL.into_iter().step_by(stride) {
-        // A ring of three is complete.
+        // In a ring, each member reaches only its neighbors. With three members, that cuts no link.
         let nodes = if kind == FaultKind::MajorityRing { 5 } else { 3 };
         let faults = Faults::none().every(kind, 3 * SECOND);
         let builder = Cluster::builder().seed(1).nodes(nodes).faults(faults);
@@ -69,6 +75,7 @@ fn a_write_fault_is_not_counted_before_a_write() {
         cluster.run_for(SECOND).expect("nothing breaks");
         let happened: Vec<String> = cluster.faults().iter().map(|it| it.id.to_string()).collect();
         assert_eq!(happened, [format!("{kind}:0")]);
+        // The fault was scheduled for 5 s, and the write came a second later.
         assert!(cluster.faults()[0].at >= 6 * SECOND, "when it was written");
     }
 }
@@ -88,7 +95,8 @@ fn the_clock_of_a_machine_that_does_not_run_is_left_alone() {
     }
 }
 
-/// Otherwise the replicated clock would run fast, and a lease could expire before its deadline.
+/// When a monotonic clock jumps, the simulator also pauses the process. Otherwise the replicated
+/// clock would run fast, and a lease could expire before its deadline.
 #[test]
 fn the_part_of_a_clock_jump_that_a_leader_counts_really_passes() {
     let mut cluster = cluster(1, vec![event(FaultKind::ClockJump, 0, 1, 1)]);
@@ -133,7 +141,8 @@ fn of_two_faults_of_a_kind_the_first_to_end_does_not_end_the_other() {
         FaultKind::Pause,
     ];
     for kind in kinds {
-        // Nested faults, and overlapping ones.
+        // Each fault is its start and its duration, in seconds. The first pair is nested, and the
+        // second overlaps.
         for [first, second] in [[(0, 20), (5, 5)], [(0, 10), (5, 15)]] {
             let events = [event(kind, 0, first.0, first.1), event(kind, 1, second.0, second.1)];
             let mut cluster = cluster(1, events.into());
@@ -151,7 +160,8 @@ fn a_power_loss_lasts_for_its_stated_duration() {
     for lasts in [1, 20] {
         let mut cluster = cluster(1, vec![event(FaultKind::PowerLoss, 0, 0, lasts)]);
         let (node, mut writes) = (cluster.nodes()[0], Vec::new());
-        // The power fails at a write, so this keeps writing for half a second.
+        // The power fails at a write, so this keeps writing for half a second. The closure never
+        // yields a result, so the run ends with the timeout that is named `progress`.
         let dark = |cluster: &mut Cluster| {
             let client = cluster.client(node)?;
             writes.push(client.create(&path("/a"), "", CreateMode::Persistent));
@@ -161,6 +171,7 @@ fn a_power_loss_lasts_for_its_stated_duration() {
         assert_eq!(stuck.check, "progress");
         let at = cluster.faults()[0].at;
         let outage = lasts * SECOND;
+        // The member must be down 10 ms before the end of the outage, and up 10 ms after it.
         cluster.run_for(at + outage - cluster.now() - SECOND / 100).expect("nothing breaks");
         assert!(!cluster.is_up(node), "{lasts} s");
         cluster.run_for(SECOND / 50).expect("nothing breaks");
@@ -168,8 +179,9 @@ fn a_power_loss_lasts_for_its_stated_duration() {
     }
 }
 
-/// The end of the fault must reach the underlying disk, so that later synced writes survive a power
-/// loss.
+/// A lying disk reports syncs without performing them, and loses power when the fault ends. That
+/// end must reach the disk even while its member is down, so that later synced writes survive a
+/// power loss.
 #[test]
 fn a_disk_that_lied_keeps_data_synced_after_the_fault() {
     for heals in [true, false] {
@@ -220,7 +232,8 @@ fn a_boot_that_not_all_peers_know_is_not_rolled_back() {
     cluster.cut(cut_off, victim);
     cluster.cut(cut_off, others[1]);
     cluster.run_for(15 * SECOND).expect("nothing breaks");
-    // The first fault only takes the image. Without it, the third would do nothing.
+    // The first fault only copies the disk, which is listed but not counted as a rollback. The
+    // second is skipped, because of the partition. The third restores the copy below.
     assert_eq!((cluster.faults().len(), cluster.fault_counts().len()), (1, 0));
     cluster.mend(cut_off, victim);
     cluster.mend(cut_off, others[1]);
@@ -230,8 +243,8 @@ fn a_boot_that_not_all_peers_know_is_not_rolled_back() {
 }
 
 /// A corrupt member can deliver wrong events before states are compared, for example if a flipped
-/// clock bit shifts a session's expiry. That cannot be undone, so the fault must corrupt only a
-/// time that affects nothing before the comparison.
+/// bit of the replicated clock shifts a session's expiry. That cannot be undone, so the fault
+/// `MemoryRot` must corrupt only a time that affects nothing before the comparison.
 #[test]
 fn corrupt_memory_is_detected_before_it_affects_clients() {
     let mut cluster = cluster(3, vec![event(FaultKind::MemoryRot, 0, 10, 1)]);
@@ -244,6 +257,8 @@ fn corrupt_memory_is_detected_before_it_affects_clients() {
     for _ in 0..100 {
         cluster.run_for(SECOND / 100).expect("nothing breaks");
         let applied = |node: &NodeId| cluster.status(*node).map(|it| it.applied);
+        // At the same applied index, the digests must differ at some point, while all members still
+        // show the same leases.
         if nodes.iter().all(|node| applied(node) == applied(&victim)) {
             bad |= !cluster.agree(&nodes);
             let leases = |node: &NodeId| cluster.view(*node).expect("it runs").leases(None);
@@ -255,9 +270,8 @@ fn corrupt_memory_is_detected_before_it_affects_clients() {
     assert!(bad, "the state is another one");
 }
 
-/// A leader with corrupt memory sends its state to a lagging member before states are compared.
-/// Then two of five members die, and the two correct ones are not a majority. The members must
-/// report that an operator is needed.
+/// One of three members has corrupt memory, and one of the two correct ones dies. The remaining two
+/// disagree, and neither state has a majority, so they must report that an operator is needed.
 #[test]
 #[ignore = "slow"]
 fn corruption_and_deaths_that_leave_no_majority_need_an_operator() {
@@ -293,6 +307,7 @@ fn a_lock_holder_that_is_paused_for_long_loses_the_lock() {
     cluster.pause(nodes[0], 10 * SECOND);
     cluster.pause(nodes[0], SECOND);
     let second = lock(&mut cluster, nodes[1]);
+    // The lock moves when the session of 2 s has expired, well before the pause of 10 s ends.
     assert!((SECOND..8 * SECOND).contains(&(cluster.now() - began)), "{:?}", cluster.now());
     assert!(matches!(second.state(), State::Held { .. }) && second.token() > first.token());
     assert!(!matches!(first.state(), State::Held { .. }));

@@ -2,6 +2,9 @@
 //!
 //! A member can keep only a short tail of its log in memory, and must then read older entries from
 //! its disk, for a lagging peer or for its own restart.
+//!
+//! `crash(node, Some(Keep::Nothing), time)` is a loss of power for `time`, which discards all
+//! unsynced data.
 
 use std::time::Duration;
 
@@ -21,6 +24,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
     let retention = Retention { tail_bytes: 2 << 10, snapshot_bytes, snapshot_gap: SECOND };
     let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed % 2 == 0);
+    // A snapshot includes the history of changes, so this keeps that short.
     let limits = Limits { history_count_max: 10, ..Limits::default() };
     let builder = builder.config(move |config| config.limits(limits.clone()).retention(retention));
     let mut cluster = builder.build().expect("a valid configuration");
@@ -49,6 +53,8 @@ fn await_agreement(cluster: &mut Cluster, nodes: &[NodeId]) {
 #[ignore = "slow"]
 fn a_member_that_lags_while_the_leader_dies_needs_no_snapshot() {
     for seed in 0..4 {
+        // No member takes a snapshot by itself, so a changed snapshot on the lagging member would
+        // have come from a peer.
         let mut cluster = cluster(seed, usize::MAX);
         let leader = cluster.leader().expect("elected");
         let mut others = cluster.nodes();
@@ -68,6 +74,8 @@ fn a_member_that_lags_while_the_leader_dies_needs_no_snapshot() {
 #[test]
 #[ignore = "slow"]
 fn members_that_replay_a_long_log_in_pieces_agree() {
+    // The first case replays the whole log. The second takes snapshots, because each round writes
+    // 160 kB.
     for (seed, snapshot_bytes) in [(0, usize::MAX), (1, 200 << 10)] {
         let mut cluster = cluster(seed, snapshot_bytes);
         let learner = cluster.join();

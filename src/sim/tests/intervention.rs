@@ -3,6 +3,9 @@
 //! A voter that has cut a torn write off the end of its log may have lost an entry that it had
 //! acknowledged. If too many voters are in that state, they wait until an operator restarts them
 //! with `accept_cut_tail`. After `Cluster::heal`, the simulator does that.
+//!
+//! `Cluster::by_hand` lists the test's own faults and the simulated operator's restarts.
+//! `crash(node, None, time)` ends a process without a loss of power, and restarts it after `time`.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Keeps the members writing, because a `FailedWrite` fault takes effect only at a write.
 async fn write_continually(client: Client) {
     let service = Service::new(client);
     while service.sleep(SECOND / 10).await.is_ok() {
@@ -56,6 +60,7 @@ fn only_the_permanent_loss_of_a_quorum_needs_an_operator() {
     let mut cluster = Cluster::builder().build().expect("a valid configuration");
     cluster.run_for(3 * SECOND).expect("nothing breaks");
     let nodes = cluster.nodes();
+    // Two of three members are down, but one of them will return.
     cluster.kill(nodes[0]);
     cluster.crash(nodes[1], None, 60 * SECOND);
     cluster.run_for(3 * SECOND).expect("nothing breaks");
@@ -64,5 +69,6 @@ fn only_the_permanent_loss_of_a_quorum_needs_an_operator() {
     cluster.heal();
     cluster.run_for(3 * SECOND).expect("nothing breaks");
     assert!(cluster.needs_operator());
+    // No restart can bring back a dead quorum, so the simulated operator has tried none.
     assert!(cluster.by_hand().iter().all(|deed| deed.kind != DeedKind::AcceptCutTail));
 }

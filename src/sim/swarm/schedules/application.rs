@@ -1,7 +1,9 @@
 //! The application of every instance: both schedules, and the commands of an operator.
 //!
 //! It checks nothing itself. It reports each start, return and loss through `Shared`, and the
-//! `Ledger` of that schedule judges them.
+//! `Ledger` of that schedule judges them. `Kind` tells the at-least-once schedule from the
+//! at-most-once one. A *loss* is a due time with any outcome but `Done`. `rng.chance` takes parts
+//! per million.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -98,6 +100,7 @@ impl Instance {
         loop {
             match self.call(kind).await.expect_err("a schedule ends only with an error") {
                 Error::ServiceClosed => return,
+                // Without a failure policy, a planned error of the job ends the call.
                 Error::JobFailed { .. } if !self.scenario.has_policy => {}
                 // The member has stopped, or is being replaced.
                 Error::Closed { .. } => {}
@@ -124,6 +127,8 @@ impl Instance {
                     shared.report(kind, Report::GivenUp(unix_ms(due)));
                 }
             });
+            // Two attempts and short delays let a time be given up within seconds. The timeout is
+            // shorter than the longest runs of `work`.
             let policy = policy.run_attempts(2).run_timeout(2 * SECOND).delays(SECOND / 2, SECOND);
             service = service.with_failure_policy(policy);
         }
@@ -146,6 +151,7 @@ impl Instance {
         if self.service.sleep(time).await.is_err() {
             return term.fail("the member has stopped");
         }
+        // One run in eight fails, and three in eight look at their notice.
         match ending {
             0 => term.fail("a planned error"),
             // The job heeds its notice. It returns unfinished, so its time must not count as done.
@@ -170,6 +176,7 @@ impl Instance {
                     }
                 }
                 Command::Drain(node, time) => {
+                    // The instance is drained for as long as this znode exists.
                     let marker = drain_marker(&node.to_string()).expect("it is a valid name");
                     drop(self.service.put_with_ttl(marker, "", time).await);
                 }
@@ -214,5 +221,7 @@ pub(super) fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
+/// The TTL of the services, and thus about the time after which a crashed leader is replaced.
 const TTL: Duration = Duration::from_secs(3);
+/// The interval at which an instance looks for commands, and repeats a call that has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

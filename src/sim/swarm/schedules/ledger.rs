@@ -7,6 +7,9 @@
 //! has passed, and the znode with the outcomes. The ledger sees each version of it, and the reports
 //! of the jobs. Each time that the record passes must get one outcome, which matches what the job
 //! has done and never changes. A *loss* is any outcome but `Done`, and must reach `on_loss`.
+//!
+//! An at-least-once schedule passes a time after its run, and an at-most-once schedule before it.
+//! The record is *set back* when `last` decreases, which makes the later times due again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,8 +34,8 @@ pub(super) struct Ledger {
     has_been_paused: bool,
     /// The times whose job has ever started.
     started: BTreeSet<u64>,
-    /// Those of them that the record must know of. It may forget a start when a wrong clock sets it
-    /// back.
+    /// The started times that the record must know of. It may forget a start when a wrong clock
+    /// sets it back.
     known_starts: BTreeSet<u64>,
     /// The times whose job has returned without an error.
     returned: BTreeSet<u64>,
@@ -120,8 +123,9 @@ impl Ledger {
     pub(super) fn restore(&mut self, position: Position) {
         self.position = position;
         if self.scenario.has_clock_jumps {
-            // A restored schedule distrusts only the times up to the present. It cannot know of a
-            // later one that a wrong clock has run.
+            // A restored schedule assumes that the times up to the present may have run. It cannot
+            // know of a later one that a wrong clock has run, so only the starts of requested runs
+            // still count.
             self.started.retain(|due| due % INTERVAL_MS != 0);
             self.known_starts.clear();
         }
@@ -148,7 +152,7 @@ impl Ledger {
     }
 
     /// Checks that a time does not start after its outcome, or twice if it must run at most once. A
-    /// requested run must, in both kinds of schedule.
+    /// requested run must run at most once in both kinds of schedule.
     fn note_start(&mut self, due: u64) -> Result<(), String> {
         let Position { outcomes, requests, .. } = &self.position;
         if let Some(outcome) = outcomes.get(&due).or(requests.get(&due).and_then(Option::as_ref)) {
@@ -165,6 +169,7 @@ impl Ledger {
     /// Checks that each newly passed time has one true outcome, and that no earlier outcome has
     /// changed.
     fn check_record(&mut self, last: u64, entries: &[ScheduleEntry]) -> Result<(), String> {
+        // The first version of the record has passed no time.
         let previous = self.position.last.replace(last).unwrap_or(last);
         if last < previous {
             self.set_back(last)?;
@@ -191,6 +196,8 @@ impl Ledger {
                 None => return Err(format!("{due} is passed without an outcome")),
             }
         }
+        // Each stored outcome must equal the one that is known. Only that of a requested run can be
+        // new here, because the record does not pass such a time.
         for (due, outcome) in stored {
             let known = if due % INTERVAL_MS == 0 {
                 self.position.outcomes.get(&due).copied()
@@ -232,14 +239,19 @@ impl Ledger {
         let Scenario { has_policy, max_delay, has_clock_jumps, has_restores, .. } = self.scenario;
         let has_started = self.known_starts.contains(&due);
         let runs_once = self.kind == Kind::AtMostOnce || due % INTERVAL_MS != 0;
-        // Otherwise a run does not wait for the record of its start (docs/design/schedules.md).
+        // In other schedules, a run does not wait until its start is recorded, so a pause may skip
+        // a time that has started (docs/design/schedules.md).
         let records_starts = runs_once || has_policy || max_delay.is_some();
         let is_true = match outcome {
             ScheduleOutcome::Done => self.returned.contains(&due),
-            // An attempt counts before its job starts.
+            // An attempt counts before its job starts, so even a time that has never started may be
+            // given up.
             ScheduleOutcome::GivenUp => true,
+            // A time is missed only if it is later than `max_delay`, or if a clock leaps over it.
             ScheduleOutcome::Missed => !has_started && (max_delay.is_some() || has_clock_jumps),
             ScheduleOutcome::Paused => self.has_been_paused && !(has_started && records_starts),
+            // The result of a run can be lost if the run is not repeated after a crash, or if the
+            // record has gone back.
             ScheduleOutcome::Unknown => runs_once || has_restores || has_clock_jumps,
         };
         if is_true { Ok(()) } else { Err(format!("the outcome {outcome:?} of {due} is false")) }

@@ -9,6 +9,9 @@
 //! for. A `Ledger` for each schedule compares what the jobs have done with each version of the
 //! schedule's *record*, the znodes that hold its position and its outcomes. A *loss* is any outcome
 //! but `Done`.
+//!
+//! `rng.chance` takes parts per million. `crash(node, None, time)` ends a process without a loss of
+//! power, and restarts it after `time`.
 
 mod application;
 mod ledger;
@@ -26,9 +29,10 @@ use crate::{
     sim::{Cluster, Plan, Program, Rng, Violation, builder::MachineKind, clock::WALL_MS},
 };
 
-/// What a seed has drawn.
+/// The settings of one run, which are drawn from its seed.
 #[derive(Clone, Copy, Debug)]
 struct Scenario {
+    /// Whether the instances use remote clients.
     is_remote: bool,
     /// Whether the services have a failure policy, which retries a run and then gives it up.
     has_policy: bool,
@@ -68,7 +72,7 @@ enum Event {
     Request,
     /// The wall clock of one machine, or of all, jumps for a while.
     ClockJump,
-    /// The first takes a backup, and the next restores it.
+    /// The first such event takes a backup, and the next restores it.
     BackupOrRestore,
 }
 
@@ -98,6 +102,7 @@ struct Observer {
 struct Backup {
     chunks: Vec<Bytes>,
     zxid: Zxid,
+    /// The part of each ledger that a restore takes back.
     positions: [Position; 2],
 }
 
@@ -186,6 +191,7 @@ impl Run {
             Event::Crash => self.cluster.crash(node, None, time),
             Event::Outage => {
                 for node in nodes {
+                    // The outage lasts longer than the `max_delay` of 2 s.
                     self.cluster.crash(node, None, 2 * SECOND + time / 2);
                 }
                 self.await_members()?;
@@ -222,17 +228,20 @@ impl Run {
                 }
             }
             Event::Request => {
-                // No due time, and no other request, has these milliseconds.
+                // The requested time is a few milliseconds after a recent due time, so it lies in
+                // the past, and differs from all due times and other requests.
                 self.requests += 1;
                 let due = now_ms / INTERVAL_MS * INTERVAL_MS - INTERVAL_MS + self.requests;
                 shared.order(Command::Run(kind, due));
             }
             Event::ClockJump => {
                 let affected = if self.rng.chance(666_000) { nodes.clone() } else { vec![node] };
+                // The jump is 5 to 100 s, forward or back.
                 let skew_ms = self.rng.either_way(&(5_000..=100_000));
                 self.history.push(format!("the clocks of {affected:?} jump by {skew_ms} ms"));
                 self.set_skew(&affected, skew_ms);
-                // A leader would ignore a shorter jump as a glitch.
+                // The wrong time lasts about as long as the 4 s for which a schedule's leader waits
+                // for a correction, and usually longer.
                 self.run_for(3 * SECOND + time)?;
                 self.set_skew(&nodes, 0);
             }
@@ -263,7 +272,8 @@ impl Run {
             machine.kill(now + SECOND);
             machine.empty_disk();
         }
-        // The new log has other entries at the same indexes.
+        // The new log has other entries at the same indexes, which the simulator's checks would
+        // otherwise report.
         self.cluster.histories.may_be_several = true;
         self.cluster.machines[0].restore(&backup.chunks, now).expect("the backup is intact");
         self.observer.zxid = backup.zxid;
@@ -279,7 +289,8 @@ impl Run {
         self.history.push(format!("{end_ms}: no further events"));
         let deadline = self.cluster.now() + SETTLE_MAX;
         loop {
-            // A command may have been lost with its instance, or overtaken by an earlier one.
+            // Resume again and again, because a resumption may have been lost with its instance, or
+            // overtaken by a pause that was ordered earlier.
             if !self.observer.shared.has_commands() {
                 for kind in Kind::ALL {
                     self.observer.shared.order(Command::Resume(kind));
@@ -394,6 +405,7 @@ impl Event {
 const SECOND: Duration = Duration::from_secs(1);
 /// The interval of both schedules.
 const INTERVAL_MS: u64 = 1_000;
+/// The number of events in a run.
 const EVENTS: usize = 12;
 /// Enough to catch up with the longest backlog, or to wait for a record that is a minute ahead.
 const SETTLE_MAX: Duration = Duration::from_secs(240);

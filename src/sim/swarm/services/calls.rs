@@ -1,10 +1,12 @@
-//! Compares the results of calls with the history.
+//! Compares the results of the `Service` calls with the history, which has each version of the
+//! workload's subtree as the members applied it.
 //!
 //! Every `put` writes unique data, so the history shows where it was applied. Deletes and reads are
 //! given the earliest position that fits their result, which leaves the most room for later calls.
 //!
-//! A *position* is an index into the versions of the `History`. The checks are listed in the parent
-//! module.
+//! A *position* is an index into the versions of the `History`. A write through a job's term has
+//! that term's fencing `token`, and a version *admits* the token while its claim exists. A run *is
+//! reliable* if no fault can make a call fail. The checks are listed in the parent module.
 
 use std::ops::RangeInclusive;
 
@@ -100,12 +102,14 @@ fn check_order(
         let call = &log.calls[id.0];
         call.has_succeeded() && matches!(call.request, Request::Put { .. } | Request::Delete { .. })
     });
-    // The position of the previous write, and of the previous one that did not time out.
+    // `written` is the position of the previous write. `completed` is that of the last write that
+    // has certainly taken effect, and which a later read must therefore see.
     let mut written = 0;
     let mut completed = 0;
     for (index, id) in service.calls.iter().enumerate() {
         let call = &log.calls[id.0];
-        // Without faults, a write is carried out even if its result is dropped.
+        // Without faults, a write is carried out even if its result is dropped. It has been applied
+        // once its process has settled, or once a later write is acknowledged.
         let is_certain = log.options.is_reliable
             && call.expect == Expect::Success
             && (is_settled || last_acknowledged.is_some_and(|last| index < last));
@@ -134,6 +138,8 @@ fn check_order(
                 Some(position) => (position >= written).then_some(position),
             },
             (Request::Delete { path, .. }, result) => {
+                // A delete succeeds where its znode is gone, and is refused where the znode has
+                // children. Without a result, it can have done either.
                 let is_absent = |version: &Version| version.value(path).is_none();
                 let is_parent =
                     |version: &Version| version.children(path.as_str()).next().is_some();
@@ -179,6 +185,7 @@ fn possible_deletions<'a>(
     positions: &Positions,
 ) -> Vec<Deletion<'a>> {
     let mut deletions = Vec::new();
+    // The calls are visited backwards, so this is the position of the next applied `put`.
     let mut next_put = usize::MAX;
     for (index, id) in service.calls.iter().enumerate().rev() {
         let call = &log.calls[id.0];
@@ -187,6 +194,7 @@ fn possible_deletions<'a>(
             Request::Delete { path, token } if !call.is_refused() => {
                 let previous = service.calls[..index].iter().rev().find_map(|id| positions.of(*id));
                 let range = window(&log.history, call, previous.unwrap_or(0));
+                // A delete without a known result may be applied late, but not after a later write.
                 let end = if call.has_succeeded() { next_put.min(*range.end()) } else { next_put };
                 deletions.push(Deletion { path, token: *token, range: *range.start()..=end });
             }
@@ -207,7 +215,8 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
                 continue;
             };
             let Some(put) = CallId::of(&before.data) else { continue };
-            // Under the 0.2 rules, an empty container is reaped even if it has a value.
+            // Under the rules of release 0.2, the cluster deletes a container without children even
+            // if it has a value.
             if log.options.has_old_rules && before.stat.lifetime == Lifetime::Container {
                 continue;
             }
@@ -236,6 +245,8 @@ fn check_registrations(log: &Log, service: &ServiceRecord) -> Result<(), Failure
     let history = &log.history;
     let calls = || service.calls.iter().map(|id| &log.calls[id.0]);
     let close = calls().find(|call| matches!(call.request, Request::Close { had_jobs: false }));
+    // A service with a running job, or one that a fault disturbs, may leave its session to expire,
+    // and its registrations then stay for a TTL.
     let closed = close.filter(|call| call.has_succeeded() && log.options.is_reliable);
     for call in calls().filter(|call| matches!(call.request, Request::Register)) {
         let count = |version: &Version| registered(version, call.id);

@@ -3,6 +3,9 @@
 //! A *follower* is a handle from `follow`, `follow_tree` or `living`. A `Reader` records each value
 //! that it shows, and at the end `check` finds a version of the `History` for each. Those versions
 //! must be in order, and none may be older than a write that the process had seen acknowledged.
+//!
+//! The history has each version of the workload's subtree as the members applied it. An index into
+//! those versions is a *position*, and `Positions` has that of each write.
 
 use std::{
     cell::RefCell,
@@ -29,6 +32,7 @@ use crate::{
 
 /// The record of one followed value.
 pub(super) struct Follower {
+    /// The call that has created the follower.
     pub(super) call: CallId,
     target: Target,
     readings: Vec<Reading>,
@@ -164,11 +168,15 @@ pub(super) fn check(log: &Log, positions: &Positions) -> Result<(), Failure> {
     for follower in &log.followers {
         let call = &log.calls[follower.call.0];
         let process = log.process_of(follower.call);
-        // A member that has caught up and then lost the quorum may start from its local tree.
+        // A follower starts from a state that is no older than its call, unless faults are possible
+        // and it runs on a member. A member that has caught up and then lost the quorum may start
+        // from its local tree, which is only as new as the start of its process.
         let is_fresh = log.options.is_reliable || log.options.is_remote;
         let mut position = history.before(if is_fresh { call.called } else { process.started });
         let mut acknowledged = 0;
         for (index, reading) in follower.readings.iter().enumerate() {
+            // These writes were acknowledged since the previous reading, so this reading must
+            // include them.
             let writes = &process.acknowledged[acknowledged..reading.acknowledged];
             acknowledged = reading.acknowledged;
             let written = writes.iter().filter_map(|write| positions.of(*write)).max();

@@ -57,6 +57,7 @@ impl History {
             root: ROOT.parse().expect("valid"),
             versions: vec![Version::default()],
             zxid: Zxid::ZERO,
+            // The empty tree has step 0, so that `before` finds a position for every moment.
             now: Moment { step: 1, time: Duration::ZERO },
             is_complete: true,
         }
@@ -146,8 +147,8 @@ impl Version {
         self.znodes.get(path).map(|znode| &znode.data)
     }
 
-    /// Returns whether a write with this token, if it has one, may be applied: the claim that has
-    /// the token must still exist.
+    /// Returns whether a write with this fencing token, if it has one, may be applied: the claim
+    /// that has the token must still exist.
     pub(super) fn admits(&self, token: Option<Zxid>) -> bool {
         let mut contenders = self.znodes.values().filter(|znode| znode.is_ephemeral);
         token.is_none_or(|token| contenders.any(|znode| znode.czxid == token))

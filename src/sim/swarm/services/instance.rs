@@ -4,6 +4,10 @@
 //! sometimes closes or drops its service. It records each call in the `Log`, with the result that
 //! it expects. The paths are in *items*, the subtrees `ROOT/N`, of which a new one comes into use
 //! every `ITEM_INTERVAL`.
+//!
+//! The expected result is the one that a call must have if no fault interferes. Each call is a task
+//! with a `Schedule`, the times at which it is not polled or is dropped. The ranges of a `match` on
+//! `rng.below` are the shares of its cases, and `rng.chance` takes parts per million.
 
 use std::{
     cell::{Cell, RefCell},
@@ -51,6 +55,7 @@ struct Caller {
     rng: Rng,
     service: Service,
     service_id: ServiceId,
+    /// The time of the next random action, on the clock of `client`.
     next_action: Duration,
     /// The term of the newest job, which is also used after that job has ended.
     last_term: Option<KeptTerm>,
@@ -66,6 +71,7 @@ struct KeptTerm {
     term: Term,
     service: ServiceId,
     job: Weak<Job>,
+    /// The way in which the job's call holds its claim.
     form: Form,
 }
 
@@ -98,6 +104,8 @@ impl ServiceUser {
         if let Some(unsettled) = self.recipes.as_ref().and_then(RecipeUser::unsettled) {
             return Some(unsettled);
         }
+        // The remaining checks compare with the history, which is useless if it has missed a
+        // transaction.
         if !log.history.is_complete() {
             return None;
         }
@@ -137,7 +145,8 @@ impl Caller {
             registrations: Tasks::default(),
             followers: Tasks::default(),
         };
-        // The member has not caught up yet, so its own tree is empty or old.
+        // Followers that start with the process meet a member that has not caught up, and whose own
+        // tree is empty or old.
         caller.follow();
         caller.follow();
         caller
@@ -244,7 +253,8 @@ impl Caller {
         let Some(KeptTerm { term, service, job, form }) = self.last_term.clone() else { return };
         let state = term.state();
         let expect = match state {
-            // The host ends the term of a candidate, which can be a turn after its job has ended.
+            // The term of a job that has ended must refuse writes. The exception is a candidate,
+            // whose term the host ends, possibly a turn after the job.
             _ if job.strong_count() == 0 && form != Form::Candidate => Expect::Refusal,
             LeaseState::Held { .. } => Expect::Success,
             _ => Expect::Either,
@@ -260,7 +270,8 @@ impl Caller {
         let result = if !deletes {
             term.put(path, call.data()).boxed()
         } else if path.name() == "value" && !self.log.borrow().options.has_old_rules {
-            // It has no children, and no other name has that prefix.
+            // The znode `value` has no children, and no other name has that prefix, so this range
+            // deletes the same as `delete`. The rules of release 0.2 have no ranges.
             let range = ChildRange::of(path.parent().expect("it is in an item")).prefix("value");
             term.delete_in_steps(range).map_ok(drop).boxed()
         } else {
@@ -270,7 +281,9 @@ impl Caller {
         let client = self.client.clone();
         let checked = async move {
             let result = result.await;
-            // A lease that ran out may have been renewed since, so the old deadline counts, too.
+            // `TermLost` is wrong only if the term was held throughout. A lease that ran out may
+            // have been renewed since, so the deadline from before the call must not have passed
+            // either.
             let was_held = matches!(state, LeaseState::Held { until } if client.now() < until);
             match &result {
                 Err(error @ Error::TermLost { .. }) if was_held && term.is_held() => {
@@ -285,7 +298,8 @@ impl Caller {
         self.consume(call, checked, |()| None);
     }
 
-    /// Reads the result of a call at once, late or never.
+    /// Reads the result of a call at once, late or never. `value` extracts the data that the log
+    /// keeps of a success.
     fn consume<T: 'static>(
         &mut self,
         call: CallId,
@@ -321,6 +335,7 @@ impl Caller {
         // A guard that outlasts its service is the case in which its promise is hardest to keep.
         let closing_ppm = if matches!(form, Form::Guard { .. }) { 160_000 } else { 80_000 };
         let closes_service = self.rng.chance(closing_ppm);
+        // A job that blocks its thread keeps its call from being polled.
         let blocks = self.rng.chance(if closes_service { 800_000 } else { 200_000 });
         // A job that closes its service often outlasts the time for which `close` waits.
         let longest = if closes_service { 3 * JOB_GRACE } else { Duration::from_millis(600) };
@@ -394,6 +409,8 @@ impl Caller {
         let mut jobs = self.running_jobs();
         jobs.retain(|job| job.plan.service == service);
         let call = self.add_call(Request::Close { had_jobs: !jobs.is_empty() }, Expect::Success);
+        // A closing service goes on working while the job of a lock runs, so later calls may still
+        // succeed.
         let is_draining = jobs.iter().any(|job| !job.plan.form.is_election());
         jobs.retain(|job| job.term.is_held());
         let result = self.service.close();
@@ -413,6 +430,7 @@ impl Caller {
         let checked = async move {
             let result = result.await;
             let mut log = log.borrow_mut();
+            // `close` does not wait for the work of a candidate, which the service does not run.
             let is_awaited = |plan: &Plan| plan.service == service && plan.form != Form::Candidate;
             let has_job = log.jobs.running().any(|job| is_awaited(&job.plan));
             if has_job && client.now() < grace_end {
@@ -444,7 +462,8 @@ impl Caller {
         schedule
     }
 
-    /// Returns a path above, at or below a lock.
+    /// Returns a path above, at or below a lock, so that values and the containers of locks meet. A
+    /// suffix that is listed twice is twice as likely.
     fn value_path(&mut self) -> Path {
         let suffixes = ["", "", "/lock", "/lock", "/lock/value", "/leader", "/value"];
         let suffix = self.rng.pick(&suffixes).expect("not empty");
@@ -488,6 +507,8 @@ impl Caller {
     }
 }
 
+/// Returns a service with `LONG_TTL` in one case of four, and otherwise one with the short TTL of
+/// the run.
 fn new_service(client: &Client, options: Options, rng: &mut Rng) -> Service {
     if rng.chance(250_000) {
         Service::with_ttl(client.clone(), LONG_TTL)

@@ -27,7 +27,9 @@ use crate::{
 /// The jobs of all processes.
 #[derive(Default)]
 pub(super) struct Jobs {
+    /// The runs that have started. Each is dropped when it ends.
     running: Vec<Weak<Job>>,
+    /// The checker of exclusion and of the tokens, for each lock or election.
     holders: BTreeMap<Path, Holders>,
     /// The number of jobs so far, for the report.
     started: u64,
@@ -99,6 +101,7 @@ impl Plan {
                 loop {
                     let term = candidate.elected().await?;
                     let stopping = term.stopping();
+                    // If the term stops first, the job is dropped and runs again in the next term.
                     if job(term).until(stopping).await.is_ok() {
                         return candidate.resign().await;
                     }
@@ -169,6 +172,7 @@ impl Job {
         }
     }
 
+    /// Describes this run for the checker.
     fn claim(&self) -> Claim {
         let left = self.deadline.get().saturating_sub(self.plan.client.now());
         Claim::new(format!("call {} with {left:?} left", self.plan.call.0), self.term.token())

@@ -1,7 +1,9 @@
 //! The record of all calls and their results, which outlives the processes that made them.
 //!
-//! Each result is checked here as it arrives (`service results`). Its effects are compared with the
-//! history at the end, in `calls` and `followers`.
+//! Each result is checked here as it arrives (`service results`). At the end, `calls` and
+//! `followers` compare its effects with the *history*, which has each version of the workload's
+//! subtree. A `Moment` is one step of the simulation. A run *is reliable* if no fault can make a
+//! call fail.
 
 use std::{fmt, sync::Arc};
 
@@ -95,8 +97,10 @@ pub(super) enum Request {
     /// Registers [`CallId::data`].
     Register,
     Follow,
+    /// A call that runs a job under a lock or a leadership.
     Job,
     Close {
+        /// Whether a job of the service was running.
         had_jobs: bool,
     },
 }
@@ -185,17 +189,21 @@ impl Log {
     fn may_fail(&self, call: &Call, error: &Error) -> bool {
         let is_closed = self.services[call.service.0].is_closed;
         match (&call.request, error) {
-            // A remote client does not know the limits, and a fault can lose the member's refusal.
+            // A refusal must be definite, unless there are faults. A remote client does not know
+            // the limits, so it sends the write, and a fault can lose the member's refusal.
             _ if call.expect == Expect::Refusal => {
                 !error.outcome_unknown() || !self.options.is_reliable
             }
-            // A service must not let the failure of one write fail another.
+            // `Withheld` fails a write because an earlier one was refused. A service must not let
+            // that happen.
             (_, Error::Withheld) => false,
             (Request::Delete { .. }, _) if is_not_empty(error) => true,
             (Request::Register | Request::Job, Error::ServiceClosed) => is_closed,
             (_, Error::ServiceClosed) if self.services[call.service.0].is_draining => true,
+            // A shutdown ends the term of a job that outlasts its notice.
             (Request::Job, Error::LockLost) if is_closed => true,
             _ if self.options.is_reliable && call.expect == Expect::Success => false,
+            // The write of a term has no timeout, so it fails only with its term or on a full disk.
             (Request::Put { token: Some(_), .. } | Request::Delete { token: Some(_), .. }, _) => {
                 matches!(error, Error::TermLost { .. } | Error::Submit(SubmitError::DiskFull))
             }

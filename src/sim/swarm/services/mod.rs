@@ -70,17 +70,20 @@ pub(in crate::sim) struct Options {
     pub(in crate::sim) pace: Duration,
     /// The TTL of most services.
     pub(in crate::sim) short_ttl: Duration,
-    /// The TTL of half of the services instead, if the members allow a fast takeover.
+    /// The TTL, below the cluster's usual minimum, that half of those services have instead. `None`
+    /// unless the members allow such a *fast takeover*.
     pub(in crate::sim) fast_takeover: Option<Duration>,
     /// Whether the leader and all sessions of running processes survive, so that no call may fail
     /// with a transient error.
     pub(in crate::sim) is_reliable: bool,
     /// Whether the processes are remote clients.
     pub(in crate::sim) is_remote: bool,
-    /// Whether the cluster stays on the 0.2 rules, under which a value on a container is reaped.
+    /// Whether the cluster stays on the rules of release 0.2, which delete a container without
+    /// children even if it has a value.
     pub(in crate::sim) has_old_rules: bool,
-    /// More than a znode may hold.
+    /// The size of a value that is too large for a znode.
     pub(in crate::sim) oversized_bytes: usize,
+    /// The recipes that this run uses.
     pub(in crate::sim) recipes: Recipes,
 }
 
@@ -158,7 +161,8 @@ impl Workload {
 }
 
 impl Options {
-    /// Returns a new service with a short TTL.
+    /// Returns a new service with `short_ttl`, or in half of the cases with the TTL of
+    /// `fast_takeover` if there is one.
     fn service(self, client: &Client, rng: &mut Rng) -> Service {
         match self.fast_takeover.filter(|_| rng.chance(500_000)) {
             Some(ttl) => Service::with_fast_takeover(client.clone(), ttl),

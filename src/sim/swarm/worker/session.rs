@@ -1,8 +1,14 @@
 //! A worker's session: opening or attaching it, watching in it, handing it over and closing it.
+//! Here, a *worker* is the core workload of one simulated process.
 //!
 //! A worker hands its session over by putting the key into `Records::offered`, from which any
 //! worker may attach it under the next epoch. Half of the time, the first worker goes on using it,
 //! and the cluster must fence that worker off.
+//!
+//! `Session::over` is the reason why a session has ended for its client, and `Session::until` is
+//! the deadline that it was promised. `Records::over` is set when the run is ending. `at` is the
+//! process that is being polled, and its `life` is the number of its starts. `rng.chance` takes
+//! parts per million.
 
 use std::{
     rc::Rc,
@@ -62,7 +68,8 @@ impl Worker {
             SessionState::Attaching(mut attaching) => match attaching.try_take() {
                 None => SessionState::Attaching(attaching),
                 Some(Err(_)) => SessionState::None,
-                // Do not close the session before the deadline promised to its previous owner.
+                // Do not close the session before the deadline promised to its previous owner,
+                // which is at most a TTL ahead. The further tenth is a margin.
                 Some(Ok(session)) => {
                     self.opened(session, records.now + records.ttl() * 11 / 10, at)
                 }
@@ -80,6 +87,8 @@ impl Worker {
             at.client.with_identities(self.acl_reader.identities())
         };
         let Some(key) = records.offered.pop_front() else {
+            // A remote client can repeat an open on another member only if it has generated the
+            // secret itself.
             if at.client.is_remote() && at.rng.chance(700_000) {
                 return SessionState::Opening(vec![client.open_session(records.ttl())], None);
             }
@@ -108,7 +117,8 @@ impl Worker {
                 Some(Err(_)) => return false,
                 Some(Ok(session)) => session,
             };
-            // The first one may have ended meanwhile.
+            // If the session of the first response has ended meanwhile, the second request rightly
+            // opens a new one.
             let lives = got.as_ref().filter(|other| other.over().is_none());
             if let Some(other) = lives.filter(|other| other.id() != session.id()) {
                 let why = format!("{} and {} have the same secret", other.id(), session.id());
@@ -144,6 +154,8 @@ impl Worker {
     ) -> SessionState {
         let over = session.over();
         let key = session.key();
+        // Once another worker has asked to attach the session, the deadlines of this attachment are
+        // neither checked nor recorded.
         let latest = records.is_latest(key);
         if latest && over == Some(Detach::Expired) && at.now < session.until() {
             let id = session.id();
@@ -167,13 +179,14 @@ impl Worker {
             }
         }
         if over.is_some() || closes {
+            // The leases of a session that has moved live on (`part`). Otherwise they end with it.
             if over == Some(Detach::Moved) {
                 self.expiry.part(records);
             } else {
                 self.expiry.end(records);
                 records.leases.over(session.id().lease());
             }
-            // The session is closed or has expired. The locks detect that on their own. One more
+            // The contenders of the locks detect the end of the session on their own. One more
             // request is sent just ahead of the close, for `check_last_request`.
             let last = session.txn(Op::Exists { path: Path::root() }.into());
             self.last_request = Some((last, session.clone()));
@@ -196,6 +209,7 @@ impl Worker {
     pub(super) fn watch_in_session(&mut self) {
         let Some(watch) = self.own_watch.take() else { return };
         let SessionState::Open(session, _) = &self.session else { return };
+        // `Err` holds a registration that is still pending.
         let mut watcher = match watch {
             Ok(watcher) => watcher,
             Err(mut arming) => match arming.try_take() {

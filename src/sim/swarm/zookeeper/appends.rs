@@ -14,13 +14,13 @@ use crate::{sim::check::ExactlyOnce, zookeeper::proto::ErrorCode};
 #[derive(Debug, Default)]
 pub(in crate::sim::swarm) struct Appends {
     results: ExactlyOnce,
-    /// Those that were sent behind a handshake, each with the flag that excuses it.
+    /// The appends that were sent behind a handshake, each with the flag that excuses it.
     early: BTreeMap<(String, u64), Rc<Cell<bool>>>,
 }
 
 impl Appends {
-    /// Records an append that was sent before the handshake was answered. `is_excused` is the
-    /// connection's flag from `Socket::was_resumed_late`.
+    /// Records an append that was sent before the handshake was answered. `is_excused` is set
+    /// later, if the server resumes the session after the client has closed that connection.
     pub(super) fn sent_early(&mut self, name: &str, number: u64, is_excused: Rc<Cell<bool>>) {
         self.early.insert((name.to_owned(), number), is_excused);
     }

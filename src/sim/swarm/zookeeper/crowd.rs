@@ -1,8 +1,9 @@
 //! ZooKeeper clients of one server that all make the same requests, without waiting in between.
 //!
-//! The simulation in `isolation` uses a crowd as an offender, and a crowd of one as a bystander.
-//! Each call sends its request `times` times on every connection, and waits for all responses,
-//! whatever their error codes. Its futures register no waker, so they must run in a `Program`.
+//! The simulation in `isolation` uses a crowd to overload a server, and a crowd of one as a client
+//! that must not suffer from that. Each call sends its request `times` times on every connection,
+//! and waits for all responses, whatever their error codes. Its futures register no waker, so they
+//! must run in a `Program`, which polls them regardless. In requests, a version of -1 matches any.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -14,14 +15,14 @@ use crate::{
     zookeeper::proto::{Request, SetDataRequest, WatchRequest, WatchedRequest},
 };
 
-/// Each call fails if a client loses its connection, or hears nothing for two thirds of its
-/// timeout.
+/// A group of clients. Each call fails if one of them loses its connection, or hears nothing for
+/// two thirds of its timeout.
 pub(in crate::sim::swarm) struct Crowd {
     /// Provides the time.
     client: Client,
     sockets: Sockets,
     machine: NodeId,
-    /// Selects the server; see `Sockets::dial`.
+    /// A number that selects the server of all connections.
     choice: u64,
     links: Vec<Link>,
 }
@@ -50,6 +51,7 @@ impl Crowd {
         let gives_up_at = self.client.now() + TIMEOUT;
         for _ in 0..count {
             let socket = self.sockets.dial(self.machine, self.choice);
+            // The client has no session to resume, and has seen no zxid.
             self.links.push(Link::new(socket, None, 0, TIMEOUT, gives_up_at));
         }
         self.finish().await

@@ -23,7 +23,8 @@ pub(super) struct Link {
     /// The time of the last request.
     sent_at: Duration,
     last_xid: i32,
-    /// The unanswered requests with their xids, oldest first.
+    /// The unanswered requests, oldest first, each with its xid and with the `Purpose` by which the
+    /// client handles its response.
     pending: VecDeque<(i32, OpCode, Purpose)>,
 }
 
@@ -55,6 +56,7 @@ impl Link {
             protocol_version: 0,
             last_zxid_seen,
             timeout: timeout.as_millis() as i32,
+            // An id of 0 and a password of zeros ask for a new session.
             session: session.map_or(0, |session| session.id),
             password: Some(session.map_or(&[0; 16], |session| &session.password)),
             read_only: Some(false),
@@ -87,7 +89,8 @@ impl Link {
         self.leaves_at = time;
     }
 
-    /// See [`Socket::was_resumed_late`].
+    /// Returns a flag that is set if the server resumes the session after the client has closed
+    /// this connection.
     pub(super) fn was_resumed_late(&self) -> Rc<Cell<bool>> {
         self.socket.was_resumed_late()
     }
@@ -96,6 +99,7 @@ impl Link {
         self.pending.len()
     }
 
+    /// Returns whether a write is pending whose result the check of linearizability needs.
     pub(super) fn has_register_write(&self) -> bool {
         self.pending.iter().any(|(_, _, purpose)| matches!(purpose, Purpose::Write(_)))
     }
@@ -130,6 +134,8 @@ impl Link {
         Some(packet)
     }
 
+    /// Decodes a packet from `receive`.
+    ///
     /// # Errors
     ///
     /// Fails if the packet is malformed, or does not answer the oldest request.
@@ -140,6 +146,7 @@ impl Link {
             self.timeout = Some(Duration::from_millis(response.timeout as u64));
             let password = response.password.unwrap_or_default().to_vec();
             let session = Session { id: response.session, password };
+            // A timeout of 0 is ZooKeeper's way to say that the session has expired.
             return Ok(Arrival::Session((response.timeout > 0).then_some(session)));
         }
         if packet.starts_with(&EVENT_XID.to_be_bytes()) {
@@ -165,5 +172,5 @@ impl Link {
 
 /// The xid that ZooKeeper's protocol reserves for events.
 const EVENT_XID: i32 = -1;
-/// The xid that it reserves for pings.
+/// The xid that ZooKeeper's protocol reserves for pings.
 const PING_XID: i32 = -2;

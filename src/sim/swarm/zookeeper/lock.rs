@@ -1,4 +1,5 @@
-//! A ZooKeeper client's contender for the lock of the other workers, with Curator's names.
+//! A ZooKeeper client's contender for the lock that the native clients of the swarm use. It names
+//! its znode as the Java library Curator does.
 //!
 //! Such a client has no lease, so it can learn late that it has lost the lock. It must still never
 //! overtake a holder, and its fenced writes must stop when its successor's begin.
@@ -6,6 +7,8 @@
 //! It follows ZooKeeper's recipe: create an ephemeral sequential znode, and list the contenders
 //! until that is the first. The znode's `czxid` is the token. The contender then makes one write,
 //! in a transaction that checks that its znode still exists, and releases the lock.
+//!
+//! In requests, a version of -1 matches any. `at` is the process that is being polled.
 
 use std::time::Duration;
 
@@ -28,6 +31,7 @@ pub(super) struct Lock {
     prefix: String,
     /// The path of that znode, once it was seen.
     path: String,
+    /// The earliest time at which the next znode is created.
     next_attempt: Duration,
 }
 
@@ -37,9 +41,10 @@ enum Stage {
     #[default]
     Creating,
     Listing,
-    /// Until the children change.
+    /// Another contender is first. The watch of the listing reports a change.
     Waiting,
     ReadingToken,
+    /// The contender holds the lock with this token.
     Writing(Zxid),
     Releasing,
 }
@@ -111,14 +116,15 @@ impl Lock {
                 Stage::Writing(token)
             }
             (Stage::Writing(token), Response::Multi(parts)) => {
+                // If the check has failed, the lock was lost, and the write has had no effect.
                 if let Some(PartResponse::Done(_, Response::Stat(stat))) = parts.last() {
                     records.wrote(PATH, Zxid::new(stat.mzxid as u64), token);
                     records.zookeeper_locks += 1;
                 }
                 Stage::Releasing
             }
-            // The lock is released, or a znode is missing, so start over. After other errors,
-            // repeat.
+            // Start over if the lock is released, or if the contender's znode or the lock's is
+            // missing. After any other error, repeat the request.
             _ if matches!(code, ErrorCode::Ok | ErrorCode::NoNode) => Stage::Creating,
             (stage, _) => stage,
         };

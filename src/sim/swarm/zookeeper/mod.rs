@@ -1,12 +1,16 @@
 //! A ZooKeeper client in each process (docs/design/testing.md, "ZooKeeper clients").
 //!
-//! It shares the registers and the lock of the other workers, appends to a queue of its own kind,
-//! and often reconnects while it has writes in flight.
+//! It shares the registers and the lock of the *workers*, the native workloads of the processes. It
+//! also appends to a queue that only ZooKeeper clients use, and often reconnects while it has
+//! writes in flight.
 //!
 //! It speaks ZooKeeper's wire protocol to the members' ports. A *register* is a znode whose history
 //! must be linearizable, and an *append* creates a sequential child of `APPENDED`. This file itself
 //! checks that the zxids of the responses never go back, also across connections. In requests, a
 //! version of -1 matches any.
+//!
+//! `at` is the process that is being polled. `Records::over` is set when the run is ending.
+//! `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this run.
 
 mod appends;
 pub(super) mod crowd;
@@ -115,6 +119,7 @@ impl ZooKeeperClient {
         records: &mut Records,
     ) -> Result<(), String> {
         let code = ErrorCode::from_number(header.err).ok_or("an unknown error code")?;
+        // Pings, errors and the other responses that need no attention are left out of this check.
         if purpose != Purpose::Other && code == ErrorCode::Ok && header.zxid < self.zxid {
             return Err(format!("{purpose:?} is at zxid {}, after {}", header.zxid, self.zxid));
         }
@@ -169,6 +174,7 @@ impl ZooKeeperClient {
         self.dials_at = at.now + DIAL_INTERVAL;
         let socket = self.sockets.dial(self.node, self.choice);
         let timeout = (2 * records.ttl()).max(TIMEOUT_MIN);
+        // The handshake may take two calls, and the round trips that set up the connection.
         let gives_up_at = at.now + 2 * records.bounds.call() + records.bounds.sum(300, 3, 0);
         self.link = Some(Link::new(socket, self.session.as_ref(), self.zxid, timeout, gives_up_at));
         // Like ZooKeeper's own client, it does not wait for the response to the handshake.
@@ -203,11 +209,13 @@ impl ZooKeeperClient {
             0..3 => registers::read(link, records, at),
             3..6 => registers::write(link, records, at),
             6..8 => self.append(records, at),
-            // Writes of a register with unknown outcomes would make its history hard to decide.
+            // The remaining cases leave the connection, but not while a write of a register is
+            // pending. Unknown outcomes would make the register's history hard to decide.
             _ if link.has_register_write() => {}
             _ => {
                 self.append(records, at);
-                // It leaves before, or just after, these requests are answered.
+                // The client leaves before, or just after, these requests are answered. It then
+                // connects to a random server.
                 let delay = at.rng.between(Duration::ZERO, records.bounds.sum(2, 2, 2));
                 self.link.iter_mut().for_each(|link| link.leave_at(at.now + delay));
                 self.choice = at.rng.next();
@@ -222,6 +230,7 @@ impl ZooKeeperClient {
         if self.link.as_ref().is_some_and(|link| link.is_over(at.now)) {
             self.disconnect(records);
         }
+        // At the end of the run, the client connects only to close its session.
         let needs_link = self.session.is_some() || !records.over;
         if self.link.is_none() && needs_link && at.now >= self.dials_at {
             self.dial(records, at);
@@ -257,8 +266,9 @@ impl Application for ZooKeeperClient {
     }
 }
 
-/// Sends requests that change nothing. The client closes its session only after one connection has
-/// answered them all.
+/// Sends one request of each kind, none of which changes anything. The client closes its session
+/// only after one connection has answered them all, so a kind that never gets a response fails the
+/// run.
 fn send_each_kind(link: &mut Link, now: Duration) {
     let path = "/absent/child";
     let watched = || WatchedRequest { path, watch: false };
@@ -277,7 +287,7 @@ fn send_each_kind(link: &mut Link, now: Duration) {
     link.send(&Request::Sync(PathRecord { path }), Purpose::Last, now);
 }
 
-/// Returns a creation with ZooKeeper's open ACL. The permissions 31 are all five.
+/// Returns a creation with ZooKeeper's open ACL. 31 has the bits of all five permissions.
 fn create<'a>(path: &'a str, data: &'a [u8], flags: i32) -> Request<'a> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::Create(OpCode::Create, CreateRequest { path, data: Some(data), acl, flags })
@@ -289,9 +299,11 @@ const PERSISTENT_SEQUENTIAL: i32 = 2;
 const EPHEMERAL_SEQUENTIAL: i32 = 3;
 /// The shortest session timeout that a port grants by default.
 const TIMEOUT_MIN: Duration = Duration::from_secs(4);
+/// The least time between two connections.
 const DIAL_INTERVAL: Duration = Duration::from_millis(50);
-/// It acts this much less often than a worker.
+/// The client makes its random requests this much less often than a worker.
 const PACE_FACTOR: u32 = 6;
+/// The number of pending requests from which the client makes no random one.
 const PENDING_MAX: usize = 8;
 /// The highest number of appends that are sent together.
 const BURST_MAX: u64 = 2;

@@ -1,8 +1,13 @@
-//! A ZooKeeper client's reads, writes and watches of the registers that all workers share.
+//! A ZooKeeper client's reads, writes and watches of the *registers*, the znodes `/register-N` that
+//! it shares with the *workers*, the native workloads of the processes.
 //!
 //! The reads and writes go into the same history as those of the other workers, which must be
 //! linearizable. Each read also sets a watch. Until its event arrives, a later read on that
 //! connection must show the same state.
+//!
+//! An `entry` is the id of an operation in that history, and `Seen` is its result. An operation
+//! that is `refused` leaves the history. `at` is the process that is being polled. `rng.chance`
+//! takes parts per million.
 
 use std::collections::BTreeMap;
 
@@ -57,6 +62,7 @@ impl Registers {
         if self.watched.get(&path).is_some_and(|watched| Some(*watched) != changed) {
             return Err(format!("a read of {path} shows a change before its event"));
         }
+        // A read of a missing znode sets no watch.
         self.watched.extend(changed.map(|changed| (path, changed)));
         Ok(())
     }
@@ -80,6 +86,7 @@ pub(super) fn write(link: &mut Link, records: &mut Records, at: &mut Instance<'_
     records.next_value += 1;
     let value = records.next_value;
     let text = value.to_string();
+    // A version below 4 is often right, because deletions keep the versions low.
     let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
     // In ZooKeeper's protocol, -1 matches any version.
     let version = expected.map_or(-1, |expected| expected as i32);

@@ -3,6 +3,13 @@
 //! A drain marker counts for a job only if those who can place it may also change that job
 //! (docs/design/operating.md, "The authority for a drain"). The *record* of a session is a znode
 //! that names its instance, and only that session may write it.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
+//! range of times from now. `Fleet::lead` runs a job that logs its term and never returns.
+//! `ttl_to_await` is the time for which an eviction keeps the next holder out, so that the evicted
+//! session's lease runs out.
 
 use testkit::log::LogCapture;
 
@@ -26,6 +33,7 @@ struct Tenants {
 
 /// An election, a partition and a schedule of one tenant.
 struct Work {
+    /// The terms that each of the three jobs has had.
     terms: [Log<Term>; 3],
     _calls: [Task<Result<(), Error>>; 3],
 }
@@ -84,7 +92,8 @@ impl Tenants {
         self.fleet.wait(self.service(user).client().set_acl(&path(at), acl, None)).unwrap();
     }
 
-    /// Gives each tenant a subtree. As after an upgrade, `/quorate` is open to all.
+    /// Gives each tenant a subtree that only it may change. `/quorate` is created first, and is
+    /// open to all, as in a cluster that had jobs before it had ACLs.
     fn protect(&mut self) {
         self.put("anonymous", "/quorate/sessions").unwrap();
         for tenant in ["a", "b"] {
@@ -97,6 +106,7 @@ impl Tenants {
         }
     }
 
+    /// Returns the names of the records of all sessions.
     fn records(&mut self) -> Vec<String> {
         self.fleet.wait(self.service("admin").list("/quorate/sessions")).unwrap()
     }
@@ -143,6 +153,7 @@ fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
     test.protect();
     let protected = test.start("b", "/b");
     let open = test.start("b", "/open");
+    // Each `Work` has three jobs.
     test.fleet.until(|| protected.held() + open.held() == 6);
 
     test.put("anonymous", OPEN_MARKER).unwrap();
@@ -164,6 +175,7 @@ fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
 fn a_tenant_drains_its_own_jobs_and_a_superuser_all_including_later_ones() {
     let mut test = Tenants::new();
     test.protect();
+    // Only a superuser can now place a marker in the root, so such a marker counts for all jobs.
     test.set_acl("admin", "/", &[("world", Rights::READ)]);
     let of_a = test.start("a", "/a");
     let of_b = test.start("b", "/b");
@@ -192,6 +204,7 @@ fn securing_a_job_ends_a_drain_that_anyone_can_have_begun() {
     let work = test.start("a", "/a");
     test.fleet.run_for(2 * SECOND);
     assert_eq!(work.held(), 0);
+    // `/a/schedule` exists already, and so does not inherit the new ACL of `/a`.
     for at in ["/a", "/a/schedule"] {
         test.set_acl("admin", at, &[("a", Rights::ALL)]);
     }
@@ -223,6 +236,8 @@ fn only_its_session_changes_a_record_and_the_member_tells_the_ttl() {
     let record = test.await_record();
     let other = test.service("a");
     let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
+    // A forged TTL would shorten an eviction. Every kind of write must be refused, both without a
+    // session and from another one.
     let data = bytes::Bytes::from("quorate:session\nname forged\nttl 1\n");
     for op in [
         Op::Set { path: record.clone(), data: data.clone(), version: None },
@@ -249,7 +264,8 @@ fn an_eviction_awaits_the_promise_from_before_a_session_was_shortened() {
     let mut fleet = Fleet::of(Fleet::members().config(|config| config.fast_takeover(500 * MS)));
     let terms = Log::new();
     let _call = fleet.lead(&fleet.service(0), "/job", &terms);
-    // The session was opened with a TTL of 2 s, and its first deadline is still ahead.
+    // With a fast takeover, the session is opened with the usual minimum TTL of 2 s, and then
+    // shortened to 500 ms. Its first deadline is still ahead.
     fleet.until(|| terms.len() == 1 && terms.last().ttl() == 500 * MS);
     let term = terms.last();
     let claim = fleet.wait(fleet.client(0).exists(&term.fence().path, Consistency::Local));
@@ -281,6 +297,7 @@ fn a_record_that_was_refused_or_deleted_is_written_again() {
     assert_eq!(test.await_record(), record);
     let data = test.fleet.wait(test.service("admin").get(&record)).unwrap().unwrap();
     assert_eq!(SessionRecord::parse(&data).unwrap().name, NAME);
+    // The job was never interrupted, and the refused record has caused one warning.
     assert_eq!((terms.len(), test.count("cannot name this instance")), (1, 1));
 }
 
@@ -311,6 +328,7 @@ fn a_tenant_cannot_take_the_place_of_the_record_of_a_later_session() {
     let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
     let create =
         |at: &Path, mode| Op::Create { path: at.clone().into(), data: "".into(), mode, acl: None };
+    // Session ids are consecutive, so the path of the next record is predictable.
     let own = SessionRecord::path(session.id());
     let next = SessionRecord::path(SessionId::new(session.id().as_u64() + 1).unwrap());
     for op in [
@@ -334,6 +352,7 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Fleet::members().outside(is_remote));
         let service = fleet.service(0);
+        // The job lasts long enough for its session to write a record below `/quorate`.
         let hold = service.sleep(2 * SECOND);
         fleet.wait(service.with_lock("/app/lock", |_| hold)).unwrap().unwrap();
         let names = fleet.wait(service.list("/")).unwrap();
@@ -342,6 +361,7 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
             fleet.wait(service.delete_tree(format!("/{name}"))).unwrap();
         }
         fleet.run_for(7 * SECOND);
+        // The repair of records, which runs every 5 s, has not created `/quorate` again.
         assert_eq!(fleet.wait(service.list("/")), Ok(Vec::new()));
     }
 }

@@ -1,7 +1,11 @@
 //! The work for jobs that do not change (docs/design/recipes.md, "Jobs at rest").
 //!
-//! The simulator counts units of work. A group with many more partitions must cost less than half a
-//! visit for each further one, over a whole TTL.
+//! The simulator counts units of work, and converts them to time. A *visit* is the unit for looking
+//! at one item. A group with many more partitions must cost less than half a visit for each further
+//! one, over a whole TTL.
+//!
+//! A `Fleet` is a simulated cluster, and `service(0)` is a new service on its first machine.
+//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use testkit::length;
 
@@ -11,7 +15,8 @@ use crate::cost::{Spent, Unit};
 #[test]
 fn a_partition_at_rest_is_not_visited() {
     let count = length::pick(500, 2_000);
-    // The simulator's own checks examine up to 32 claims in each turn.
+    // The simulator's own checks examine up to 32 claims in each turn. Both groups have more, so
+    // that work is the same for both.
     let [few, many] = [40, 40 + count].map(work_at_rest);
     assert!(many < few + Unit::Visit.time(u64::from(count) / 2), "{few:?} has become {many:?}");
 }
@@ -26,6 +31,7 @@ fn work_at_rest(partitions: u32) -> Duration {
         pending::<()>()
     }));
     fleet.until(|| terms.len() == partitions as usize);
+    // The work of the start must be over before the measurement.
     fleet.run_for(5 * SECOND);
     let before = Spent::now();
     fleet.run_for(Service::TTL);

@@ -4,6 +4,13 @@
 //! A *round* ends when the last participant arrives, and rounds count from 0. A participant that
 //! waits has a znode below `waiting`. The loops over `steps` stop a call after each of its requests
 //! in turn, and disturb the barrier there.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it.
+//! `barrier(gate, 2)` opens for two participants. A `Polled` call advances only when the test polls
+//! it, and each `step` takes it one request further. `expect` asserts that a condition first holds
+//! within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for
+//! a periodic check. `writes` counts the writes that a service's host has submitted.
 
 use super::{fixtures::*, operating::path, *};
 use crate::{
@@ -20,7 +27,8 @@ fn pass_round(fleet: &mut Fleet, gate: &str) -> u64 {
     calls.iter().find(|call| call.is_finished()).unwrap().take().unwrap()
 }
 
-/// Checks that `call` waits at a barrier of two, and returns `round` together with a partner.
+/// Checks that `call` waits at a barrier of two, and returns `round` once a second participant
+/// arrives.
 #[track_caller]
 fn expect_round(fleet: &mut Fleet, call: &Task<Result<u64, Error>>, gate: &str, round: u64) {
     fleet.run_for(3 * PROMPT);
@@ -58,6 +66,7 @@ fn a_round_that_ends_before_a_first_arrival_does_not_release_it() {
         for _ in 0..steps {
             step(&mut fleet, &mut call);
         }
+        // The call has arrived, so every earlier point has been tried.
         if children(&fleet, &format!("{gate}/waiting")) == 1 {
             break;
         }
@@ -77,6 +86,7 @@ fn a_first_arrival_is_repeated_if_the_znodes_of_the_barrier_are_deleted_before_i
         for _ in 0..steps {
             step(&mut fleet, &mut call);
         }
+        // The call has arrived, so every earlier point has been tried.
         if children(&fleet, &waiting) == 1 {
             break;
         }
@@ -116,6 +126,7 @@ fn a_participant_that_has_lost_its_znode_returns_with_a_round_that_ends_meanwhil
 fn the_rounds_of_a_barrier_that_was_created_again_release_no_earlier_participant() {
     let mut fleet = sole_member();
     let mut call = Polled::new(fleet.service(0).barrier("/gate", 2));
+    // Ten steps are more than the call needs to arrive.
     for _ in 0..10 {
         step(&mut fleet, &mut call);
     }
@@ -147,6 +158,7 @@ fn a_participant_that_may_not_arrive_or_replace_its_znode_fails() {
         let mut fleet = sole_member();
         let call = fleet.spawn(fleet.service(0).barrier("/gate", 2));
         let znode = await_arrival(&mut fleet, "/gate");
+        // Replacing the znode needs both `DELETE` and `CREATE`, and each case lacks one of them.
         let deny = Op::SetAcl { path: path("/gate/waiting"), acl: everyone(rights), version: None };
         let _earlier = hand_to_other_session(&mut fleet, &znode, Some(deny));
         fleet.run_for(2 * PROMPT);
@@ -171,6 +183,8 @@ fn an_arrival_that_was_refused_does_not_return_with_the_round_that_it_has_missed
     let service = fleet.service(0);
     pass_round(&mut fleet, "/gate");
     fleet.wait(service.put("/opens-the-session", "")).unwrap();
+    // The member refuses the arrival while its disk counts as full. The call is not polled again
+    // until round 1 is over.
     pretend_full_disk(&fleet, 0, true);
     fleet.run_for(PROMPT);
     let mut call = Polled::new(service.barrier("/gate", 2));
@@ -200,6 +214,7 @@ fn an_arrival_whose_response_is_lost_with_its_session_returns_with_its_round() {
     await_arrival(&mut fleet, "/gate");
     fleet.cluster.cut(member, machine);
     assert_eq!(fleet.wait(fleet.service(0).barrier("/gate", 2)), Ok(1));
+    // This is twice the TTL of the remote service.
     fleet.run_for(4 * SECOND);
     fleet.cluster.mend(member, machine);
     fleet.expect(Duration::ZERO..=10 * SECOND, || call.is_finished());

@@ -5,6 +5,12 @@
 //! the znodes of at most 512 locks during an outage, and the write queue has at most 1,024 writes
 //! in flight. The 600 locks and the 1,100 deletes below exceed these limits, so that later calls
 //! stay unsent.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `isolate` cuts all links of a machine. `PROMPT` (90 ms)
+//! is enough for a few round trips, but not for a periodic check. `fixtures::writes` counts the
+//! writes that a service's host has submitted.
 
 use testkit::log::LogCapture;
 
@@ -37,7 +43,8 @@ fn only_the_locks_that_were_sent_are_written_and_a_waiting_caller_gets_its_lock(
     drop(calls);
     heal(&mut fleet, &service);
     assert!(last.take().is_ok());
-    // About 512 locks were sent, and each of those has left its parent behind.
+    // About 512 locks were sent, and each of those may have left its parent behind. The others of
+    // the 600 have written nothing.
     assert!(children(&fleet, "/orders") < 550);
     assert_eq!(children(&fleet, "/orders/0"), 0);
 }
@@ -57,6 +64,8 @@ fn held_locks_do_not_count_against_the_limit_of_those_that_are_being_sent() {
 
 #[test]
 fn a_withdrawn_registration_leaves_no_deletion_behind() {
+    // The number of writes must be the same without registrations, and with 50 that are dropped
+    // before they are sent.
     let [without, with] = [0, 50].map(|count| {
         let (mut fleet, service) = cut_off();
         (0..1_100).for_each(|_| drop(service.delete("/absent")));
@@ -77,7 +86,8 @@ fn claims_and_registrations_are_undone_if_they_were_sent_and_withdrawn_if_not() 
         if is_window_full {
             (0..1_100).for_each(|_| drop(service.delete("/absent")));
         }
-        // In this layout the semaphore stays, and so shows whether the claim was sent.
+        // In the layout of the library kazoo, the semaphore's znode is persistent, and so shows
+        // whether the claim was sent.
         let kazoo = service.with_layout(crate::recipes::Layout::Kazoo);
         let permit = fleet.spawn(kazoo.semaphore("/permits", 1).acquire());
         let registration = service.register("/workers", "me");
@@ -116,7 +126,9 @@ fn the_log_names_a_few_locks_each_minute_in_turn_and_always_the_election() {
     let _calls: Vec<_> = locks.map(|lock| fleet.spawn(lock.acquire())).collect();
     let _leader = fleet.lead(&service, "/leader", &Log::new());
     let count = |text: &str| log.text().matches(text).count();
-    // The log names at most ten locks a minute. `wait` is in seconds, and `named` is the total.
+    // The log warns of at most ten waiting locks a minute. Each row has the number of reports so
+    // far, the seconds to run, and the total of locks that have been named. Each report also names
+    // the election, and says that more locks are waiting.
     for (minutes, wait, named) in [(1, 20, 10), (2, 60, 15)] {
         fleet.run_for(wait * SECOND);
         assert_eq!(count("path=/orders"), named);

@@ -2,6 +2,16 @@
 //!
 //! A holder must learn that its claim was removed without relying on a watch, so some tests make
 //! its host drop all events (`withholds_events`).
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
+//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
+//! periodic check. `TTL` is 3 s.
+//!
+//! In a `Pair`, the instance on machine 0 runs one job of each of the `KINDS`, and the one on
+//! machine 1 waits for them. `Pair::evict` blocks the first instance's jobs and begins to evict
+//! them. An eviction removes a claim, and keeps the next holder out until the lease has run out.
 
 use std::num::NonZeroU64;
 
@@ -48,7 +58,8 @@ fn an_evicted_holder_that_gets_no_events_ends_in_time_and_keeps_its_other_claims
         let _of_jobs = pair.evict();
         let eviction = Eviction::Place(guard.fence().path, guard.token());
         let _of_guard = pair.fleet.spawn(evict(&other, vec![eviction], TTL));
-        // `Pair::run` checks that the jobs do not overlap.
+        // `Pair::run` checks that the jobs do not overlap. With `true`, the evicted ones count as
+        // working until the last deadline that they were promised.
         pair.run(true, |jobs| {
             assert!(!(is_held(guard.state()) && next_guard.is_finished()), "the guards overlap");
             assert!(is_held(kept_guard.state()) && kept_terms.last().is_held());
@@ -65,6 +76,7 @@ fn a_job_with_several_permits_ends_when_any_of_them_is_removed() {
         let mut fleet = Fleet::of(Cluster::builder());
         let terms = Log::new();
         let logged = terms.clone();
+        // The job takes all three permits of the semaphore.
         let call = fleet.spawn(fleet.service(0).permits("/pool", 3, 3).run(move |term| {
             logged.push(term);
             pending::<()>()
@@ -89,7 +101,8 @@ fn a_barrier_that_opens_before_an_arrival_is_checked_needs_no_quorum_to_pass() {
     for round in 0..2 {
         let calls = services.each_ref().map(|service| fleet.spawn(service.barrier("/gate", 2)));
         fleet.until(|| calls.iter().any(Task::is_finished));
-        // By now both services have a session, so their arrivals have shared an entry.
+        // In the second round, both services have a session, so their arrivals have shared a log
+        // entry. The other call must then finish although its member is cut off.
         if round == 1 {
             fleet.isolate(0);
         }
@@ -119,6 +132,7 @@ fn a_member_that_misses_an_eviction_learns_of_it_from_a_snapshot() {
     fleet.run_for(3 * SECOND);
     let promised = evicted.state();
     fleet.cluster.heal();
+    // The first change of the state must be the loss, and not a renewal.
     fleet.until(|| evicted.state() != promised);
     assert_eq!(evicted.state(), State::Lost);
     assert!(is_held(kept.state()));
@@ -134,6 +148,7 @@ fn a_client_that_loads_thousands_of_followers_keeps_its_lock_and_can_write() {
         // Otherwise the simulator breaks the connections of remote clients at random.
         fleet.cluster.break_ppm = 0;
         let machine = fleet.cluster.add_client_machine();
+        // The links of the client's machine have 10 Mbit/s. That machine gets the index 3.
         fleet.cluster.network.links.narrow = Some((machine, NonZeroU64::new(10_000_000).unwrap()));
         fleet.nodes.push(machine);
         let started = Rc::clone(&fleet.clients);

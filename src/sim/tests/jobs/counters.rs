@@ -1,7 +1,11 @@
 //! The counters of jobs (docs/observing.md, "Recipes").
 //!
 //! `Counters::show` prints a counter as `outcome=value`, so `=1` is a counter without that label.
-//! The schedules use the `Scene` of `outcomes`.
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. `from_5_every(1)` is due at 5 s and
+//! then each second, `run_to(7)` runs until 7.5 s, and a job gets its due time in seconds.
+//! `service(0)` is a new service on the first machine. `policy` returns a failure policy that
+//! restarts jobs, and reports to its log.
 
 use std::{future::ready, sync::atomic::Ordering};
 
@@ -99,10 +103,13 @@ fn the_runs_and_losses_of_a_schedule_are_counted_by_outcome_from_zero() {
         });
         scene.run_to(7);
     });
+    // Time 5 has succeeded, and time 6 is given up after two failed attempts. The run of time 7 was
+    // interrupted when its call was dropped.
     let runs = "failed=2 given_up=1 interrupted=1 ok=1 timed_out=0";
     assert_eq!(counters.show("quorate_schedule_runs_total"), runs);
     let losses = "given_up=1 missed=0 paused=0 unknown=0";
     assert_eq!(counters.show("quorate_schedule_losses_total"), losses);
+    // This counter has no series until a schedule skips.
     assert_eq!(counters.show("quorate_schedule_clock_skips_total"), "");
 }
 
@@ -114,6 +121,8 @@ fn a_schedule_that_began_on_a_slow_clock_counts_its_skip() {
         let schedule = Schedule::every(60 * SECOND).at_most_once();
         let _call = scene.fleet.spawn(scene.service(0).schedule("/job", schedule, async |_, _| {}));
         scene.run_to(4);
+        // The clock of machine 0 jumps ahead by 1,000 s, as if it were corrected. The schedule
+        // waits 4 s, and then skips the times in between.
         scene.fleet.set_skew(0, 1_000);
         scene.run_to(10);
     });

@@ -3,6 +3,15 @@
 //!
 //! An eviction replaces a claim with a *placeholder*, which keeps the next holder out until the
 //! evicted one's lease has run out. `evict` returns the number of claims that it has replaced.
+//!
+//! An `Eviction` names a claim by its path and its czxid, which for a lock is also the token.
+//! `Place` is a claim in a queue. `ttl_to_await` asks for the time that a placeholder must stay,
+//! and `TTL` is 3 s.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
+//! asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms) is
+//! enough for a few round trips, but not for a periodic check.
 
 use super::{fixtures::*, operating::TTL, *};
 use crate::{
@@ -48,6 +57,7 @@ fn an_eviction_of_claims_that_are_gone_returns_at_once_and_leaves_no_session() {
     let claim = guard.term().fence().path;
     let earlier = fleet.cluster.status(fleet.nodes[0]).unwrap();
     let gone = vec![
+        // No znode has this path.
         Eviction::Place("/lock/a-lock-0000000007".parse().unwrap(), guard.term().token()),
         // Another znode has taken this path.
         Eviction::Partition(claim, crate::id::Zxid::ZERO),
@@ -73,7 +83,8 @@ fn an_eviction_that_an_acl_denies_fails() {
 /// Taking a timeout for the end of the lease would let an eviction skip its wait.
 #[test]
 fn the_ttl_of_a_lease_is_unknown_if_either_read_times_out() {
-    // The link is cut after this many of the two reads have been answered.
+    // For a lease that has ended, `ttl_to_await` makes two reads. The link is cut after this many
+    // of them have been answered.
     for answered in [0, 1] {
         let mut fleet = sole_member();
         let remote = add_remote_client(&mut fleet);
@@ -88,6 +99,7 @@ fn the_ttl_of_a_lease_is_unknown_if_either_read_times_out() {
         let ttl = fleet.spawn(ttl_to_await(&client, lease));
         fleet.until(|| requests() > before + answered);
         fleet.cluster.cut(fleet.nodes[0], fleet.nodes[remote]);
+        // The request timeout is 10 s.
         fleet.expect(Duration::ZERO..=11 * SECOND, || ttl.is_finished());
         assert!(ttl.take().unwrap_err().is_transient());
     }

@@ -3,6 +3,15 @@
 //! A policy restarts a job that has failed, after a delay that doubles from 100 ms to 30 s. A due
 //! time of a schedule is *given up* after its last attempt. The schedules here are due each second,
 //! and the tests number their due times from 0.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
+//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
+//! periodic check. `about` allows for the round trips around a time. A `Polled` call advances only
+//! when the test polls it, so it can imitate a blocked thread. `Fleet::lead` runs a job that logs
+//! its term and never returns. `policy` returns a failure policy that restarts jobs, and reports to
+//! its log. `outside(true)` makes the clients remote.
 
 use std::{collections::BTreeSet, future::ready, panic::resume_unwind, time::SystemTime};
 
@@ -63,6 +72,7 @@ fn a_due_time_is_given_up_after_its_attempts_in_the_whole_cluster() {
     assert_eq!(numbers(&runs), [0, 1, 1, 1, 2, 3]);
     let machines: BTreeSet<usize> = runs.entries()[1..4].iter().map(|(index, _)| *index).collect();
     assert_eq!(machines.len(), 3, "each attempt is on another instance");
+    // The last attempt has no delay, because the time is given up.
     let expected = [
         "panicked: bad 1 100ms",
         "panicked: bad 2 200ms",
@@ -108,10 +118,14 @@ fn a_crash_uses_up_an_attempt_and_a_shutdown_does_not() {
     }
     let _call = schedule(&mut fleet, 0, options, &runs, |_, _| ready(()));
     fleet.until(|| runs.len() >= 4);
+    // Time 0 runs three times: the attempt that the shutdown has ended does not count, and the two
+    // crashes use up both attempts.
     assert_eq!(numbers(&runs)[..4], [0, 0, 0, 1]);
     assert_eq!(reports(&failures), ["is given up 2 0ns"]);
 }
 
+/// A run that has timed out may still be working, so no other instance may start before the
+/// deadline that it was promised.
 #[test]
 #[ignore = "slow"]
 fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
@@ -162,8 +176,8 @@ fn the_delay_doubles_up_to_its_limit_and_starts_again_after_a_minute_of_work() {
         };
         fleet.until(|| terms.len() == 1);
         let doubling = [100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 30_000];
-        // Each step is the seconds for which the job works, and the delay in ms after it then
-        // fails.
+        // Each step has the seconds for which the job works before it fails, and the expected delay
+        // in ms. `count` is the number of terms after the restart.
         let steps =
             doubling.map(|ms| (0, ms)).into_iter().chain([(59, 30_000), (60, 100), (0, 200)]);
         for (count, (seconds_of_work, ms)) in (2..).zip(steps) {
@@ -186,6 +200,8 @@ fn an_error_after_an_interruption_is_no_failure() {
     });
     let mut call = Polled::new(call);
     fleet.until(|| call.poll().is_pending() && terms.len() == 1);
+    // Deleting the claim interrupts the job. The job then fails with the error of its fenced write,
+    // which would end this call without a policy if it counted.
     let delete = crate::op::Op::Delete { path: terms.last().fence().path, version: None };
     fleet.wait(fleet.service(1).txn(delete.into())).unwrap();
     let error = fleet.wait(terms.last().put("/value", "")).unwrap_err();
@@ -306,8 +322,11 @@ fn a_time_that_was_given_up_gets_new_attempts_when_the_record_is_set_back() {
     let terms = Log::new();
     let call = hanging(&mut fleet, failures.policy().run_attempts(1), &runs, &terms);
     fleet.until(|| terms.len() == 1);
+    // This znode holds the time up to which the schedule is done. Writing the old value back below
+    // makes time 0 due again.
     let before = fleet.wait(fleet.service(1).get("/job/last")).unwrap().unwrap();
     terms.last().fail("no database");
+    // These are the failed attempt, and the report that its time is given up.
     fleet.until(|| failures.len() == 2);
     fleet.run_for(PROMPT);
     drop(call);
@@ -333,6 +352,8 @@ fn a_run_that_blocks_its_call_beyond_the_timeout_moves_to_another_instance() {
     fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
     let runs = Runs::new();
     let _next = schedule(&mut fleet, 1, (Schedule::every(SECOND), policy), &runs, |_, _| ready(()));
+    // The run times out after a second, but keeps its claim until the deadline that it was
+    // promised, which is up to a TTL ahead.
     fleet.expect(Service::TTL / 2..=Service::TTL + 2 * SECOND, || !runs.is_empty());
 }
 
@@ -349,6 +370,8 @@ fn notice_for_a_full_disk_uses_up_no_attempt() {
     // A member notices a full disk only when it writes.
     drop(fleet.service(2).put("/fills-the-disk", vec![0; 100_000]));
     fleet.until(|| runs.len() >= 3);
+    // The instance with the full disk has given its run notice. Time 0 runs again elsewhere,
+    // although the policy allows only one attempt.
     assert_eq!(numbers(&runs)[..3], [0, 0, 1]);
     assert_eq!(reports(&failures), [""; 0]);
 }

@@ -3,6 +3,16 @@
 //!
 //! Such an instance is *unfit*, and gives up its leaderships. A drained instance checks its marker
 //! every 5 s. A full disk counts after 1.5 s, and free space after 5 s.
+//!
+//! A *marker* is a znode that drains the instance of its name. It counts for a job only if the ACLs
+//! show that its author may also change that job, which is the marker's *authority*.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it.
+//! `Fleet::lead` runs a job that logs its term and never returns. `expect` asserts that a condition
+//! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
+//! but not for a periodic check. `pretend_full_disk` takes a machine, and whether its member treats
+//! its disk as full.
 
 use testkit::log::LogCapture;
 
@@ -34,7 +44,7 @@ fn a_drained_instance_stays_drained_while_it_cannot_check_its_marker() {
     let _call = fleet.lead(&named(&fleet, remote), "/job", &terms);
     fleet.run_for(4 * SECOND);
 
-    // The next check begins after a second, and times out.
+    // The next check of the marker begins after a second, and times out 10 s later.
     fleet.cluster.cut(fleet.nodes[0], fleet.nodes[remote]);
     fleet.run_for(13 * SECOND);
     fleet.cluster.mend(fleet.nodes[0], fleet.nodes[remote]);
@@ -54,6 +64,7 @@ fn a_drain_ends_although_an_acl_hides_the_deletion_of_its_marker() {
     let _call = fleet.lead(&service, "/job", &terms);
     fleet.run_for(SECOND);
     assert_eq!(terms.len(), 0);
+    // No event reports the deletion of an unreadable znode, so only the periodic check finds it.
     let hide = Op::SetAcl { path: path(MARKER), acl: everyone(Rights::ADMIN), version: None };
     let delete = Op::Delete { path: path(MARKER), version: None };
     fleet.wait(service.txn(Txn::all([hide, delete]))).unwrap();
@@ -68,6 +79,7 @@ fn a_job_ignores_a_marker_whose_authority_it_may_not_check() {
     for znode in [marker, path("/app/jobs")] {
         fleet.wait(service.put(znode, "")).unwrap();
     }
+    // The instance may not read the ACL of the marker's parent.
     fleet.wait(service.client().set_acl(&path("/app"), everyone(Rights::WRITE), None)).unwrap();
     let terms = Log::new();
     let _call = fleet.lead(&service, "/app/jobs/leader", &terms);
@@ -149,7 +161,8 @@ fn a_remote_client_that_finds_no_space_gives_up_its_job_until_its_member_has_som
     fleet.run_for(PROMPT);
     assert_eq!(fleet.wait(service.put("/value", "")), Err(SubmitError::DiskFull.into()));
 
-    // The other members get space before the client's next check.
+    // The other members get space before the client's next check. If all disks were full, the
+    // client would keep its job, because no other instance could do better.
     let member = fleet.wait(service.client().status()).unwrap().id;
     for index in 0..3 {
         pretend_full_disk(&fleet, index, fleet.nodes[index] == member);

@@ -2,6 +2,10 @@
 //!
 //! `step` polls a call once and lets the cluster answer, so each step takes the call one request
 //! further.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures, and its methods take the
+//! index of a machine. A `Polled` call advances only when the test polls it. `PROMPT` (90 ms) is
+//! enough for a few round trips.
 
 use std::sync::atomic::Ordering;
 

@@ -3,6 +3,12 @@
 //! A *follower* here is the local copy behind `Service::follow`. Those of one path share a watch,
 //! so the cost of a write must not grow with their number. The simulator charges virtual time for
 //! work here, so a host that does too much falls behind, and its job loses its lease.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
+//! returns. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use std::time::Duration;
 
@@ -36,7 +42,7 @@ fn check_beside_a_writer(clients: ClientKind, follow: fn(&mut Fleet, &Service) -
     let readers = follow(&mut fleet, &service);
     assert_eq!(readers.len(), HANDLES);
 
-    // The long load outlasts the job's lease.
+    // At full length, the load outlasts the job's lease of 10 s.
     let load = Duration::from_millis(length::pick(300, 15_000));
     let end = fleet.cluster.now() + load;
     let mut writes = Vec::new();
@@ -52,6 +58,7 @@ fn check_beside_a_writer(clients: ClientKind, follow: fn(&mut Fleet, &Service) -
     let began = fleet.cluster.now();
     fleet.wait(writes.pop().unwrap()).unwrap();
     fleet.wait(service.put(HOT, "own")).unwrap();
+    // A host that has kept up has no backlog, so these two writes complete at once.
     let lag = fleet.cluster.now() - began;
     assert!(lag < PROMPT, "{clients:?} was {lag:?} behind after {load:?}");
     for reader in &readers {
@@ -76,7 +83,8 @@ where
     })
 }
 
-/// Follows the subtrees at the first `depth` ancestors of [`HOT`].
+/// Follows the subtrees at the `depth` highest ancestors of [`HOT`], with the handles spread evenly
+/// over them.
 fn follow_trees(fleet: &mut Fleet, service: &Service, depth: usize) -> Vec<Reader> {
     // Each component of the path takes two characters.
     let trees = start(fleet, |number| service.follow_tree(&HOT[..2 * (1 + number % depth)]));
@@ -129,6 +137,7 @@ fn a_shared_watch_wakes_each_handle_and_ends_with_the_last() {
         let service = fleet.service(0);
         fleet.wait(service.put(HOT, "0")).unwrap();
         fleet.run_for(SECOND);
+        // The watches that exist before the first follower must not be counted.
         let others = watches(&fleet);
         let mut values: Vec<_> = (0..3).map(|_| fleet.wait(service.follow(HOT)).unwrap()).collect();
         for round in ["1", "2", "3"] {
@@ -165,6 +174,7 @@ fn followers_with_different_identities_share_neither_events_nor_snapshots() {
     let trees = services.each_ref().map(|service| fleet.wait(service.follow_tree("/a")).unwrap());
     fleet.wait(writer.put("/a/other", "1")).unwrap();
 
+    // With this ACL, only the superuser may read `HOT`.
     let admin = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
     fleet.wait(writer.client().set_acl(&Path::new(HOT).unwrap(), admin, None)).unwrap();
     // Both followers see this change of an ACL, and so are reloaded at the same time.
@@ -186,6 +196,8 @@ fn a_new_follower_does_not_inherit_an_unreadable_value_from_a_shared_watch() {
         let old = [(); 2].map(|()| fleet.wait(service.follow_tree("/a")).unwrap());
         fleet.wait(service.put("/a/other", "1")).unwrap();
         fleet.wait(service.put(HOT, "secret")).unwrap();
+        // This ACL denies reading. The new follower must not get the value from the old ones, which
+        // have seen it.
         let admin = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]);
         let hot = Path::new(HOT).unwrap();
         fleet.wait(service.client().set_acl(&hot, admin.unwrap(), None)).unwrap();
@@ -211,6 +223,7 @@ fn a_new_follower_does_not_inherit_an_unreadable_value_from_a_shared_watch() {
 const CLIENTS: [ClientKind; 3] = [ClientKind::Local, ClientKind::Remote, ClientKind::Worker];
 /// The znode that is written all the time.
 const HOT: &str = "/a/b/c/d/e/f/g/h/hot";
-/// A simulated machine has a whole core, so this stands for 500 handles on a quarter of one.
+/// The number of followers. A simulated machine has a whole core, so this stands for 500 handles on
+/// a quarter of one.
 const HANDLES: usize = 2_000;
 const WRITES_PER_10_MS: usize = 30;

@@ -1,8 +1,18 @@
-//! What guards, candidates and the adapter for errors add to the rules in `table`, and the removal
-//! of a registration.
+//! The behavior of guards, candidates and the adapter for errors, beyond the rules for all jobs
+//! that the module `table` checks, and the removal of a registration.
 //!
 //! A *guard* (`HeldLock`) holds a lock without a closure, and a *candidate* takes part in an
 //! election without one. The adapter is `Term::fail_on_error`.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
+//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
+//! periodic check. `about` allows for the round trips around a time. `policy` returns a failure
+//! policy that restarts jobs, and reports to its log.
+//!
+//! The *record* of a session is a znode that names its instance. A drain *marker* is a znode that
+//! drains the instance of its name. `permits(path, limit, count)` asks for `count` permits.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -107,6 +117,8 @@ fn a_lock_is_free_for_its_service_as_soon_as_a_guard_or_its_wait_is_dropped() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
         for [lock, again] in rivals(&service, &service) {
+            // Without a wait, each acquisition fails unless the previous guard or waiter has made
+            // way.
             let again = again.timeout(Duration::ZERO);
             drop(fleet.acquire(&lock));
             drop(fleet.acquire(&again).release());
@@ -126,7 +138,8 @@ fn a_lock_is_free_for_its_service_as_soon_as_a_guard_or_its_wait_is_dropped() {
 fn an_uncontended_guard_needs_as_many_writes_as_with_lock() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
-        // These open the session, create the parent, and write the record of the session.
+        // These open the session, create the parent, and write the record of the session, none of
+        // which must be counted.
         let _kept = fleet.acquire(&service.lock("/kept"));
         fleet.wait(service.with_lock("/lock", async |_| ())).unwrap();
         fleet.run_for(2 * SECOND);
@@ -178,6 +191,7 @@ fn a_guard_reports_a_gap_in_its_lease_and_keeps_its_claim_until_it_is_released()
         for index in 0..3 {
             fleet.isolate(index);
         }
+        // The lease runs out, and is renewed after the outage. The guard must remember the gap.
         fleet.wait(held.term().stopping());
         fleet.cluster.heal();
         fleet.until(|| held.term().is_held());
@@ -211,6 +225,8 @@ fn a_drain_moves_a_candidate_and_the_guards_within_a_job_but_no_other_guard() {
         let marker = drain_marker("drained").unwrap();
         fleet.wait(operator.put(&marker, "")).unwrap();
         fleet.expect(Duration::ZERO..=PROMPT, || second.is_leader());
+        // The candidate has stepped down, and the guard within the job has notice. The guard
+        // outside any job is left alone.
         assert!(!first.is_leader() && !held.term().is_stopping());
         assert!(inner_terms.last().is_stopping() && inner_terms.last().is_held());
         let late = fleet.wait(service.join_election("/vacant", "")).unwrap();
@@ -252,6 +268,7 @@ fn a_guard_stays_within_a_job_after_the_lock_under_which_it_was_acquired() {
             fleet.expect(Duration::ZERO..=PROMPT, || guards.last().is_stopping());
             assert!(guards.last().is_held());
         } else {
+            // A shutdown would end this leader at once, but waits for the guard within it.
             drop(service.close());
             fleet.expect(about(SECOND), || !leaders.last().is_held());
         }
@@ -303,6 +320,7 @@ fn an_operator_sees_the_instance_of_each_handle_and_can_evict_it() {
             assert_eq!(SessionRecord::parse(&data).unwrap().name, "orders-0");
             evictions.push(Eviction::Place(claim, term.token()));
         }
+        // An eviction removes the claims at once, and keeps new holders out for the TTL.
         let _evicting = evict(&operator, evictions, TTL);
         fleet.expect(Duration::ZERO..=PROMPT, || !held.term().is_held() && !candidate.is_leader());
         let late = fleet.wait(held.term().put("/value", "late"));
@@ -372,6 +390,8 @@ fn a_candidate_warns_if_an_error_ends_its_campaign() {
     let resigned = fleet.wait(service.join_election("/resigned", "")).unwrap();
     let _closed = fleet.wait(service.join_election("/closed", "")).unwrap();
 
+    // The candidate loses its claim, and may not create another. The other two end by a resignation
+    // and a shutdown, which must not warn.
     fleet.grant_only("/leader", Rights::READ | Rights::DELETE);
     fleet.wait(fleet.service(1).delete(candidate.term().unwrap().fence().path)).unwrap();
     fleet.until(|| !candidate.is_leader());
@@ -397,7 +417,8 @@ fn a_candidate_ends_with_its_service_or_its_host() {
     assert!(matches!(invalid, Err(Error::Submit(_))), "{invalid:?}");
     let first = fleet.join(&service, "");
     let second = fleet.join(&fleet.service(1), "");
-    // A look at the notice gives the job of `lead` time, but a candidate has no use for any.
+    // A leader whose job has looked at its notice gets 5 s at a shutdown. A candidate must step
+    // down at once all the same.
     let term = first.term().unwrap();
     assert!(!term.is_stopping());
     let closed = fleet.spawn(service.close());
@@ -444,7 +465,8 @@ fn a_removal_completes_when_the_registration_is_gone_or_times_out() {
         assert_eq!(fleet.wait(registration.remove()), Ok(()));
         assert_eq!(fleet.count_children("/workers"), 0);
 
-        // This shutdown leaves the session to expire, and so the znode stays for another TTL.
+        // This shutdown outlasts a guard, and so leaves the session to expire. The znode therefore
+        // stays for another TTL.
         let service = Service::with_ttl(fleet.client(0), TTL);
         let registration = register(fleet, service.clone());
         let _held = fleet.acquire(&service.lock("/lock"));
@@ -513,4 +535,5 @@ fn printing_a_term_shows_its_notice_without_accepting_it() {
     assert_eq!(printed.unwrap().map(|text| text.contains("has_notice: true")), [false, true]);
 }
 
+/// A TTL that is shorter than the default, for tests in which a lease runs out.
 const TTL: Duration = Duration::from_secs(3);

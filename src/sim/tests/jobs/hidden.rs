@@ -4,6 +4,11 @@
 //! No event reports the deletion of an unreadable znode. The recipes find it by a periodic read:
 //! every 5 s for the previous owner of a partition or an unreadable registration, and every 10 s
 //! for the pause of a schedule. The waits below exceed those intervals.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
+//! asserts that a condition first holds within a range of times from now. `writes` counts the
+//! writes that a service's host has submitted.
 
 use testkit::log::LogCapture;
 
@@ -47,6 +52,7 @@ fn create(at: &str, mode: CreateMode) -> Op {
 /// is only a claim at `OWNER`, without a job or a membership.
 fn group_with_a_previous_owner(fleet: &mut Fleet) -> Service {
     let previous = fleet.service(0);
+    // This call only creates the znodes of the group.
     let call = fleet.spawn(previous.partitions("/group", 1, |_, _| pending::<()>()));
     fleet.run_for(SECOND);
     drop(call);
@@ -107,6 +113,7 @@ fn a_schedule_warns_of_a_hidden_pause_and_runs_after_its_deletion() {
         fleet.wait(service.schedule_control("/job").pause()).unwrap();
         fleet.run_for(2 * SECOND);
         runs.take();
+        // The schedule is paused while this znode exists.
         hide(fleet, "/job/quorate-paused");
         fleet.expect(Duration::ZERO..=11 * SECOND, || log.text().contains("check its permissions"));
         assert!(runs.is_empty());

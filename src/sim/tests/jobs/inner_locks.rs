@@ -4,6 +4,15 @@
 //! lock that it holds, and each lock gets 5 s of its own. In `Pair::each`, the notice begins 0.5 s
 //! after the job has started, and the expected times count from then. A payment that is `charged`
 //! but not `recorded` was cut off halfway.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `PROMPT` (90 ms) is enough for a few round trips, but
+//! not for a periodic check. `expect` asserts that a condition first holds within a range of times
+//! from now. `about` allows for the round trips around a time. Writing the marker
+//! `/quorate/drained/NAME` drains the instance of that name. `outside(true)` makes the clients
+//! remote. `length::pick` returns its first argument by default, and its second in a run at full
+//! length.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 
@@ -54,6 +63,8 @@ impl Move {
                 fleet.spawn(service.schedule("/job", Schedule::every(SECOND), |_, term| job(term)))
             }
             Self::DrainedPartition | Self::Rebalance => {
+                // The members are listed oldest first, so the only partition goes to the newest
+                // instance.
                 let newest = Partitioning::new(1).strategy(|group| vec![group.members.len() - 1]);
                 fleet.spawn(service.partitions("/job", newest, |_, term| job(term)))
             }
@@ -69,6 +80,8 @@ impl Pair {
         test: impl Fn(&mut Self, &Log<&'static str>),
     ) {
         for (index, reason) in Move::ALL.into_iter().enumerate() {
+            // By default, the reasons alternate between local and remote clients. At full length,
+            // each has both.
             let is_odd = index % 2 == 1;
             for &is_remote in length::pick(&[is_odd][..], &[false, true]) {
                 println!("{reason:?}, remote: {is_remote}");
@@ -212,8 +225,9 @@ async fn try_pay(service: &Service, lock: &str, steps: &Log<&'static str>) -> Re
     }
 }
 
-/// The shutdown refuses locks after 3 s, when the last one from before its start has ended. A
-/// payment is then halfway done.
+/// The shutdown begins at 1.5 s, and refuses locks from 3 s on, when `/refunds`, the last lock from
+/// before its start, has ended. `/late` is requested at 3.5 s, during a payment. An error at that
+/// point would make `try_join3` drop the payment halfway.
 #[test]
 fn a_lock_that_a_shutdown_refuses_does_not_make_its_job_drop_another() {
     for is_nested in [false, true] {
@@ -257,9 +271,11 @@ fn a_job_that_retries_a_lock_that_a_shutdown_refuses_is_still_dropped() {
     }));
     fleet.run_for(PROMPT);
     let closed = service.close();
-    // This lock keeps the shutdown in its second stage.
+    // This lock is taken during the notice, so the shutdown waits another 5 s for it. The outer job
+    // is thus still polled at 5.5 s.
     let _late = fleet.spawn(service.with_lock("/late", |_| pending::<()>()));
     fleet.wait(closed).unwrap();
+    // The job was dropped before it could finish its retries.
     assert_eq!(call.take(), Err(Error::LockLost));
 }
 
@@ -304,6 +320,7 @@ fn a_lock_that_is_lost_without_notice_does_not_interrupt_the_job_around_it() {
 #[test]
 #[ignore = "slow"]
 fn a_lock_that_hangs_gets_5_s_from_the_notice_or_from_its_own_start() {
+    // The second lock is taken 4 s into the notice.
     for (delay, moves_after) in [(Duration::ZERO, 5 * SECOND), (4_500 * MS, 9 * SECOND)] {
         Pair::each(
             move |service, _, _| async move {
@@ -341,6 +358,7 @@ fn a_notice_reaches_nested_locks_and_interrupts_the_jobs_around_them() {
 #[ignore = "slow"]
 fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
     type Job = fn(&Service) -> Result<(), Error>;
+    // The three jobs are in the order of the test's name. The rival holds `/taken`.
     let jobs: [Job; 3] = [
         |service| {
             service.with_lock_blocking("/free", |term| wait::until("its end", || !term.is_held()))
@@ -368,6 +386,8 @@ fn a_blocking_job_moves_if_its_lock_hangs_is_taken_again_or_is_never_granted() {
                 ended.push(job(&service));
             })
         });
+        // The job's thread runs in real time, so this advances the simulation while it waits for
+        // that thread.
         let run_until = |fleet: &mut Fleet, what, condition: &dyn Fn() -> bool| {
             wait::until(what, || {
                 fleet.run_for(SECOND / 5);

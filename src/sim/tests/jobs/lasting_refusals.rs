@@ -6,6 +6,13 @@
 //!
 //! `Scene::play` begins a refusal, checks every handle after 25 s, ends the refusal, and checks
 //! again after 35 s. All paths are below `/app`, which is the *parent*.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
+//! asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms) is
+//! enough for a few round trips, but not for a periodic check. `on_each_host` runs a test with a
+//! service on a member, and with one on a remote client. `length::pick` returns its first argument
+//! by default, and its second in a run at full length.
 
 use futures_util::FutureExt;
 use testkit::{length, log::LogCapture};
@@ -84,6 +91,7 @@ struct Scene {
 
 #[test]
 fn each_handle_resumes_after_a_full_quota_and_a_lost_session() {
+    // This one case, on a remote client, also runs without the slow tests.
     assert_eq!(Scene::new(true).play(Refusal::Quota, Loss::DuringRefusal), [""; 0]);
 }
 
@@ -156,7 +164,7 @@ impl Scene {
         scene
     }
 
-    /// Returns a description of each handle that breaks the rule.
+    /// Returns a description of each handle that breaks the rule at the top of this file.
     fn play(mut self, refusal: Refusal, loss: Loss) -> Vec<String> {
         if loss == Loss::BeforeRefusal {
             self.lose_session(|_| {});
@@ -164,7 +172,8 @@ impl Scene {
         }
         self.begin(refusal);
         if loss == Loss::DuringRefusal {
-            // The end of the session has made room.
+            // The end of the session makes room under the limits, which must be used up again
+            // before the service returns.
             self.lose_session(|scene| scene.exhaust(refusal));
         }
         // These changes let a stale follower show. A quota or a limit may refuse them, too.
@@ -179,7 +188,7 @@ impl Scene {
         for Handle { kind, path, condition } in &mut self.handles {
             let Condition::Down(error) = condition(&mut self.fleet) else { continue };
             let names_cause = |text: &str| text.contains(refusal.cause());
-            // The caller of these gets the error, so they need no warning.
+            // A source of ids or counts returns the error to its caller, so it needs no warning.
             let has_caller = kind.starts_with("source");
             let is_logged = warnings.iter().any(|line| line.contains(*path) && names_cause(line));
             if !has_caller && !is_logged {
@@ -308,6 +317,7 @@ impl Scene {
         }
 
         let lease = self.fleet.wait(service.grant_lease(5 * SECOND)).unwrap();
+        // A lease has no path that a warning could name.
         self.add("lease", "", move |_| match lease.state() {
             LeaseState::Lost => Condition::Ended,
             state => works_if(matches!(state, LeaseState::Held { .. })),
@@ -469,7 +479,7 @@ fn a_follower_that_may_not_read_its_path_shows_that_from_the_start() {
 
 #[test]
 fn a_followed_tree_drops_a_descendant_whose_deletion_was_hidden() {
-    // The host treats the snapshot of a large tree differently, and does not walk it.
+    // The host loads a large tree in another way than a small one, so both sizes are tried.
     for size in [1, 300] {
         super::hidden::on_each_host(|fleet, service, _| {
             let puts: Vec<_> = (0..size).map(|n| service.put(format!("/tree/a/{n}"), "")).collect();
@@ -485,7 +495,8 @@ fn a_followed_tree_drops_a_descendant_whose_deletion_was_hidden() {
             // deleted one.
             assert_eq!(tree.latest().len(), size + 2);
 
-            // Nothing is loaded again after that.
+            // `get` marks the value as seen. Nothing is loaded again after that, so no further
+            // change is reported.
             tree.get();
             fleet.run_for(30 * SECOND);
             assert!(tree.changed().now_or_never().is_none());
@@ -509,6 +520,7 @@ fn an_update_of_a_registration_that_is_being_refused_gets_the_error() {
         fleet.expect(Duration::ZERO..=PROMPT, || matches!(updated.output(), Some(Err(_))));
 
         set_rights(fleet, Rights::ALL);
+        // The longest delay before a retry is 30 s. The refused update must not be applied then.
         fleet.run_for(31 * SECOND);
         assert_eq!(children(fleet, "/instances"), 1);
         assert_eq!(fleet.wait(admin.living("/instances")).unwrap().latest(), ["old"]);
@@ -569,8 +581,9 @@ fn a_remote_follower_says_that_no_member_has_room_for_its_watch_and_then_resumes
     assert_eq!((value.latest(), value.error()), (Some("new".into()), None));
 }
 
-/// The first check of an absent path takes a round trip, in which the path's creation can merge the
-/// new follower with an earlier one.
+/// Followers of one path are merged, to share a watch. The first check of an absent path takes a
+/// round trip, during which the path's creation can merge the new follower with an earlier one. The
+/// new one must start all the same.
 #[test]
 fn a_distant_follower_of_an_absent_path_starts_whenever_the_path_is_created() {
     let mut fleet = Fleet::of(Cluster::builder().nodes(1).round_trips(|_, _| 300 * MS));
@@ -605,6 +618,7 @@ fn use_up_watches(fleet: &mut Fleet, host: usize) -> Vec<Watcher> {
     watchers
 }
 
+/// This and the next limit leave room for all handles, but are quickly used up.
 const WATCHES_MAX: usize = 64;
 const NODES_MAX: usize = 80;
 const LOSSES: [Loss; 3] = [Loss::Never, Loss::BeforeRefusal, Loss::DuringRefusal];

@@ -1,6 +1,16 @@
 //! The startup and the shutdown of a service.
 //!
-//! The stages of a shutdown are listed in docs/jobs.md, "The time of a shutdown".
+//! A shutdown has five stages (docs/jobs.md, "The time of a shutdown"). The first three take up to
+//! 5 s each: they wait for the jobs that have notice, for the locks that were taken meanwhile, and
+//! for blocked calls. The last two take up to a request timeout (10 s) each: they wait for queued
+//! writes, and for the closing of the session.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `outside(true)` makes the clients remote. A `Polled`
+//! call advances only when the test polls it, so it can imitate a blocked thread. `expect` asserts
+//! that a condition first holds within a range of times from now. `PROMPT` (90 ms) is enough for a
+//! few round trips, but not for a periodic check.
 
 use super::*;
 use crate::{
@@ -19,7 +29,8 @@ fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() 
         fleet.wait(service.client().set_acl(&Path::root(), acl, None)).unwrap();
         assert_eq!(fleet.wait(service.ready()), Ok(()));
 
-        // The session is still open, and the member could deny the read by itself.
+        // `ready` must wait for a quorum, although the session is still open and the member could
+        // deny the read of the root by itself.
         (0..3).for_each(|index| fleet.isolate(index));
         let ready = fleet.spawn(service.ready());
         // This is longer than the request timeout.
@@ -52,9 +63,11 @@ fn the_slowest_shutdown_ends_within_the_documented_bound() {
         fleet.run_for(4_800 * MS);
         let mut late = Polled::new(service.with_lock("/late", hang));
         fleet.until(|| late.poll().is_pending() && terms.len() == 2);
+        // Without a quorum, stages 4 and 5 must time out.
         (0..3).for_each(|index| fleet.isolate(index));
         fleet.run_for(5 * SECOND - PROMPT);
-        // The write of a term has no timeout of its own.
+        // This write is made just before the term ends. It has no timeout of its own, so it holds
+        // up stage 4.
         drop(terms.last().put("/progress", "1"));
         fleet.expect(Duration::ZERO..=SECOND / 2, || !terms.last().is_held());
         // Stage 3 waits up to 5 s for the blocked calls.

@@ -4,6 +4,11 @@
 //! A job keeps its term only while its keep-alives get through, so these tests check that data does
 //! not queue ahead of them. A *fast takeover* gives a session a TTL below the cluster's minimum.
 //! `length::pick` chooses between a short run and one at full length.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
+//! returns. `Service::TTL` is 10 s.
 
 use std::{collections::VecDeque, num::NonZeroU64};
 
@@ -115,7 +120,7 @@ fn load(fleet: &mut Fleet, writer: Service, Load { count, in_flight }: Load) {
 #[test]
 #[ignore = "slow"]
 fn a_slow_follower_delays_the_writes_of_a_quorum_only_briefly_and_then_loses_its_job() {
-    // The machine of the writer, or `None` for a remote client.
+    // Each case is the machine of the writer, or `None` for a remote client.
     let writers = [Some(FOLLOWER), Some(LEADER), None];
     for machine in writers.into_iter().take(length::pick(1, 3)) {
         let (mut fleet, jobs) = with_slow_follower();
@@ -161,6 +166,7 @@ fn a_slow_follower_that_has_caught_up_is_carried_through_a_load_that_awaits_each
 #[test]
 #[ignore = "slow"]
 fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
+    // Each case has the TTL of the jobs, the kind of all clients, and the machine of the writer.
     let cases = [
         (500 * MS, ClientKind::Local, LEADER),
         (500 * MS, ClientKind::Remote, FOLLOWER),

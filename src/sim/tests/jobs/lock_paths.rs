@@ -3,6 +3,13 @@
 //! A lock creates the missing ancestors of its claim, and they go when their last child does,
 //! unless a client has made them its own. An empty container that a client has created stays for a
 //! *grace period* of 60 s, which the waits of 59 s and 65 s lie on either side of.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. A
+//! `Polled` call advances only when the test polls it, and each `step` takes it one request
+//! further. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! `permits(path, limit, count)` asks for `count` permits. A *layout* is a way to name the znodes
+//! of a recipe, and kazoo is a client library of ZooKeeper.
 
 use super::{
     fixtures::{add_remote_client, children, everyone, sole_member, writes},
@@ -55,7 +62,8 @@ fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
             for ending in
                 [Released, Dropped, HandedOver, WaiterTimedOut, WaiterCancelled, Deleted, Shutdown]
             {
-                // Readers do not wait for each other.
+                // Readers do not wait for each other, so the rival of a read lock is the write
+                // lock.
                 let rival = if name == "read" { KINDS[2].1 } else { kind };
                 end_lock(&mut fleet, machine, [kind, rival], ending);
                 let left = znodes_of_locks(&fleet);
@@ -94,6 +102,7 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
         }
         Ending::WaiterCancelled => {
             let mut waiter = Polled::new(rival(&service, LOCK).acquire());
+            // These steps take any kind of waiter into the queue.
             for _ in 0..6 {
                 fixtures::step(fleet, &mut waiter);
             }
@@ -132,6 +141,7 @@ fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
     for (name, kind) in KINDS {
         for machine in [0, remote] {
             let service = fleet.service(machine);
+            // Each round cancels the call one poll later, until it gets as far as the lock.
             for polls in 1.. {
                 let mut call = Polled::new(kind(&service, LOCK).acquire());
                 let mut is_acquired = false;
@@ -190,6 +200,7 @@ fn a_path_stays_if_a_client_has_created_it_or_given_it_a_value_an_acl_or_a_quota
     }
 
     let mut fleet = sole_member();
+    // A container that a client has created outlasts the lock, but only for the grace period.
     let mode = CreateMode::Container;
     let create = Op::Create { path: path("/orders").into(), data: "".into(), mode, acl: None };
     fleet.wait(fleet.client(0).txn(create.into())).unwrap();
@@ -238,12 +249,13 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
             for _ in 0..3 {
                 fleet.wait(semaphore.run(|_| async {})).unwrap();
             }
+            // Each of the three rounds creates its permit, and deletes it.
             assert_eq!(writes(&service) - before, 6, "machine {machine}");
         };
         check_rounds(&mut fleet);
         let other = fleet.wait(semaphore.acquire()).unwrap();
         check_rounds(&mut fleet);
-        // These are the parents of the permits and of the waiters' places.
+        // The two children are the parent of the permits, and that of the waiters' queue.
         assert_eq!(children(&fleet, LOCK), 2);
         fleet.wait(other.release()).unwrap();
         check_rounds(&mut fleet);

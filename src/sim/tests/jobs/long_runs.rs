@@ -1,7 +1,20 @@
 //! The time that a scheduled run gets to succeed, and to finish (docs/schedules.md).
 //!
 //! A run can have a longer notice than the 5 s of other jobs, and a policy can set the delays
-//! between its attempts. The tests use the `Scene` of `outcomes`, and its times.
+//! between its attempts.
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
+//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
+//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
+//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
+//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
+//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
+//! run of the past time `t`.
+//!
+//! `expect` asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms)
+//! is enough for a few round trips, but not for a periodic check. `about` allows for the round
+//! trips around a time. `policy` returns a failure policy that restarts jobs, and reports to its
+//! log. Writing the marker `/quorate/drained/NAME` drains the instance of that name.
 
 use std::future::ready;
 
@@ -24,6 +37,8 @@ fn the_delays_of_a_policy_apply_to_every_kind_of_job() {
     let _lead = scene.fleet.lead(&service, "/leader", &leaders);
     let _call = scene.call(&service, from_5_every(3_600), |_, _| pending());
     scene.await_starts(1);
+    // The delay doubles from 1 s, up to the limit of 3 s. `count` is the number of terms after the
+    // restart.
     for (count, delay) in (2..).zip([SECOND, 2 * SECOND, 3 * SECOND]) {
         scene.terms.last().fail("no database");
         leaders.last().fail("no database");
@@ -47,6 +62,7 @@ fn a_successor_waits_for_the_rest_of_the_delay() {
             scene.fleet.run_for(PROMPT);
         }
         scene.await_starts(1);
+        // The delay begins when the first run times out after 3 s, or when the test fails it.
         scene.fleet.run_for(if times_out { 3 * SECOND } else { 2 * SECOND });
         if !times_out {
             scene.terms.last().fail("no database");
@@ -75,6 +91,8 @@ fn a_request_does_not_wait_for_the_delay_and_the_max_delay_ends_it() {
     scene.fleet.wait(scene.control.run(at(1))).unwrap();
     scene.fleet.expect(Duration::ZERO..=PROMPT, || scene.starts.len() == 2);
     scene.run_to(10);
+    // At 9 s, the failed time was later than `max_delay`, and so was given up without another
+    // attempt.
     assert_eq!(scene.entries(), [(1, 1, Done), (5, 5, GivenUp)]);
     assert_eq!(scene.starts.entries(), [5, 1]);
 }
@@ -99,6 +117,7 @@ fn a_run_and_its_locks_finish_within_a_long_notice() {
         scene.fleet.run_for(SECOND);
         if is_drain {
             scene.fleet.wait(scene.service(1).put("/quorate/drained/web", "")).unwrap();
+            // The run takes 18 s from 5 s on.
             scene.run_to(23);
         } else {
             let closed = service.close();
@@ -139,6 +158,7 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     let others = Log::new();
     let log = others.clone();
     let job = move |term: Term| {
+        // A leader gets its 5 s at a shutdown only if its job has looked at its notice.
         assert!(!term.is_stopping());
         log.push(term);
         pending::<()>()
@@ -170,7 +190,7 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
 #[ignore = "slow"]
 fn three_voters_that_are_told_to_stop_during_long_runs_stop_in_turn() {
     let mut fleet = Fleet::of(Fleet::members().start_time(at(0)));
-    // Most steps would only poll applications.
+    // Polling idle applications less often saves most steps of the simulation.
     fleet.cluster.poll_interval = SECOND / 10;
     let finished = Log::new();
     let services = [0, 1, 2].map(|index| fleet.service(index));
@@ -181,6 +201,7 @@ fn three_voters_that_are_told_to_stop_during_long_runs_stop_in_turn() {
             timer.sleep((75 + 5 * index as u32) * SECOND).await;
             finished.push(index);
         };
+        // Each instance has a schedule of its own, with one run that starts at 15 s.
         let once = Schedule::from_fn(|after| if after < at(15) { Some(at(15)) } else { None });
         let schedule = once.at_most_once().notice(120 * SECOND);
         fleet.spawn(services[index].schedule(format!("/job-{index}"), schedule, job))

@@ -119,10 +119,12 @@ impl Fleet {
         Self { cluster, nodes, clients, executor: Executor::default() }
     }
 
+    /// Returns the client of the current process on a machine.
     fn client(&self, index: usize) -> Client {
         self.clients.borrow()[&self.nodes[index]].clone()
     }
 
+    /// Returns a new service on a machine, with a session of its own.
     fn service(&self, index: usize) -> Service {
         Service::new(self.client(index))
     }
@@ -226,7 +228,8 @@ impl Fleet {
             machine.kill(now + SECOND);
             machine.empty_disk();
         }
-        // The new log has other entries at the same indexes.
+        // The new log has other entries at the same indexes, which the simulator's checks would
+        // otherwise report.
         self.cluster.histories.may_be_several = true;
         self.cluster.machines[0].restore(backup, now).unwrap();
         let clients = Rc::clone(&self.clients);

@@ -4,6 +4,20 @@
 //! on machine 0 runs one job of each kind, and the one on machine 1 waits for them. A job is
 //! *promised* its term until a deadline, and two instances overlap if both have a promise for the
 //! same job.
+//!
+//! An *eviction* replaces a claim with a *placeholder*, which keeps the next holder out until the
+//! lease has run out. It names the claim by its path and czxid. The *record* of a session is a
+//! znode that describes its instance to an operator. Writing the marker `/quorate/drained/NAME`
+//! drains the instance of that name. An instance that returns to a group of partitions after a
+//! failure is on *probation*, and must wait for its share.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
+//! returns. `expect` asserts that a condition first holds within a range of times from now.
+//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! `crash(node, None, time)` ends a process without a loss of power, and restarts it after `time`.
+//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use std::time::SystemTime;
 
@@ -21,6 +35,7 @@ use crate::{
     },
 };
 
+/// The TTL of the instances. It is short, because an eviction waits for it.
 pub(super) const TTL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,6 +120,7 @@ impl Jobs {
             client.list(List::of(path("/group/members")).with_stat(), Consistency::Linearizable),
         );
         let members = members.unwrap().children.into_iter();
+        // The oldest membership is that of the first instance.
         let first = members
             .filter(|child| child.name.ends_with("-member"))
             .min_by_key(|child| child.stat.unwrap().czxid);
@@ -215,7 +231,7 @@ fn an_eviction_causes_no_overlap_if_the_holder_is_cut_off_and_the_raft_leader_fa
     each_way(|builder, seed| {
         let mut pair = Pair::new(builder.nodes(5));
         let _eviction = pair.evict();
-        // The failures come 0 to 11 ms into the eviction.
+        // Depending on the seed, the failures come 0 to 11 ms into the eviction.
         let end = pair.jobs[1].service.now() + MS * (seed * 7 % 12) as u32;
         pair.run(true, |jobs| jobs[1].service.now() >= end);
         pair.fleet.isolate(0);
@@ -270,6 +286,8 @@ fn a_drain_moves_all_but_locks_without_an_overlap_also_during_a_failover() {
         let mut pair = Pair::new(builder);
         let operator = pair.jobs[1].service.clone();
         pair.fleet.wait(operator.put("/quorate/drained/instance-0", "")).unwrap();
+        // The Raft leader crashes for about half of the seeds, both with local and with remote
+        // clients. Seed 0 adds that to the two seeds of a short run.
         if seed % 4 >= 2 || seed == 0 {
             pair.fleet.cluster.crash(pair.fleet.nodes[2], None, SECOND);
         }
@@ -306,6 +324,7 @@ fn a_drained_instance_takes_no_work_when_it_starts_and_returns_without_probation
         fleet.wait(operator.put(marker, "")).unwrap();
         fleet.until(|| !jobs.holds(Kind::Lead) && !jobs.holds(Kind::Partition));
     }
+    // The marker does not apply to another name.
     jobs.service.set_name("another").unwrap();
     fleet.expect(Duration::ZERO..=2 * PROMPT, || jobs.holds(Kind::Lead));
 }
@@ -345,6 +364,7 @@ fn an_uncontended_lock_costs_no_write_beyond_one_record_for_its_session() {
     let _second = fleet.lead(&service, "/second", &terms);
     fleet.run_for(5 * SECOND);
     let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
+    // The record was written only once. `held` lists only claims that had to wait for their grant.
     assert_eq!((stat.version, record.ttl, record.held.len()), (0, Service::TTL, 0));
 }
 
@@ -380,6 +400,7 @@ fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
     // The record stores the age that a claim had when the record was written.
     let since = Duration::from_millis(stat.mtime_ms) - record.held[&terms.last().token()];
     assert!(since.abs_diff(granted_ms) < 2 * PROMPT, "{since:?} is not {granted_ms:?}");
+    // A session for a fast takeover is opened with a TTL of 2 s, and then shortened.
     assert!(terms.last().ttl() == 500 * MS && record.ttl >= 2 * SECOND, "{record:?}");
 }
 
@@ -395,6 +416,7 @@ fn the_record_announces_a_wait_before_the_grant_and_then_dates_every_claim_at_th
     let second = fleet.lead(&service, "/job", &terms);
     fleet.run_for(2 * SECOND);
     let (waiting, _) = record(&mut fleet, &terms.last()).unwrap();
+    // A record names no paths, so it lists the contended recipes by their checksums.
     assert_eq!(waiting.contended, [RecentFailure::checksum_of(&path("/job"))].into());
 
     drop((second, first));
@@ -490,6 +512,7 @@ fn the_log_says_what_has_happened_to_each_job_and_nothing_of_ordinary_locks() {
 #[test]
 fn a_changed_ttl_a_failure_and_a_bad_setting_are_logged() {
     let (mut fleet, log) = logged();
+    // This is below the cluster's minimum TTL.
     let service = Service::with_ttl(fleet.client(0), 100 * MS);
     let failed = fleet.wait(service.lead("/job", |term| async move { term.fail("no disk") }));
     assert!(matches!(failed, Err(Error::JobFailed { .. })));
@@ -519,6 +542,8 @@ fn an_eviction_spares_a_successor_and_the_placeholders_of_another() {
     let claim = path("/group/owners/0");
     let stat = pair.fleet.wait(client.exists(&claim, Consistency::Linearizable)).unwrap().unwrap();
     let placeholder = vec![Eviction::Partition(claim, stat.czxid)];
+    // `evict` returns the number of claims that it has replaced. Its last argument is the TTL to
+    // wait for.
     assert_eq!(pair.fleet.wait(evict(&client, placeholder, MS)), Ok(0));
     pair.await_takeover();
     assert_eq!(pair.fleet.wait(evict(&client, outdated, MS)), Ok(0));
@@ -532,6 +557,8 @@ fn a_queue_is_never_seen_without_the_claim_and_its_placeholder() {
     let mut watcher = pair.fleet.wait(watch).unwrap();
     let _eviction = pair.evict();
     let changes = pair.fleet.wait(async move { watcher.next_async().await }).unwrap().unwrap();
+    // The first event creates the placeholder, whose name has this text, before the claim is
+    // deleted.
     let first = format!("{:?}", changes.events[0]);
     assert!(first.contains("~evicted-"), "{first}");
 }

@@ -10,6 +10,13 @@
 //! The znodes below `/job` are `last`, the latest time that has been passed; `quorate-times`, the
 //! *notes* with the upcoming times; `quorate-outcomes`; and `quorate-runs`, the list of the latest
 //! attempts. The first three are the *record*.
+//!
+//! `Scene::fleet` is the simulated cluster. Its methods take the index of a machine, and dropping a
+//! spawned call cancels it. `expect` asserts that a condition first holds within a range of times
+//! from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! `policy` returns a failure policy that restarts jobs, and reports to its log. Writing the marker
+//! `/quorate/drained/NAME` drains the instance of that name. A time that is later than `max_delay`
+//! is skipped.
 
 use std::{future::ready, time::SystemTime};
 
@@ -195,6 +202,7 @@ fn the_times_of_an_outage_beyond_the_max_delay_are_one_loss_that_is_reported_onc
         drop(second);
         let _third = scene.call_on(1, schedule);
         scene.run_to(28);
+        // When the schedule returns at 26.5 s, the times up to 24 are over 2 s late.
         assert_eq!(scene.entries(), [(5, 6, Done), (7, 24, Missed), (25, 28, Done)]);
         assert_eq!(scene.reported(), [(7, 24, Missed)]);
         let text = "from 2026-01-15T00:00:07Z to 2026-01-15T00:00:24Z was missed";
@@ -219,6 +227,8 @@ fn a_missed_time_is_reported_long_before_the_next_is_due() {
 #[test]
 #[ignore = "slow"]
 fn a_run_that_a_shutdown_cuts_and_that_is_not_repeated_is_given_up() {
+    // The run is cut after its notice of 5 s. The first schedule never repeats a run, and for the
+    // second it is too late by then.
     let hourly = from_5_every(3_600);
     for schedule in [hourly.clone().at_most_once(), hourly.max_delay(3 * SECOND)] {
         for has_policy in [false, true] {
@@ -335,6 +345,8 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
         let policy = Log::new().policy().run_attempts(2);
         let service = scene.service(0).with_failure_policy(policy);
         let starts = scene.starts.clone();
+        // The function returns time 5 only until any run has started: its own first attempt, or the
+        // requested run below.
         let until_first_start =
             Schedule::from_fn(
                 move |after| {
@@ -363,7 +375,9 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
 #[test]
 #[ignore = "slow"]
 fn only_the_old_times_that_a_change_drops_are_missed() {
-    // The record lists the 16 old times from 6 to 21. Those that are overdue still run.
+    // The record lists the 16 old times from 6 to 21, and those that are overdue at the `restart`
+    // still run. If all 16 are overdue, the old schedule may have had more, so the period from the
+    // last of them to the restart is missed.
     for (restart, expected) in
         [(15, vec![(5, 15, Done)]), (25, vec![(5, 21, Done), (21, 25, Missed)])]
     {
@@ -393,6 +407,8 @@ fn a_restore_leaves_the_outcomes_of_the_times_that_it_skips_unknown() {
         let _call = scene.call_on(0, schedule);
         scene.await_starts(4);
         let starts = scene.starts.entries();
+        // The loss covers the times from the first one after the backup up to the first run after
+        // the restore.
         assert_eq!(scene.reported(), [(starts[1], starts[3] - 1, Unknown)]);
     }
 }
@@ -405,12 +421,15 @@ fn the_times_that_an_old_release_has_passed_get_their_outcomes_from_its_runs() {
     scene.run_to(5);
     drop(call);
     scene.run_to(12);
+    // A line has the due time, the start, the duration in ms, the outcome, the origin, the instance
+    // and a message.
     let line = |(due, outcome)| format!("{0}\t{0}\t1\t{outcome}\tdue\told\t\n", millis(due));
     let lines = [(8, "failed"), (8, "ok"), (9, "ok"), (10, "given_up")].map(line);
     scene.put("quorate-runs", format!("quorate:runs\n{}", lines.concat()));
     scene.put("last", millis(11).to_be_bytes().to_vec());
     let _call = scene.call_on(0, from_5_every(1));
     scene.fleet.run_for(PROMPT);
+    // The passed times that the list lacks are unknown.
     let losses = [(6, 7, Unknown), (10, 10, GivenUp), (11, 11, Unknown)];
     assert_eq!(scene.reported(), losses);
     let all = [(5, 5, Done), losses[0], (8, 9, Done), losses[1], losses[2], (12, 12, Done)];
@@ -496,23 +515,32 @@ fn an_instance_that_starts_while_its_function_returns_past_times_runs_the_next()
 fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
     type Znode = (&'static str, Vec<u8>);
     let last = millis(5);
-    // The notes are the last time, the gap of a leap, the time of a change, the count of rewinds,
-    // two times for each rewind, and the upcoming times (`Record::notes`).
+    // The notes have the last time; the start and the end of a period that a clock has leapt over;
+    // the time from which changed times apply; the number of *rewinds*, at which the record was set
+    // back; the period that each rewind omits; and the upcoming times (`Record::notes`). `rest`
+    // begins with the time of the change.
     let notes = |rest: String| ("quorate-times", format!("quorate:times {last} 0 0 {rest}").into());
     // Each case has a znode with its data, and the warning if that stops the schedule.
     let cases: [(Znode, Option<&str>); 7] = [
+        // The record is 1,000 s ahead.
         (("last", millis(1_000).to_be_bytes().to_vec()), Some("omits its next times")),
+        // One rewind omits all later times.
         (notes(format!("0 1 {last} {}", u64::MAX)), Some("omits its next times")),
+        // A change and the only upcoming time lie far ahead.
         (notes(format!("{} 0 {}", millis(99_999), millis(9_999))), None),
         (("quorate-outcomes", b"nonsense".into()), None),
+        // Time 6 has had `u32::MAX` attempts.
         (("quorate-attempts", format!("quorate:attempts {} 4294967295", millis(6)).into()), None),
+        // The request for a run names no time.
         (("quorate-rerun", b"yesterday".into()), None),
+        // The znode of a pause has a child, and so cannot be deleted.
         (("quorate-paused/child", Vec::new()), None),
     ];
     for ((name, data), warning) in cases {
         let mut scene = Scene::new();
         let service = scene.service(0).with_failure_policy(Log::new().policy());
         let schedule = from_5_every(1).at_most_once();
+        // Only an at-least-once schedule counts attempts.
         let schedule = if name == "quorate-attempts" { schedule.at_least_once() } else { schedule };
         let first = scene.call(&service, schedule.clone(), |_, _| ready(()));
         scene.run_to(5);
@@ -522,6 +550,7 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
             scene.fleet.wait(scene.control.resume()).unwrap();
         }
         let call = scene.call(&service, schedule, |_, _| ready(()));
+        // A leader that finds the record ahead first waits 4 s for its clock to be corrected.
         scene.run_to(if name == "last" { 11 } else { 7 });
         match warning {
             Some(text) => assert_eq!(scene.count_lines(text), 1, "{name}: {}", scene.log.text()),
@@ -535,6 +564,7 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
 #[test]
 #[ignore = "slow"]
 fn every_due_time_gets_one_outcome_under_faults() {
+    // By default only seed 3 runs, which has both restores and jumps.
     for seed in testkit::length::pick(3..4, 0..12) {
         crate::sim::swarm::run_schedules(seed).unwrap();
     }

@@ -4,6 +4,15 @@
 //! policy, it outlasts a temporary cause such as a full quota
 //! (docs/design/recipes.md, "Failed requests"). A waiter's *place* is its znode in the queue of a
 //! lock.
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
+//! returns. `expect` asserts that a condition first holds within a range of times from now.
+//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check. A `Polled` call
+//! advances only when the test polls it, so it can imitate a blocked thread. `policy` returns a
+//! failure policy that restarts jobs, and reports to its log. `outside(true)` makes the clients
+//! remote. A *fast takeover* gives the sessions a TTL below the usual minimum of 2 s.
 
 use std::{future::ready, sync::atomic::Ordering};
 
@@ -93,6 +102,7 @@ fn only_calls_with_a_policy_outlast_a_full_quota() {
         let plain = fleet.service(0);
         let supervised = plain.with_failure_policy(Log::new().policy());
         let service = if has_policy { &supervised } else { &plain };
+        // This znode and its data fill either quota.
         fleet.wait(plain.put("/app", "data")).unwrap();
         set_quota(&mut fleet, Some(quota));
         let runs = Log::new();
@@ -108,6 +118,8 @@ fn only_calls_with_a_policy_outlast_a_full_quota() {
             fleet.spawn(service.lead_with("/app/leader", "address", lead)),
             fleet.spawn(service.partitions("/app/group", 1, move |_, term| own(term))),
         ];
+        // A lock fails even under a policy. Its claim has data, so that the quota on bytes refuses
+        // it too.
         let lock = supervised.lock("/app/lock").data("holder").run(|_| ready(()));
         assert!(fleet.wait(lock).unwrap_err().to_string().contains("quota exceeded"));
         fleet.run_for(3 * SECOND);
@@ -134,11 +146,13 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
     let runs = Log::new();
     let started = runs.clone();
     let timer = fleet.client(0);
-    // The record lists the next 16 times, so it grows when this changes their number.
+    // The *record*, the schedule's stored progress, lists the next 16 times. Setting this flag
+    // raises their number, so the record grows, and the quota refuses its write.
     let is_frequent = Arc::new(Mutex::new(false));
     let frequent = Arc::clone(&is_frequent);
     let times = Schedule::new(move |after| {
-        // This is 10 s into the simulation. A record lists only one time that is over a year ahead.
+        // Until the flag is set, the times after the tenth second of the simulation are 400 days
+        // apart. A record lists only one time that is over a year ahead.
         let is_listed = *frequent.lock() || after < std::time::UNIX_EPOCH + 1_700_000_010 * SECOND;
         after + if is_listed { 2 * SECOND } else { 400 * 86_400 * SECOND }
     });
@@ -232,6 +246,8 @@ fn a_call_warns_once_a_minute_while_it_waits_for_the_cluster_and_never_for_a_hol
     fleet.run_for(2 * SECOND);
     assert_eq!(warnings("path=/free"), 1);
     fleet.run_for(58 * SECOND);
+    // At 69 s, the lock has warned only at 10 s, and is due again at 70 s. The three waiters have
+    // warned once together, after their lease had run out.
     assert_eq!([warnings("path=/free"), warnings("path=/held")], [1, 1]);
     assert_eq!(count_lines(&log, &["path=/held", "not being renewed"]), 1, "{}", log.text());
     fleet.run_for(3 * SECOND);
@@ -275,6 +291,7 @@ fn a_call_that_is_not_polled_when_its_turn_comes_warns() {
     let log = capture_log(&fleet);
     let join = |fleet: &mut Fleet, index| {
         let service = fleet.service(index);
+        // The only partition goes to the oldest instance, so the instances queue for it too.
         let oldest = Partitioning::new(1).strategy(|_| vec![0]);
         let every_second = Schedule::every(SECOND);
         let calls = [
@@ -354,6 +371,7 @@ fn a_run_that_outlasts_an_orderly_shutdown_uses_up_no_attempt() {
             let _kept = (!drops_call).then_some(call);
             fleet.wait(service.close()).unwrap();
         }
+        // The same due time has run three times, although the policy allows only one attempt.
         assert_eq!(runs.entries(), [runs.last(); 3]);
         assert_eq!(failures.entries(), []);
     }
@@ -364,6 +382,7 @@ fn with_distant_machine(round_trip: Duration) -> Fleet {
     let builder = Cluster::builder().config(|config| config.fast_takeover(SECOND / 2));
     let mut fleet =
         Fleet::of(builder.round_trips(move |_, other| if other == 2 { round_trip } else { MS }));
+    // The indexes of the fleet must be the positions that `round_trips` has used.
     fleet.nodes = fleet.cluster.nodes();
     // The Raft leader must not be the distant machine.
     fleet.wait(fleet.client(0).transfer_leader(fleet.nodes[0])).unwrap();
@@ -388,11 +407,14 @@ fn an_instance_that_is_too_distant_for_its_ttl_falls_back_to_a_longer_one() {
                 pending()
             })),
         ];
+        // The instance falls back within this time. After that, its two terms must last, and its
+        // schedule must go on.
         fleet.run_for(25 * SECOND);
         let before = [terms.len(), runs.len()];
         fleet.run_for(10 * SECOND);
         let held: Vec<Term> = terms.entries().into_iter().filter(Term::is_held).collect();
         assert_eq!((held.len(), terms.len()), (2, before[0]), "{}", log.text());
+        // The longer TTL depends on the measured time of a write, so only its range is known.
         assert!(held.iter().all(|term| (2 * SECOND..=6 * SECOND).contains(&term.ttl())));
         assert!(runs.len() >= before[1] + 2, "the schedule has stopped");
         assert!(count_lines(&log, &["falls back to a longer TTL", "ttl=500ms"]) == 1);

@@ -2,6 +2,13 @@
 //!
 //! A call that fails or is cancelled cannot wait for its release, so its znode remains for a moment
 //! (docs/design/service.md, "Releases").
+//!
+//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
+//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
+//! and dropping a spawned call cancels it. A `Polled` call advances only when the test polls it, so
+//! it can imitate a blocked thread. `PROMPT` (90 ms) is enough for a few round trips, but not for a
+//! periodic check. `outside(true)` makes the clients remote. A timeout of zero makes a call fail
+//! unless the lock is free. `permits(path, 3, 3)` asks for all three permits.
 
 use super::*;
 
@@ -62,6 +69,7 @@ fn a_lock_is_free_for_its_service_as_soon_as_a_call_has_ended() {
         let mut fleet = Fleet::of(slow_writes().outside(is_remote));
         let service = fleet.service(0);
         let ends = [End::Failed, End::CancelledWhileWriting, End::CancelledWhileReleasing];
+        // A commit takes 2 ms, so cancellations every 3 ms meet each stage of the acquisition.
         for end in ends.into_iter().chain((0..10).map(|step| End::CancelledAfter(3 * step * MS))) {
             for [first, second] in rivals(&service) {
                 end.perform(&mut fleet, &first);
@@ -85,6 +93,7 @@ fn a_waiter_that_was_cancelled_does_not_refuse_the_next_call() {
         }));
         fleet.until(|| terms.len() == 1);
         let mut waiter = Polled::new(first.run(async |_| ()));
+        // The waiter is polled until it has joined the queue.
         let end = fleet.cluster.now() + PROMPT;
         fleet.run(SECOND, |cluster| waiter.poll().is_pending() && cluster.now() >= end);
         let refused = fleet.wait(first.clone().timeout(Duration::ZERO).run(async |_| ()));

@@ -5,6 +5,11 @@
 //! time is over a minute away from the *record*, the schedule's stored progress, waits 4 s for a
 //! correction. It may then set the record back (docs/design/schedules.md, "Clocks"). The runs of
 //! 7 s and 8 s below outlast that wait.
+//!
+//! A `Fleet` is a simulated cluster whose methods take the index of a machine, as in
+//! `set_skew(machine, seconds)`. `Scene::new` takes the number of members. A *leap* is a jump
+//! forward by a minute or more, after which the schedule runs times early. A *glitch* is a wrong
+//! time that is corrected within the 4 s. The leader here is the instance that runs the schedule.
 
 use std::time::SystemTime;
 
@@ -28,6 +33,7 @@ struct Scene {
 impl Scene {
     fn new(nodes: u64, schedule: &Schedule) -> Self {
         let mut fleet = Fleet::of(Cluster::builder().nodes(nodes));
+        // A fleet lists the Raft leader last.
         fleet.nodes.rotate_right(1);
         Self {
             fleet,
@@ -74,6 +80,7 @@ impl Scene {
 #[test]
 #[ignore = "slow"]
 fn the_other_instances_outvote_a_wrong_clock() {
+    // `wrong` is the machine with the wrong clock. It calls first, and so leads the schedule.
     for (wrong, skew) in [(0, DAY), (0, -DAY), (1, DAY)] {
         let mut scene = Scene::new(3, &Schedule::every(SECOND).at_most_once());
         scene.call(wrong);
@@ -125,6 +132,7 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
             }
             (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
             let mut runs = scene.run(8);
+            // A day of missed times would be far more than the times of these 8 s.
             assert!(runs.len() <= 11, "{runs:?}");
             // The runs by the wrong clock are left out.
             runs.retain(|due| (due - skew).abs() > 60);
@@ -161,6 +169,8 @@ fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
 #[ignore = "slow"]
 fn the_times_between_two_periods_of_early_runs_are_run() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
+    // The clock leaps twice, and is corrected after each leap. The 90 s that follow take the true
+    // time beyond the nearer of the two periods.
     for skews in [[DAY, 0, 75, 0], [100, 0, DAY, 0]] {
         let mut scene = Scene::new(1, &schedule);
         scene.call(0);
@@ -189,6 +199,7 @@ fn an_outage_after_a_corrected_clock_loses_no_run() {
     scene.run(90);
     scene.call(0);
     runs.extend(scene.run(15));
+    // An at-least-once schedule may repeat the run at which its call was dropped.
     runs.dedup();
     scene.assert_on_time(&runs);
 }
@@ -201,6 +212,8 @@ fn an_outvoted_clock_after_an_outage_loses_no_run() {
     let mut runs = scene.run(5);
     scene.calls.clear();
     scene.run(75);
+    // The first instance returns with a clock that has missed the outage, so the record looks
+    // current to it.
     scene.fleet.set_skew(0, -75);
     scene.call(0);
     runs.extend(scene.run(1));
@@ -228,6 +241,8 @@ fn a_suspension_loses_no_run_that_is_due_at_least_once() {
 #[test]
 #[ignore = "slow"]
 fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs() {
+    // An at-least-once schedule skips times only with evidence: other machines outvote the clock,
+    // or its error exceeds a year.
     for (nodes, skew) in [(3, -DAY), (1, -1_000 * DAY)] {
         let mut scene = Scene::new(nodes, &Schedule::every(SECOND));
         scene.fleet.set_skew(0, skew);
@@ -248,7 +263,9 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
 #[ignore = "slow"]
 fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
-    // That clock dates the record.
+    // The Raft leader's clock sets the ctime of the record, which then looks as if the schedule had
+    // begun on a slow clock. The instance on that machine must not count as a second witness, so it
+    // runs all times up to its own clock instead of skipping them.
     scene.fleet.set_skew(0, 200);
     scene.call(1);
     let mut runs = scene.run(3);
@@ -277,6 +294,8 @@ fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
 #[test]
 #[ignore = "slow"]
 fn a_leader_waits_4_s_if_the_record_is_over_a_minute_old() {
+    // Each case has the seconds without an instance, and the seconds in which the next one must run
+    // nothing.
     for (outage, wait) in [(57, 0), (63, 4)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
         scene.call(0);
@@ -298,6 +317,8 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
         scene.run(2);
         scene.calls.clear();
         let now = i64::try_from(scene.fleet.cluster.now().as_secs()).unwrap();
+        // `/job/last` holds the time of the record, in milliseconds. A single clock is no evidence
+        // against it, so the leader can only wait, or fail if that would take over an hour.
         let last = ((START + now + ahead) * 1_000).to_be_bytes().to_vec();
         let client = scene.fleet.client(0);
         drop(client.set(&"/job/last".parse().unwrap(), last, None));
@@ -311,6 +332,8 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
 #[test]
 #[ignore = "slow"]
 fn sixteen_overdue_times_of_an_old_schedule_are_run() {
+    // The record lists the next 16 times, so a leader with another schedule knows no more than
+    // those.
     for (overdue, expected) in [(15, 15), (20, 16)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
         scene.call(0);
@@ -329,6 +352,7 @@ fn several_callers_on_one_member_have_one_vote() {
     for skew in [-1_800, 1_800] {
         let mut scene = Scene::new(3, &Schedule::every(SECOND));
         let mut runs = Vec::new();
+        // The three calls on machine 0 would outvote the other two if each had a vote.
         for index in [0, 0, 0, 1, 2] {
             scene.twins.extend(scene.calls.remove(&index));
             scene.call(index);
@@ -360,6 +384,7 @@ fn no_instance_resigns_while_all_disks_are_full() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));
     let mut runs = scene.run(2);
+    // This is the leader's claim, which a resignation would delete.
     let before = scene.terms.last().fence().path;
     for is_full in [true, false] {
         for node in &scene.fleet.nodes {

@@ -4,6 +4,15 @@
 //! `quorate-paused` pauses the schedule. Writing `RESUME` to it skips the times of the pause, and
 //! deleting it catches up with them. `quorate-run` requests one run now. One test is about the
 //! causes of Raft elections instead, which an operator also sees.
+//!
+//! The *record* of the schedule is its progress in `last`, and `quorate-runs` lists its latest
+//! runs. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the
+//! index of a machine, and the last member is the first Raft leader. Each `service` has a new
+//! session, and dropping a spawned call cancels it. `expect` asserts that a condition first holds
+//! within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for
+//! a periodic check. `about` allows for the round trips around a time. `crash(node, None, time)`
+//! ends a process without a loss of power, and restarts it after `time`. `each_way` runs a test for
+//! several seeds, with local and with remote clients.
 
 use std::time::SystemTime;
 
@@ -87,6 +96,7 @@ fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
 
         test.put("paused", RESUME);
         test.fleet.until(|| test.runs.len() == 3);
+        // The pause of 5.5 s has skipped five times, and the leader has deleted the command.
         assert_eq!((test.gaps(), test.get("quorate-paused")), (vec![1, 6], None));
 
         test.put("paused", b"");
@@ -94,6 +104,7 @@ fn a_pause_lets_the_run_finish_and_its_times_are_skipped_or_caught_up() {
         test.fleet.wait(test.operator.delete("/job/quorate-paused")).unwrap();
         test.fleet.expect(Duration::ZERO..=PROMPT, || test.runs.len() == 4);
         test.fleet.until(|| test.runs.len() == 10);
+        // This time the schedule has caught up, and skipped nothing.
         assert_eq!(test.gaps()[2..], [1; 7]);
     }
 }
@@ -135,6 +146,8 @@ fn requested_runs_never_overlap_others_also_during_a_failover() {
         assert!(!runs.contains(&0), "{runs:?}");
         // A requested run has the time of its request, which is not a whole second.
         let (due, requested): (Vec<u64>, Vec<u64>) = runs.iter().partition(|due| *due % 1_000 == 0);
+        // All requests use one znode, so those that wait during the failover may merge into one
+        // run.
         assert!(requested.len() >= 6 && requested.is_sorted_by(|one, next| one < next), "{runs:?}");
         assert!(due.windows(2).all(|pair| pair[1] - pair[0] <= 1_000), "{runs:?}");
     });
@@ -147,6 +160,7 @@ fn a_restore_does_not_repeat_a_requested_run() {
     let mut test = Scheduled::new(Fleet::members(), schedule.clone());
     test.put("paused", b"");
     test.put("run", b"");
+    // The backup has the request, which is carried out after it.
     let backup = test.fleet.backup();
     test.fleet.until(|| test.runs.len() == 3);
     test.fleet.restore(&backup);
@@ -178,6 +192,7 @@ fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
     fleet.run_for(SECOND);
     let runs = Run::parse_all(&fleet.wait(service.get("/job/quorate-runs")).unwrap().unwrap());
     let outcomes: Vec<&str> = runs.iter().map(|run| run.outcome.name()).collect();
+    // The first time fails, times out and is given up. The second one succeeds.
     assert_eq!(outcomes, ["failed", "timed_out", "given_up", "ok"]);
     assert_eq!((&*runs[0].instance, &*runs[0].message), ("web 1", "no\\tdisk"));
 }
@@ -207,6 +222,7 @@ fn each_member_knows_why_it_has_lost_its_leader() {
         labels(&causes(|fleet| fleet.cluster.crash(fleet.nodes[2], None, 60 * SECOND))),
         ["disconnected"; 2]
     );
+    // The causes are in the order of the machines, so the last is that of the old leader.
     assert_eq!(labels(&causes(|fleet| fleet.isolate(2))), ["silent", "silent", "no_quorum"]);
     let pause = causes(|fleet| fleet.cluster.pause(fleet.nodes[2], 3 * SECOND));
     assert_eq!(labels(&pause)[..2], ["silent"; 2]);
@@ -219,6 +235,8 @@ fn a_pause_that_follows_a_resume_at_any_distance_holds() {
     let builder = Fleet::members().round_trips(|_, _| 20 * MS);
     let mut test = Scheduled::new(builder, Schedule::every(SECOND));
     test.put("paused", b"");
+    // The pause follows the resumption after 0 to 110 ms, and so races with each step in which the
+    // leader deletes the command.
     for delay in 0..12 {
         let _resume = test.operator.put("/job/quorate-paused", RESUME);
         test.fleet.run_for(10 * delay * MS);
@@ -243,7 +261,7 @@ fn a_request_that_could_not_be_deleted_runs_once_the_permission_is_granted() {
     test.fleet.run_for(12 * SECOND);
     assert_eq!(test.runs.len(), 2);
 
-    // The second check of the permission is due 20 s after the request.
+    // The leader checks the permission every 10 s, so the next check is due in 8 s.
     grant(&mut test, Rights::ALL);
     test.fleet.expect(7 * SECOND..=11 * SECOND, || test.runs.len() == 3);
     assert_eq!(test.get("quorate-run"), None);
@@ -262,5 +280,7 @@ fn a_schedule_that_may_not_delete_a_command_goes_on() {
     test.fleet.run_for(5_500 * MS);
     test.put("paused", RESUME);
     test.fleet.until(|| test.runs.len() == 6);
+    // The pause has skipped five times. The request has not run, because the leader must delete it
+    // first.
     assert_eq!(test.gaps(), [1, 6, 1, 1, 1]);
 }

@@ -1,7 +1,18 @@
 //! The control of a schedule from code (docs/schedules.md).
 //!
-//! The tests use the `Scene` of `outcomes`, and its times. `control.run` requests a further run of
-//! a past due time.
+//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
+//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
+//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
+//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
+//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
+//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
+//! run of the past time `t`. `put` and `get` take the name of a child of `/job`.
+//!
+//! The *leader* is the instance that runs the schedule. Its *record* has the last passed time in
+//! `last`, and *notes* with the next times in `quorate-times`. `expect` asserts that a condition
+//! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
+//! but not for a periodic check. `policy` returns a failure policy that restarts jobs, and reports
+//! to its log. `outside(true)` makes the clients remote.
 
 use std::future::ready;
 
@@ -21,6 +32,7 @@ fn a_pause_and_a_resumption_can_be_repeated_and_are_shown() {
         let mut scene = Scene::of(Cluster::builder().outside(is_remote));
         let _call = scene.call_on(0, from_5_every(1));
         scene.run_to(5);
+        // Each command is given twice, and the scene then runs to the second `until`.
         for (is_paused, until) in [(true, 6), (true, 7), (false, 8), (false, 9)] {
             let command = if is_paused { scene.control.pause() } else { scene.control.resume() };
             scene.fleet.wait(command).unwrap();
@@ -57,6 +69,8 @@ fn commands_wait_for_the_next_leader() {
     scene.run_to(5);
     drop(first);
     let control = scene.control.clone();
+    // No instance runs meanwhile. The first pause ends at 6.5 s, and the second follows at once and
+    // lasts until 7.5 s.
     for (command, until) in [(control.pause(), 6), (control.resume(), 6), (control.pause(), 7)] {
         scene.fleet.wait(command).unwrap();
         if scene.fleet.cluster.now() < until * SECOND {
@@ -95,6 +109,7 @@ fn a_request_from_a_clock_that_is_far_ahead_is_missed_and_not_run() {
     let _call = scene.call_on(0, from_5_every(3_600));
     scene.run_to(5);
     let tomorrow = at(86_400).duration_since(std::time::UNIX_EPOCH).unwrap();
+    // `control.run` refuses a future time, so this writes the request directly.
     scene.put("quorate-rerun", format!("quorate:rerun {}", tomorrow.as_millis()));
     scene.run_to(7);
     assert_eq!(scene.starts.entries(), [5]);
@@ -108,12 +123,13 @@ fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
     let _call = scene.call(&service, from_5_every(3_600).at_most_once(), |_, _| pending());
     scene.await_starts(1);
     scene.terms.last().fail("no database");
+    // The first request starts a run that hangs, and the second stays pending.
     for _ in 0..2 {
         scene.fleet.wait(scene.control.run(at(5))).unwrap();
         scene.await_starts(scene.starts.len().max(2));
         scene.fleet.run_for(PROMPT);
     }
-    // The second request waits for the run of the first.
+    // Repeating the pending request succeeds. A request for another time conflicts with it.
     scene.fleet.wait(scene.control.run(at(5))).unwrap();
     let error = scene.fleet.wait(scene.control.run(at(4))).unwrap_err();
     assert!(matches!(error, Error::Conflict { .. }), "{error}");
@@ -135,16 +151,18 @@ fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
 #[test]
 fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it() {
     let mut scene = Scene::new();
+    // The schedule does not exist yet.
     let error = scene.fleet.wait(scene.control.pause()).unwrap_err();
     assert!(matches!(error.op(), Some(OpError::NoNode { .. })), "{error}");
     let _call = scene.call_on(0, from_5_every(3_600));
     scene.run_to(5);
     let error = scene.fleet.wait(scene.control.run(at(6))).unwrap_err();
     assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+    // This znode exists, but is not a schedule.
     let other_use = scene.service(1).schedule_control("/job/last");
     assert!(matches!(scene.fleet.wait(other_use.status()), Err(Error::Conflict { .. })));
 
-    // A candidate of release 0.5 announces itself with this data.
+    // A candidate of release 0.5, which would ignore the request, announces itself with this data.
     let old = scene.service(1).lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(()));
     let old = scene.fleet.spawn(old);
     scene.fleet.run_for(PROMPT);

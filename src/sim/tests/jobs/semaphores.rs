@@ -4,6 +4,15 @@
 //! Curator and kazoo use as a *mutex*. The waiters of a service share one *copy* of both. A
 //! *distant* waiter is one with over 16 places ahead of it, which does not keep that copy current
 //! (docs/design/recipes.md, "Semaphore"). `permits(path, limit, count)` asks for `count` permits.
+//!
+//! Curator and kazoo are client libraries of ZooKeeper, and a *layout* names the znodes as one of
+//! them does. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take
+//! the index of a machine. Each `service` has a new session, and dropping a spawned call cancels
+//! it. `hold` runs a job that logs its term and never returns. A `Polled` call advances only when
+//! the test polls it, and each `step` takes it one request further. `expect` asserts that a
+//! condition first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few
+//! round trips, but not for a periodic check. `about` allows for the round trips around a time.
+//! `writes` counts the writes that a service's host has submitted.
 
 use super::{fixtures::*, operating::path, thresholds::hold, *};
 use crate::{
@@ -30,7 +39,8 @@ impl Taken {
         let permit = service.semaphore("/slots", 1);
         let terms = Log::new();
         let holder = Some(hold(&mut fleet, &permit, &terms));
-        // By then the service has written the record of its session.
+        // By then the service has written the znode that describes its session, so that write does
+        // not disturb later counts.
         fleet.run_for(SECOND);
         assert_eq!(terms.len(), 1);
         Self { fleet, service, permit, terms, holder }
@@ -69,6 +79,8 @@ fn a_caller_asks_for_at_most_the_limit_and_at_most_1024_permits() {
 fn a_free_permit_is_granted_without_a_wait_whichever_znodes_exist() {
     let mut fleet = sole_member();
     let service = fleet.service(0);
+    // Each row has the path of a semaphore, and a znode with its data that exists beforehand. The
+    // last is a semaphore with a limit of 1 that lacks `leases` and `locks`.
     for (at, existing) in [
         ("/new/parent/slots", None),
         ("/empty", Some(("/empty", ""))),
@@ -91,6 +103,7 @@ fn a_limit_can_be_set_before_the_first_use_but_not_on_other_data() {
     for at in ["/new/parent/slots", "/empty"] {
         fleet.wait(service.set_semaphore_limit(at, 2)).unwrap();
         let permit = service.semaphore(at, 1).timeout(Duration::ZERO);
+        // The limit that was set overrides the 1 that the caller names.
         let _guards = [(); 2].map(|()| fleet.wait(permit.acquire()).unwrap());
     }
 
@@ -117,6 +130,7 @@ fn a_repaired_semaphore_is_deleted_after_a_whole_grace_period_and_that_of_kazoo_
     fleet.wait(service.semaphore("/slots", 2).run(async |_| ())).unwrap();
     fleet.wait(holder.release()).unwrap();
     fleet.run_for(1_800 * MS);
+    // Both `leases` and `locks` still exist, just before the end of that period.
     assert_eq!(children(&fleet, "/slots"), 2);
     fleet.run_for(5 * SECOND);
     for at in ["/slots", "/used-once"] {
@@ -174,6 +188,8 @@ fn a_waiter_fails_if_the_limit_is_changed_to_one_that_it_cannot_use() {
         fleet.run_for(PROMPT);
         fleet.wait(service.set_semaphore_limit("/slots", 1)).unwrap();
         fleet.run_for(PROMPT);
+        // In Curator's layout the new limit applies, and is below the two permits that the waiter
+        // wants. In kazoo's layout, any limit but the caller's own is a conflict.
         match (layout, waiter.take()) {
             (Layout::Curator, Err(Error::InvalidArgument { .. }))
             | (Layout::Kazoo, Err(Error::Conflict { .. })) => {}
@@ -190,6 +206,7 @@ fn a_waiter_creates_the_parent_of_the_permits_again() {
     let mutex = test.fleet.wait(test.service.lock("/slots/locks").acquire()).unwrap();
     let _waiter = test.add_waiter();
     test.fleet.wait(test.service.delete("/slots/leases")).unwrap();
+    // A waiter lists the znodes again every 5 s, and so finds the parent missing.
     test.fleet.run_for(6 * SECOND);
     drop(mutex);
     test.fleet.expect(Duration::ZERO..=3 * PROMPT, || test.terms.len() == 2);
@@ -198,6 +215,7 @@ fn a_waiter_creates_the_parent_of_the_permits_again() {
 #[test]
 fn a_waiter_in_the_layout_of_kazoo_sees_the_release_of_the_mutex() {
     let mut test = Taken::new(Layout::Kazoo);
+    // In this layout, the mutex is a sibling of the semaphore.
     let mutex = test.fleet.wait(test.service.lock("/slots-__lock__").acquire()).unwrap();
     let _waiter = test.add_waiter();
     drop(test.holder.take());
@@ -210,7 +228,8 @@ fn a_waiter_in_the_layout_of_kazoo_sees_the_release_of_the_mutex() {
 #[test]
 fn a_waiter_does_not_pass_a_hidden_place() {
     let mut test = Taken::new(Layout::Curator);
-    // The copy learns the sequence numbers from the second place.
+    // The copy detects a hidden place by a gap in the sequence numbers, which it knows from the
+    // second place on.
     let earlier = [test.add_waiter(), test.add_waiter()];
     let _owner = test.add_hidden("/slots/locks/x-lock-");
     let _waiter = test.add_waiter();
@@ -257,6 +276,7 @@ fn a_waiter_that_is_polled_late_is_not_taken_for_as_distant_as_a_later_one() {
         step(&mut test.fleet, &mut early);
     }
     let others = test.fleet.service(0).semaphore("/slots", 1);
+    // These places put the service's next waiter over 16 places back, while `early` is first.
     let _others = [(); 20].map(|()| test.fleet.spawn(others.acquire()));
     test.fleet.run_for(PROMPT);
     let _distant = test.add_waiter();
@@ -295,7 +315,7 @@ fn a_waiter_keeps_its_place_while_its_listings_time_out() {
     let places = test.fleet.wait(test.service.list("/slots/locks")).unwrap();
     assert_eq!(places.len(), 1);
 
-    // The next listing begins after a second.
+    // The next listing begins after a second, and times out 10 s later.
     let [member, machine] = [0, remote].map(|index| test.fleet.nodes[index]);
     test.fleet.cluster.cut(member, machine);
     test.fleet.run_for(13 * SECOND);
@@ -313,7 +333,8 @@ fn distant_waiters_rest_time_out_and_pass_a_dead_waiter() {
     let permit = near.semaphore("/slots", 2);
     let mut ahead = Vec::from_iter((0..4).map(|_| fleet.spawn(permit.run(async |_| ()))));
     fleet.run_for(PROMPT);
-    // This is the one place that the distant waiter watches. Its call is never polled again.
+    // With 15 more behind it, this is the one place that the distant waiter watches. Its call is
+    // never polled again, so the place never goes.
     let mut dead = Polled::new(permit.acquire());
     while children(&fleet, "/slots/locks") == 4 {
         step(&mut fleet, &mut dead);
@@ -327,6 +348,7 @@ fn distant_waiters_rest_time_out_and_pass_a_dead_waiter() {
     let before = requests();
     let impatient = fleet.spawn(far.semaphore("/slots", 2).timeout(SECOND).acquire());
     fleet.expect(about(SECOND), || impatient.is_finished());
+    // A waiter that kept listing the queue would make far more requests in this second.
     assert!(requests() - before < 20, "{} requests", requests() - before);
 
     drop(holder);

@@ -1,8 +1,8 @@
 //! One call of each recipe. They use only the public API of [`Service`].
 //!
 //! Each call reports its jobs and results to the shared `Model`, which makes the checks that the
-//! parent module lists. The Curator and Kazoo layouts are the two ways to name the znodes of a
-//! recipe.
+//! parent module lists. Its `take_once` fails if it gets the same text twice. A *layout* is a way
+//! to name the znodes of a recipe, after the ZooKeeper libraries Curator and kazoo.
 
 use std::{
     panic::resume_unwind,
@@ -33,6 +33,7 @@ use crate::{
 pub(super) struct Call {
     pub(super) node: NodeId,
     pub(super) service: Service,
+    /// The service's source of unique ids.
     pub(super) ids: Ids,
     pub(super) model: Arc<Mutex<Model>>,
     pub(super) rng: Arc<Mutex<Rng>>,
@@ -90,6 +91,7 @@ impl Call {
             1 => Some(self.up_to(WORK_MAX)),
             _ => None,
         };
+        // This applies the timeout, if there is one.
         let lock = timeout.into_iter().fold(lock, Lock::timeout);
         let job = async |term| {
             let _holder = self.begin(resource, weight, term);
@@ -107,6 +109,7 @@ impl Call {
         let value = self.below(u64::MAX).to_string();
         let (service, may_fail) = self.with_any_policy(|_| {});
         let may_fail = &may_fail;
+        // Only a call with a policy outlasts a failure of its job, so only its job may fail.
         let job = |term: Term| async {
             let holder = self.begin(Resource::Leader, 1, term);
             if *may_fail && self.fails(&holder.term) {
@@ -164,7 +167,8 @@ impl Call {
         let is_at_most_once = self.below(2) == 0;
         let every = Schedule::every(INTERVAL);
         let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
-        // The current run. If it times out, it stays a holder, in `timed_out`.
+        // This refers to the current run. If that times out, it may work until its deadline, so the
+        // policy's report keeps it as a holder in `timed_out`.
         let running = Arc::new(Mutex::new(Weak::new()));
         let reported = Arc::clone(&running);
         let model = Arc::clone(&self.model);
@@ -191,6 +195,8 @@ impl Call {
                 self.model.lock().begin_run(due);
             }
             self.work().await;
+            // The model must know when a due time of the at-least-once schedule is done, which it
+            // is not after a failure.
             if !(may_fail && self.fails(&holder.term) || is_at_most_once) {
                 self.model.lock().end_run(due + INTERVAL);
             }
@@ -211,6 +217,7 @@ impl Call {
         // The work after a notice takes up to `WORK_MAX`, so half of the jobs overrun it.
         let partitioning = Partitioning::new(PARTITIONS).notice(WORK_MAX / 2);
         let ended = service.partitions("/recipes/partitions", partitioning, job).await;
+        // These jobs return only after a notice, which must not end the call.
         if ended.is_ok() {
             self.model.lock().fail("recipe partitions", "the call ended after a notice".into());
         }

@@ -15,6 +15,10 @@
 //! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
 //! - `answers`: At the end, every wait for a lock has a result, and the partitions are all owned
 //!   and balanced.
+//!
+//! A run *is reliable* if no fault can make a call fail. A task's `Schedule` has the time at which
+//! it is cancelled, and is unrelated to the recipe of that name. `rng.chance` takes parts per
+//! million.
 
 mod calls;
 mod model;
@@ -90,6 +94,7 @@ pub(super) struct RecipeUser {
 struct User {
     service: Service,
     ids: Ids,
+    /// Whether the workload has closed the service, after which its calls may fail.
     is_closed: Arc<Mutex<bool>>,
 }
 
@@ -97,6 +102,7 @@ impl RecipeUser {
     pub(super) fn new(at: &mut Instance<'_>, options: Options, model: Arc<Mutex<Model>>) -> Self {
         let mut rng = Rng::new(at.rng.next());
         let service = options.service(at.client, &mut rng);
+        // The operator's drains address the process by this name.
         service.set_name(at.node.to_string()).expect("a number is a valid name");
         Self {
             node: at.node,
@@ -187,7 +193,8 @@ impl RecipeUser {
             let is_allowed = match &error {
                 Error::ServiceClosed | Error::LockLost if *is_closed.lock() => true,
                 Error::LockLost if call.model.lock().has_evicted => true,
-                // A schedule conflicts with its own record if the wall clock has jumped.
+                // A schedule conflicts with the time that it has stored in its znode `last` if a
+                // fault has made the wall clock jump.
                 Error::Conflict { path, .. } => !is_reliable && path.name() == "last",
                 error => !is_reliable && error.is_transient(),
             };

@@ -103,7 +103,8 @@ impl Model {
         holder
     }
 
-    /// Describes a partition without an owner, or the share of `node` if that is too small.
+    /// Describes a partition without an owner, or the shares if another machine owns at least two
+    /// partitions more than `node`.
     pub(super) fn unbalanced(&self, node: NodeId) -> Option<String> {
         let mut shares = BTreeMap::from([(node, 0)]);
         for partition in 0..PARTITIONS {
@@ -146,8 +147,9 @@ impl Model {
         }
     }
 
-    /// Records the start of a wait, and returns its barrier. Each is used for only a few waits,
-    /// because a cancelled one may or may not count.
+    /// Records the start of a wait, and returns the number of its barrier. A barrier is replaced
+    /// after about two rounds, because a cancelled wait may or may not count as an arrival, and
+    /// many of those would make the check in `pass` too lenient.
     pub(super) fn arrive(&mut self) -> usize {
         if self.barriers.last().is_none_or(|barrier| barrier.arrivals > 2 * BARRIER_SIZE) {
             self.barriers.push(Barrier::default());
@@ -171,8 +173,9 @@ impl Model {
 
     /// Checks that a run of the at-least-once schedule does not overtake an unfinished due time.
     pub(super) fn begin_run(&mut self, due: SystemTime) {
-        // A schedule that began on a wrong clock skips the times before the simulation's start,
-        // which were never due.
+        // The first run sets the time that is expected. So does a run after times from before the
+        // simulation's start: a schedule that began on a wrong clock skips those, because they were
+        // never due.
         let start = SystemTime::UNIX_EPOCH + Duration::from_millis(WALL_MS.unsigned_abs());
         let next =
             *self.next_due.insert(self.next_due.filter(|next| *next >= start).unwrap_or(due));
@@ -181,7 +184,7 @@ impl Model {
         }
     }
 
-    /// Records that the run before `next` has returned.
+    /// Records that the due times before `next` are done or given up.
     pub(super) fn end_run(&mut self, next: SystemTime) {
         self.next_due = self.next_due.max(Some(next));
     }
@@ -229,5 +232,7 @@ impl Holder {
     }
 }
 
+/// The number of participants that open a barrier.
 pub(super) const BARRIER_SIZE: u32 = 3;
+/// The number of partitions in the group.
 pub(super) const PARTITIONS: u32 = 5;

@@ -22,7 +22,7 @@ use crate::{
 impl Call {
     /// Gives a random command, or runs the schedule that the requests are for.
     pub(super) async fn operate(&self) -> Result<(), Error> {
-        // A command may fail for any reason, and has no effect on the checks then.
+        // A command may fail for any reason. The checks hold whether or not it has taken effect.
         let _ = match self.below(6) {
             0 | 1 => self.evict().await,
             2 => self.drain().await,
@@ -47,7 +47,11 @@ impl Call {
         let client = self.service.client();
         let (_, claim) = client.get(path, Consistency::Linearizable).await?;
         let Some(owner) = claim.owner else { return Ok(()) };
+        // An eviction keeps the next holder out until the owner's lease has run out. Only a member
+        // of an old release cannot report that time.
         let ttl = ttl_to_await(client, owner).await?.expect("all members have this release");
+        // `Place` is for the claims of all other recipes. The czxid keeps the eviction from hitting
+        // a later znode at that path.
         let eviction = match resource {
             Resource::Partition(_) => Eviction::Partition(path.clone(), claim.czxid),
             _ => Eviction::Place(path.clone(), claim.czxid),
@@ -95,9 +99,11 @@ impl Call {
             }
             self.work().await;
         };
+        // With `max_delay`, the times that have passed without a call are skipped.
         let schedule = Schedule::every(INTERVAL).max_delay(INTERVAL);
         self.service.schedule(SCHEDULE, schedule, job).await
     }
 }
 
+/// The path of the schedule whose runs are requested.
 const SCHEDULE: &str = "/recipes/schedule/requested";

@@ -1,5 +1,9 @@
 //! The ways in which a request fails. Each is a state of the cluster that lasts for a while, so the
 //! errors are those of production, and the requests that follow meet them too.
+//!
+//! A `Case` names a fault, and the number of requests of the tested instance after which it begins.
+//! That instance runs on the first of three machines, its rival on the second, and the Raft leader
+//! on the third. The job's znodes are below `ROOT`. `TTL` is 4 s, and `REQUEST_TIMEOUT` is 1 s.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +20,9 @@ pub(super) enum Fault {
     Quota,
     /// The ACL denies creating and changing znodes.
     NoWrite,
+    /// The ACL denies deleting znodes.
     NoDelete,
+    /// The ACL denies reading znodes.
     NoRead,
     /// The disk on the instance's machine is full.
     FullDisk,
@@ -79,7 +85,7 @@ impl Fault {
         matches!(self, Self::FullDisk | Self::AllDisksFull)
     }
 
-    /// Returns the texts of which an error or a warning must have one, to name the cause.
+    /// Returns the texts that name this cause. An error or a warning must contain one of them.
     pub(super) fn causes(self) -> &'static [&'static str] {
         match self {
             Self::Quota => &["quota exceeded"],
@@ -106,11 +112,14 @@ impl Fault {
         }
     }
 
+    /// Returns the time for which the fault lasts. A lost message outlasts the request timeout, and
+    /// a lost session the TTL.
     fn duration(self) -> Duration {
         match self {
             Self::RequestLost | Self::ResponseLost => REQUEST_TIMEOUT * 3 / 2,
             Self::LostSession => TTL + 2 * SECOND,
-            // Long enough for a job that stops in silence to be noticed.
+            // A job may stop for `SILENCE_MAX` without naming the cause, so the fault must last
+            // longer for that check to apply.
             _ => life::SILENCE_MAX + 3 * SECOND,
         }
     }
@@ -169,6 +178,8 @@ impl Injector {
                 member.shared().test_hooks.is_disk_full.store(is_on, Ordering::Relaxed);
             }
         } else if is_on {
+            // All other faults cut the instance's links in one or both directions. For a quota or
+            // an ACL, that holds the request back until the tree is changed.
             for other in [rival, third] {
                 if fault != Fault::ResponseLost {
                     cluster.cut_one_way(own, other);
@@ -177,6 +188,7 @@ impl Injector {
                     cluster.cut_one_way(other, own);
                 }
             }
+            // Without a quorum, the cluster cannot expire the session.
             if fault == Fault::SuspendedLease {
                 cluster.cut(rival, third);
             }

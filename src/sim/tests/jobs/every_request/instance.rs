@@ -1,4 +1,7 @@
 //! An instance with one call, whose job runs until the test ends it.
+//!
+//! A `Call` is a function that starts one kind of job, such as a lock or a schedule, on a service.
+//! `Polled` holds its future, which advances only in `Instance::poll`.
 
 use super::*;
 use crate::task::{Notify, Until};
@@ -6,7 +9,8 @@ use crate::task::{Notify, Until};
 pub(super) struct Instance {
     pub(super) service: Service,
     pub(super) job: Job,
-    /// Whether a call is made whenever there is none, as by a supervisor.
+    /// Whether the instance makes a new call whenever it has none, as an application that restarts
+    /// its work would.
     pub(super) is_wanted: bool,
     /// Whether the job blocks its thread, so that the call is not polled.
     pub(super) is_blocked: bool,
@@ -26,7 +30,9 @@ pub(super) struct Job {
 
 #[derive(Default)]
 struct JobState {
+    /// The term of the job that is running.
     running: Option<Term>,
+    /// The order that the job has not yet carried out.
     order: Option<Order>,
     /// The tokens of the terms that have begun since the test last looked.
     tokens: Vec<Zxid>,
@@ -89,6 +95,7 @@ impl Instance {
 }
 
 impl Job {
+    /// Runs until it gets an order or a notice.
     pub(super) async fn run(self, term: Term) {
         let _running = Running::begin(&self, &term);
         let ordered = self.ordered.wait_for(|| self.state.lock().order.take());
@@ -97,7 +104,8 @@ impl Job {
         }
     }
 
-    /// Ends the current term, or the next one.
+    /// Orders the running job to end, or else the next one. `None` withdraws an order that no job
+    /// has taken.
     pub(super) fn order(&self, order: Option<Order>) {
         self.state.lock().order = order;
         self.ordered.notify_all();

@@ -3,6 +3,11 @@
 //! A *life* takes the job through each way of ending in turn: it returns, fails, is drained,
 //! blocks, is evicted, is cancelled, and is shut down. The *subject* holds the job at the start of
 //! each stage, while the *rival* waits for it.
+//!
+//! The subject runs on machine 0, the rival on machine 1, and an operator on machine 2. A `Case`
+//! makes one of the subject's requests fail, by a fault that the `Injector` begins and ends. A
+//! `Kind` of job `repeats` if its call runs the job again, and `times_out` if a policy ends a
+//! blocked run. The job is at `PATH`, below `ROOT`.
 
 use testkit::log::LogCapture;
 
@@ -36,6 +41,7 @@ struct Scene {
     turns: Vec<RequestCounts>,
     /// The number of jobs that have started on either instance.
     starts: usize,
+    /// The fencing token of the latest job, which the next one must exceed.
     newest_token: Zxid,
     /// The time since which the job has been wanted, and has been held by nobody.
     idle_since: Duration,
@@ -64,6 +70,7 @@ impl Life {
         let Scene { injector, log, turns, .. } = life.scene;
         match injector {
             Some(injector) => assert!(injector.has_begun(), "the life is not deterministic"),
+            // Without a fault, no job may warn that it cannot run.
             None => assert!(!log.text().contains("cannot"), "a false alarm: {}", log.text()),
         }
         turns
@@ -79,7 +86,8 @@ impl Life {
         let setup = Service::new(admin(&fleet.cluster, operator));
         // A quota needs its znode, and data that fills it.
         fleet.wait(setup.put(ROOT, "data")).unwrap();
-        // Most steps would only poll applications. The life wakes the hosts for its own calls.
+        // Polling idle applications less often saves most steps of the simulation. `until` wakes
+        // the hosts for the test's own calls instead.
         fleet.cluster.poll_interval = SECOND;
         let log = LogCapture::default();
         for index in [0, 1] {
@@ -142,11 +150,13 @@ impl Life {
             result = evicting.try_take();
             result.is_some()
         });
+        // The result is the number of claims that were evicted.
         if result == Some(Ok(1)) {
             self.scene.evicted_until = self.cluster.now();
             self.until("a job follows an evicted one", |_, scene| scene.starts > starts);
         } else {
-            // The fault has struck the operator, whose placeholder stays until its session expires.
+            // The fault has struck the operator. Its placeholder, the znode that replaces the claim
+            // and keeps other holders out, stays until the operator's session expires.
             self.scene.evicted_until = self.cluster.now() + 3 * TTL;
         }
     }
@@ -163,7 +173,7 @@ impl Life {
     fn shut_down(&mut self) {
         self.give_job_to_subject();
         self.scene.subject.is_wanted = false;
-        // A session that cannot be closed expires.
+        // The result is ignored, because a session that cannot be closed expires.
         let mut closing = self.scene.subject.service.close();
         self.until("the service closes", |_, _| closing.try_take().is_some());
         self.until("the job moves at a shutdown", |_, scene| {
@@ -304,7 +314,9 @@ impl Scene {
         self.injector.as_ref().filter(|injector| injector.has_begun()).map(Injector::fault)
     }
 
-    /// Only a permanent cause ends a call under a policy. A lock also ends with its job.
+    /// Returns whether a call may end with `error`. A call that repeats its job ends only at a
+    /// shutdown or for an ACL. The call of a lock also ends with its job, and for a quota. The
+    /// error of a fault must name its cause.
     fn may_end_call(&self, error: &Error) -> bool {
         match error {
             Error::ServiceClosed => !self.subject.is_wanted,
@@ -316,7 +328,8 @@ impl Scene {
         }
     }
 
-    /// Checks the guarantee for a job that is due, and that nobody holds.
+    /// Checks that a job that has been due for `SILENCE_MAX`, without running, has its cause named
+    /// in a warning or an error.
     fn check_silence(&mut self, now: Duration) -> Result<(), String> {
         if now - self.idle_since < SILENCE_MAX {
             return Ok(());
@@ -345,12 +358,14 @@ fn claims(cluster: &Cluster, node: NodeId) -> Vec<Path> {
 }
 
 const SUBJECT: &str = "subject";
-/// The 10 s after which a service warns, plus the time for which an earlier holder can keep the
-/// claim: its lease, or the 5 s for which a shutdown tries to record the outcome of a run.
+/// The longest time for which a job may neither run nor have its cause named. It is the 10 s after
+/// which a service warns, plus the time for which an earlier holder can keep the claim: its lease,
+/// or the 5 s for which a shutdown tries to record the outcome of a run.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(16);
-/// More than the requests of a call take, until it waits for the holder.
+/// The time that a new call gets to join the queue behind the holder.
 const LINE_UP: Duration = Duration::from_millis(200);
-/// The longest fault, the longest delay of a retry after it, and a lease.
+/// The limit of each wait. It covers the longest fault, the longest delay of a retry after it, and
+/// a lease.
 const STAGE_MAX: Duration = Duration::from_secs(60);
 /// The time after which a life that keeps losing its job fails the test.
 const LIFE_MAX: Duration = Duration::from_secs(300);

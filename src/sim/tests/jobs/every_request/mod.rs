@@ -8,6 +8,10 @@
 //! The instance whose requests fail is the *subject*, and the other one is its *rival*. Whatever
 //! fails, their jobs must not overlap, and the job must either run or have its cause named in a
 //! warning or an error.
+//!
+//! A *life* takes a job through each way of ending, such as a return, a drain and an eviction. A
+//! `Job` runs until the life ends it. `length::pick` returns its first argument by default, and its
+//! second in a run at full length.
 
 mod fault;
 mod instance;
@@ -99,11 +103,16 @@ impl Kind {
 
     /// Runs an undisturbed life, and returns a case for each of its requests and each fault.
     fn cases(self, is_remote: bool) -> Vec<Case> {
+        // For each turn that has submitted requests, this has the totals so far: of `all` requests,
+        // and of the `writes`.
         let turns = Life::run(self, is_remote, None);
         let mut cases = Vec::new();
         for fault in Fault::ALL {
             for pair in turns.windows(2) {
                 let [before, after] = [pair[0], pair[1]];
+                // A fault that affects only writes is skipped for turns without one. A fault that
+                // makes the member refuse a request must be in place before that turn. Any other
+                // begins once the turn's requests are on their way.
                 if fault.strikes_reads() || after.writes > before.writes {
                     let requests = if fault.precedes_request() { before.all } else { after.all };
                     cases.push(Case { fault, requests });
@@ -174,7 +183,9 @@ const ROOT: &str = "/app";
 const PATH: &str = "/app/job";
 /// The number of cases that each test runs by default.
 const SAMPLE: usize = 6;
-/// These are short to save virtual time. A session outlasts a request that times out.
+/// The TTL of the services. This and the next two are short, to save virtual time. A session
+/// outlasts a request that times out.
 const TTL: Duration = Duration::from_secs(4);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time after which the failure policy ends a scheduled run.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);

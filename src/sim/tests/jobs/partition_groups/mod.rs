@@ -8,6 +8,10 @@
 //!
 //! Most tests run all instances on a sole member, each with a service of its own. A number in place
 //! of a `Partitioning` is the number of partitions.
+//!
+//! A `Scene` is the simulated cluster. `service(0)` and `operator` create services, whose TTL is
+//! `TTL` (3 s). `expect` asserts that a condition first holds within a range of times from now.
+//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
 
 mod owners;
 mod plans;
@@ -36,6 +40,7 @@ impl Instance {
         Self::join(scene, &scene.service(0), "/group", options)
     }
 
+    /// Joins the group at `path`, and runs the cluster for `PROMPT`.
     fn join(
         scene: &mut Scene,
         service: &Service,
@@ -82,7 +87,8 @@ fn find_members(scene: &mut Scene, suffix: &str) -> Vec<String> {
     znodes.keys().map(ToString::to_string).filter(|path| path.ends_with(suffix)).collect()
 }
 
-/// Asserts that `instance`, which has just been started, gets its share after this many TTLs.
+/// Asserts that `instance` gets its share of one partition this many TTLs after its start. It must
+/// have just been started, which has taken `PROMPT` of that time.
 #[track_caller]
 fn expect_probation(scene: &mut Scene, instance: &Instance, ttls: u32) {
     let length = ttls * TTL;

@@ -1,6 +1,14 @@
 //! The claims and the jobs of partitions, and the ways in which they end a call.
 //!
-//! The claim of a partition is the ephemeral znode `owners/<number>` below its group.
+//! The claim of a partition is the ephemeral znode `owners/<number>` below its group. An instance
+//! joins with a znode below `members`, and the oldest one writes the `plan`, which assigns the
+//! partitions.
+//!
+//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
+//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
+//! its options is the number of partitions, and `named` stands for two partitions and an identity.
+//! An instance's `share` is the number of partitions that it owns. `PROMPT` (90 ms) is enough for a
+//! few round trips, but not for a periodic check. `set_rights` grants everyone only those rights.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -9,6 +17,7 @@ use super::*;
 #[test]
 fn a_persistent_znode_in_the_place_of_a_claim_is_a_conflict() {
     let mut scene = Scene::single();
+    // This only creates the znodes of the group.
     drop(Instance::start(&mut scene, 1));
     scene.fleet.run_for(PROMPT);
     scene.fleet.wait(scene.operator().put("/group/owners/0", "")).unwrap();
@@ -58,6 +67,8 @@ fn a_move_is_no_failure_and_leaves_the_other_jobs_alone() {
         scene.fleet.run_for(PROMPT);
         let other = Instance::start(&mut scene, 2);
         scene.fleet.run_for(6 * SECOND);
+        // The newcomer has one partition, and neither of the first two jobs was restarted or has
+        // failed.
         assert_eq!((other.share(), starts.len(), failures.len()), (1, 2, 0));
         assert!(service.partition_term("/group", 0).is_some() && !call.is_finished());
     }
@@ -65,6 +76,7 @@ fn a_move_is_no_failure_and_leaves_the_other_jobs_alone() {
 
 #[test]
 fn the_first_panic_takes_precedence_over_a_failure_and_over_later_panics() {
+    // `expected` is the partition whose panic reaches the caller.
     for (first_panics, expected) in [(false, 1), (true, 0)] {
         let mut scene = Scene::single();
         let timer = scene.fleet.client(0);

@@ -1,7 +1,15 @@
 //! The number of partitions, and the revisions of the plan.
 //!
-//! A strategy is called between the read of the plan and its write, so the tests use one to cause a
-//! race.
+//! The oldest *member* (instance) of a group writes the *plan*, which assigns the partitions. It
+//! calls the group's strategy between the read of the plan and its write, so the tests use one to
+//! cause a race. A member's *load* is its number of partitions in all groups. An instance that
+//! returns after a failure is on *probation* for two TTLs, and has a znode that says so.
+//!
+//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
+//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
+//! its options is the number of partitions, and `named` stands for two partitions and an identity.
+//! An instance's `share` is the number of partitions that it owns. `expect` asserts that a
+//! condition first holds within a range of times from now.
 
 use super::*;
 
@@ -9,6 +17,8 @@ use super::*;
 fn an_instance_joins_with_another_number_only_if_the_group_has_grown_beyond_it() {
     let mut scene = Scene::single();
     let _first = Instance::start(&mut scene, 4);
+    // The group begins with 4 partitions, and grows to 6. `count` is the number that the newcomer
+    // names.
     for (has_grown, count, joins) in
         [(false, 3, false), (false, 5, false), (true, 4, true), (true, 6, true), (true, 7, false)]
     {
@@ -36,6 +46,7 @@ fn a_plan_that_is_replaced_or_deleted_while_it_is_revised_is_revised_again() {
             if log.len() == 1 && is_deleted {
                 drop(writer.delete("/group/plan"));
             } else if log.len() == 1 {
+                // This plan gives both partitions to a member that does not exist.
                 drop(writer.put("/group/plan", "departed-member 0 1"));
             }
             group.balance()
@@ -61,9 +72,14 @@ fn the_oldest_member_moves_a_partition_half_a_second_after_its_load_elsewhere_ha
     scene.fleet.run_for(SECOND);
     assert_eq!(oldest.share(), 1);
     let _other = Instance::join(&mut scene, &service, "/other", 2);
+    // The oldest member now has two partitions in all, and the idle one none. A part of the delay
+    // of 500 ms has passed in `join`.
     scene.fleet.expect(300 * MS..=500 * MS, || idle.share() == 1);
 }
 
+/// Members are ordered by the age of their sessions, so `older` writes the plan of `/group`
+/// although it joins later. It does not see the load of `younger` in `/other`, and `younger` must
+/// not act on that load itself.
 #[test]
 fn a_younger_member_moves_no_partition_because_of_its_load_elsewhere() {
     let mut scene = Scene::single();

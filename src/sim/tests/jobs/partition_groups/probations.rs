@@ -1,7 +1,18 @@
 //! The identity of an instance, and its probation after a failure.
 //!
+//! An *identity* is a name of an instance that survives its restarts. Its *presence* is a znode
+//! that only an orderly end deletes. An instance that finds its presence when it joins has failed,
+//! and is on *probation*: it waits two TTLs for its share, or four after a repeated failure.
+//!
 //! The znodes below `members` end with `-member` for a membership, `-probation` for a probation,
-//! and `-instance` for the presence of an identity.
+//! and `-instance` for a presence. `find_members` returns the paths with such a suffix.
+//!
+//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
+//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
+//! its options is the number of partitions, and `named` stands for two partitions and an identity.
+//! An instance's `share` is the number of partitions that it owns. `PROMPT` (90 ms) is enough for a
+//! few round trips, but not for a periodic check. `while_stalled` takes steps without polling the
+//! earlier calls.
 
 use super::*;
 
@@ -11,6 +22,7 @@ fn a_probation_follows_a_call_that_is_dropped_only_if_its_thread_panics() {
         let mut scene = Scene::single();
         let _healthy = Instance::start(&mut scene, named("healthy"));
         let first = Instance::start(&mut scene, named("web"));
+        // The service outlives the call, so that it can still delete the presence.
         let _service = first.service.clone();
         let ended = catch_unwind(AssertUnwindSafe(move || {
             let _first = first;
@@ -38,6 +50,8 @@ fn a_probation_follows_a_lost_membership_but_not_a_drain() {
             scene.fleet.wait(scene.operator().put(&path, "")).unwrap();
             scene.fleet.run_for(PROMPT);
         }
+        // Either deletion makes the instance join again: that of its membership, or that of the
+        // marker that drains it.
         scene.delete(&path);
         scene.fleet.run_for(SECOND);
         let counts = ["-member", "-probation"].map(|suffix| find_members(&mut scene, suffix).len());
@@ -62,7 +76,7 @@ fn a_probation_doubles_after_a_second_failure() {
 #[test]
 #[ignore = "slow"]
 fn a_presence_that_has_been_rewritten_after_a_failure_is_deleted_by_an_orderly_end() {
-    // Most steps would only be ticks and polls.
+    // Fewer ticks and polls make the long wait faster to simulate.
     let builder = Cluster::builder().nodes(1).config(|config| config.tick_interval(250 * MS));
     let mut scene = Scene::of(builder);
     let service = scene.fleet.service(0);
@@ -80,6 +94,8 @@ fn a_probation_that_moves_no_partition_still_ends_under_any_strategy() {
     for options in [named("web"), named("web").strategy(Group::balance)] {
         let mut scene = Scene::single();
         Instance::start(&mut scene, options.clone()).fail(&mut scene);
+        // The only member of a group gets all partitions even on probation, so the end of the
+        // probation moves none.
         let _instance = Instance::start(&mut scene, options);
         assert_eq!(find_members(&mut scene, "-probation").len(), 1);
         scene.fleet.run_for(2 * TTL);
@@ -100,6 +116,8 @@ fn a_probation_that_may_not_be_ended_is_an_error_and_one_that_is_deleted_is_not(
         if !is_deleted {
             scene.set_rights(&probation, Rights::READ);
         }
+        // The probation runs out while the call is not polled. The instance then marks its znode,
+        // with a write that takes 50 ms.
         scene.while_stalled(|scene| scene.fleet.run_for(2 * TTL));
         if is_deleted {
             // This write is just ahead of the one that ends the probation.

@@ -1,4 +1,10 @@
-//! The reports of failures and of long waits.
+//! The reports of failures and of long waits in a group of partitions. A *member* here is an
+//! instance in the group.
+//!
+//! A `Scene` is a simulated cluster. `Instance::start` joins `/group` with a new service, and
+//! `Instance::join` with a given one. Their last argument is the number of partitions. `fail` ends
+//! the call with the error "no database", and `share` is the number of partitions that the instance
+//! owns. `PROMPT` (90 ms) is enough for a few round trips.
 
 use super::*;
 use crate::service::operating::{FailedJob, LastFailure};
@@ -18,10 +24,12 @@ fn a_failure_that_ends_a_call_is_published_for_its_partition() {
 #[test]
 #[ignore = "slow"]
 fn a_member_does_not_warn_while_it_waits_for_the_previous_owner() {
-    // Most steps would only be ticks and polls.
+    // Fewer ticks and polls make the long wait faster to simulate.
     let builder = Cluster::builder().nodes(1).config(|config| config.tick_interval(250 * MS));
     let mut scene = Scene::of(builder);
     let [old, new] = [(); 2].map(|()| scene.fleet.service(0));
+    // The jobs of the old owner ignore their notice, and so keep their partitions for the whole
+    // test.
     let options = Partitioning::new(2).notice(600 * SECOND);
     let _old = scene.fleet.spawn(old.partitions("/group", options, |_, _| pending::<()>()));
     scene.fleet.run_for(PROMPT);

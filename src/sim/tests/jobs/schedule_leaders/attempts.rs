@@ -2,6 +2,19 @@
 //!
 //! An attempt is counted before it starts, because it may crash its process. It is *taken back* if
 //! a shutdown, a drain or a dropped call ends its run (docs/design/schedules.md, "Attempts").
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
+//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
+//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
+//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
+//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
+//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
+//! run of the past time `t`. `while_stalled` takes steps without polling the earlier calls.
+//!
+//! `call_with_policy` starts an hourly job that runs until it is told to stop, and `with_delay` is
+//! a policy with a constant delay. `expect` asserts that a condition first holds within a range of
+//! times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! `about` allows for the round trips around a time.
 
 use super::*;
 
@@ -15,6 +28,7 @@ fn an_attempt_is_taken_back_if_its_call_is_dropped_but_not_after_a_failure_or_a_
         if fails {
             scene.terms.last().fail("no database");
         }
+        // This drops the call, in one case while its thread is panicking.
         let ended = catch_unwind(AssertUnwindSafe(move || {
             let _call = call;
             if panics {
@@ -23,7 +37,8 @@ fn an_attempt_is_taken_back_if_its_call_is_dropped_but_not_after_a_failure_or_a_
         }));
         assert_eq!(ended.is_err(), panics);
 
-        // No delay precedes the giving up of a time.
+        // The policy allows one attempt. If that has counted, the next leader gives the time up
+        // without waiting for the delay. Otherwise it starts a second run.
         let _next = scene.call_with_policy(&policy);
         scene.run_to(6);
         let expected = if fails || panics { (1, vec![(5, 5, GivenUp)]) } else { (2, Vec::new()) };
@@ -75,6 +90,8 @@ fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not
         let schedule = from_5_every(3_600).max_delay(max_delay);
         let call = scene.call(&scene.service(0), schedule.clone(), |_, _| pending());
         scene.await_starts(1);
+        // The successor skips the time, because it is too late after the crash, or because of the
+        // pause. `Missed` or `Paused` would claim that the job has not run.
         if has_max_delay {
             scene.fleet.restart(0);
         } else {
@@ -91,7 +108,8 @@ fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not
 #[test]
 fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
     let hourly = from_5_every(3_600).max_delay(SECOND);
-    // `attempts` is the number that are made before the slow write.
+    // Each write takes 50 ms. The call is stalled during the write that precedes an attempt, until
+    // the time is later than `max_delay`. `attempts` is the number that are made before that write.
     for (schedule, attempts, expected) in [
         (hourly.clone().at_most_once(), 0, Missed),
         (hourly.clone(), 0, Missed),
@@ -114,7 +132,8 @@ fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
 
 #[test]
 fn only_a_successful_request_for_the_failing_time_ends_its_attempts() {
-    // The first `failures` runs fail. A run of the time `requested` is asked for at 6.5 s.
+    // The first `failures` runs fail. A run of the time `requested` is asked for at 6.5 s, and
+    // `expected` has the due times of all runs. The retry of time 5 is due at 8 s.
     for (requested, failures, expected) in
         [(5, 1, &[5, 5, 6, 7, 8][..]), (5, 2, &[5, 5, 5, 6, 7, 8]), (6, 1, &[5, 6, 5, 6, 7, 8])]
     {
@@ -130,6 +149,7 @@ fn only_a_successful_request_for_the_failing_time_ends_its_attempts() {
         scene.fleet.wait(scene.control.run(at(requested))).unwrap();
         scene.run_to(8);
         assert_eq!(scene.starts.entries(), expected);
+        // The first entry is that of the requested run.
         assert_eq!(scene.entries()[1..], [(5, 8, Done)]);
     }
 }
@@ -144,7 +164,8 @@ fn a_successor_ends_the_attempts_if_the_request_is_listed_as_a_success() {
     scene.await_starts(2);
     drop(call);
     scene.run_to(6);
-    // The leader lists a run before it enters the outcome, and can crash between the two.
+    // The leader lists a run in `quorate-runs` before it enters the outcome, and can crash between
+    // the two. This edit imitates such a crash after a successful run.
     let runs = String::from_utf8(scene.get("quorate-runs").into()).unwrap();
     scene.put("quorate-runs", runs.replace("interrupted", "ok"));
     let _next = scene.call_on(0, from_5_every(3_600));

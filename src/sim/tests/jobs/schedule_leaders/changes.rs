@@ -3,6 +3,11 @@
 //! A waiting candidate compares its times with the leader's every five minutes. It warns at the
 //! second difference in a row, because a rolling update can explain one
 //! (docs/design/schedules.md, "Changed times").
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. `from_5_every(n)` is due at 5 s and
+//! then every `n` seconds, and `run_to` takes seconds from the start. `call` and
+//! `call_on(machine, ..)` start an instance. The first one is the *leader*, which runs the
+//! schedule, and the others are *candidates*. `count_lines` searches the log.
 
 use super::*;
 
@@ -10,7 +15,7 @@ use super::*;
 #[ignore = "slow"]
 fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
     let mut scene = Scene::single();
-    // Most steps would only poll applications.
+    // Polling idle applications less often saves most steps of the simulation.
     scene.fleet.cluster.poll_interval = SECOND;
     let service = Service::with_ttl(scene.fleet.client(0), 30 * SECOND);
     let [leader, same, _other] = [3_600, 3_600, 7_200].map(|interval| {
@@ -18,10 +23,12 @@ fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
         scene.fleet.run_for(PROMPT);
         call
     });
+    // The second comparison is at about 600 s. The third, at about 900 s, does not warn again.
     for (seconds, warnings) in [(590, 0), (610, 1), (910, 1)] {
         scene.run_to(seconds);
         assert_eq!(scene.count_lines("has other times"), warnings, "after {seconds} s");
     }
+    // The candidates take over in turn, and only the last one has other times.
     for (call, changes) in [(leader, 0), (same, 1)] {
         drop(call);
         scene.fleet.run_for(2 * SECOND);
@@ -34,6 +41,8 @@ fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
 fn schedules_with_other_times_that_take_turns_are_a_warning() {
     let mut scene = Scene::new();
     let _calls = [(0, 2), (1, 4)].map(|(at, interval)| scene.call_on(at, from_5_every(interval)));
+    // The two instances hand the schedule back and forth. A leader warns if it changes the times
+    // again, over five minutes after it first has.
     scene.run_to(300);
     assert_eq!(scene.count_lines("other times"), 0);
     scene.run_to(700);

@@ -4,6 +4,16 @@
 //! `count_candidate_writes` counts comparisons. Clocks within 10 s of each other agree. A *glitch*
 //! is a wrong time that is corrected within 4 s. `set_skew` takes a machine and its error in
 //! seconds, and machine 2 is the Raft leader (docs/design/schedules.md, "Clocks").
+//!
+//! Without a majority of agreeing clocks, the schedule runs by the earliest, and the Raft leader's
+//! counts too. A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds
+//! from the start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs
+//! until 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job
+//! returns at once. Dropping a call ends its instance. `starts` logs the due time of each attempt.
+//! `call_named` also takes a name, the duration of a run, and a log for the names. `entries`
+//! returns the stored outcomes as (first time, last time, outcome). `abandon` leaves the znodes of
+//! a schedule whose only instance has stopped at 4.5 s. `expect` asserts that a condition first
+//! holds within a range of times from now. `outside(true)` makes the clients remote.
 
 use super::*;
 
@@ -16,7 +26,8 @@ fn a_clock_that_the_raft_leader_overrules_is_compared_again_every_10_s() {
     scene.fleet.set_skew(0, 30);
     assert_eq!(scene.count_candidate_writes(3 * SECOND), 1);
     assert_eq!(scene.starts.entries(), [5]);
-    // It was the Raft leader whose clock was wrong.
+    // The Raft leader's clock now agrees. The next comparison finds that in about 7 s, and time 35
+    // is then due.
     scene.fleet.set_skew(2, 30);
     scene.fleet.expect(7 * SECOND..=9 * SECOND, || scene.starts.len() == 2);
 }
@@ -32,11 +43,13 @@ fn a_clock_that_is_in_use_is_not_compared_again_and_its_adjustments_apply_at_onc
     let _second = scene.call_on(1, from_5_every(30));
     scene.run_to(5);
     assert_eq!(scene.count_candidate_writes(11 * SECOND), 0);
+    // Each adjustment is 8 s, which is too small to cause a comparison.
     for skew in [8, 16] {
         scene.fleet.set_skew(0, skew);
         assert_eq!(scene.count_candidate_writes(SECOND), 0);
     }
     scene.run_to(19);
+    // At 19.5 s, the leader's clock shows 35.5 s.
     assert_eq!(scene.starts.entries(), [5, 35]);
 }
 
@@ -61,6 +74,8 @@ fn a_clock_that_one_of_three_witnesses_confirms_waits_for_the_other_two() {
 fn a_clock_that_steps_again_during_a_glitch_must_be_steady_anew() {
     let mut scene = Scene::single();
     let _call = scene.call_on(0, from_5_every(1).max_delay(10 * SECOND));
+    // Each wrong time lasts 3 s. Together they outlast the 4 s, but the second starts the wait
+    // again.
     for (from, skew) in [(5, 1_000), (8, 2_000), (11, 0)] {
         scene.run_to(from);
         scene.fleet.set_skew(0, skew);
@@ -73,6 +88,8 @@ fn a_clock_that_steps_again_during_a_glitch_must_be_steady_anew() {
 fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_connected() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     scene.abandon(from_5_every(1));
+    // The stored progress is a day ahead. The schedule sets it back only if two machines confirm
+    // the time.
     scene.put("last", millis(86_400).to_be_bytes().to_vec());
     let call = scene.call_on(0, from_5_every(1));
     scene.run_to(10);
@@ -84,7 +101,8 @@ fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_con
 #[ignore = "slow"]
 fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     let mut scene = Scene::new();
-    // This puts the clock before 1970.
+    // This puts the Raft leader's clock before 1970, so the znode of the pause gets no usable
+    // times.
     scene.fleet.set_skew(2, -2_000_000_000);
     let _call = scene.call_on(0, from_5_every(1));
     scene.run_to(5);
@@ -99,7 +117,8 @@ fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
 fn a_candidate_answers_a_question_for_the_time_only_once() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
-    // The first instance's clock is confirmed, so only the end of its turn makes it ask.
+    // The first instance's clock is confirmed, so it asks only when it wants to hand over, after
+    // its run of 5 s. The second has other times, so the handover does not happen.
     let _first = scene.call_named(0, 'a', from_5_every(3_600), 5 * SECOND, &names);
     let _other_times = scene.call_named(0, 'b', from_5_every(1_800), MS, &names);
     scene.run_to(10);

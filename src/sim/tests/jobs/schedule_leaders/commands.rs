@@ -2,6 +2,14 @@
 //!
 //! A *command* is a pause, a resumption or a request for a run, each of which is a write to a znode
 //! below `/job`.
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`, whose *leader* wins the election at
+//! `/job/leader`. `from_5_every(3_600)` is due at 5 s and then hourly, and `call_on(machine, ..)`
+//! starts an instance. `abandon` leaves the znodes of a schedule whose only instance has stopped at
+//! 4.5 s. `control.run(at(t))` requests a further run of the past time `t`. That request is stored
+//! in `quorate-rerun`, and a pause in `quorate-paused`. A slow write takes 50 ms. `while_stalled`
+//! takes steps without polling the earlier calls. `PROMPT` (90 ms) is enough for a few round trips,
+//! but not for a periodic check.
 
 use super::*;
 
@@ -21,8 +29,11 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
     scene.abandon(from_5_every(3_600));
     scene.fleet.wait(scene.control.pause()).unwrap();
     let control = scene.control.clone();
-    // The election has gone with its last candidate.
+    // The election's znode has gone with its last candidate. It is created again, so that it can
+    // get an ACL.
     scene.fleet.wait(scene.fleet.service(0).put("/job/leader", "")).unwrap();
+    // Each row leaves everyone only `rights` on `path`, which denies the command. A resumption
+    // writes the pause. A request reads the candidates, and creates a child of `/job`.
     for (path, rights, command) in [
         ("/job/quorate-paused", Rights::READ, control.resume()),
         ("/job/leader", Rights::WRITE, control.run(at(1))),
@@ -44,6 +55,7 @@ fn a_resumption_succeeds_if_the_pause_is_deleted_meanwhile() {
     let operator = scene.operator();
     scene.fleet.wait(operator.put("/opens-the-session", "")).unwrap();
     scene.fleet.wait(scene.control.pause()).unwrap();
+    // This deletion is in flight while the resumption still finds the pause.
     let _deletion = operator.delete("/job/quorate-paused");
     scene.fleet.wait(scene.control.resume()).unwrap();
 }
@@ -52,7 +64,8 @@ fn a_resumption_succeeds_if_the_pause_is_deleted_meanwhile() {
 fn a_request_succeeds_if_the_pending_one_is_deleted_meanwhile() {
     let mut scene = Scene::with_slow_writes();
     scene.abandon(from_5_every(3_600));
-    // The leader deletes a request when its run starts, here just after the next one is refused.
+    // A leader deletes a request when its run starts. The test does that instead, halfway through
+    // the write of a second request, which finds the first one still there.
     scene.fleet.wait(scene.control.run(at(1))).unwrap();
     let request = scene.fleet.spawn(scene.control.run(at(2)));
     scene.fleet.run_for(25 * MS);

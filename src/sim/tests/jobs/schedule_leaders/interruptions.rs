@@ -1,11 +1,22 @@
 //! A leader that shuts down, stalls or stops just before or during a run.
 //!
+//! The *leader* is the instance that runs the schedule. A `Scene` is a simulated cluster with a
+//! schedule at `/job`. Its times are seconds from the start: `from_5_every(n)` is due at 5 and then
+//! every `n` seconds, and `run_to(7)` runs until 7.5 s. `call` starts an instance with a job, and
+//! `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its instance.
+//! `starts` logs the due time of each attempt. `entries` returns the stored outcomes as (first
+//! time, last time, outcome). `control.run(at(t))` requests a further run of the past time `t`.
+//! `while_stalled` takes steps without polling the earlier calls. Writing the marker
+//! `/quorate/drained/NAME` drains the instance of that name.
+//!
 //! With slow writes, a write is in flight for 50 ms, so a step of 25 ms stops in the middle of it.
+//! `run_into_first_write` stops in the middle of the write that precedes the run of time 5.
 
 use super::*;
 
 #[test]
 fn a_shutdown_during_the_write_before_a_run_leaves_a_due_time_to_the_next_leader() {
+    // Both schedules wait for a write before they start a run.
     let hourly = from_5_every(3_600);
     for schedule in [hourly.clone().at_most_once(), hourly.max_delay(60 * SECOND)] {
         let mut scene = Scene::with_slow_writes();
@@ -27,6 +38,7 @@ fn a_shutdown_during_the_deletion_of_a_request_does_not_lose_its_run() {
     let _call = scene.call(&service, from_5_every(3_600), |_, _| ready(()));
     scene.run_to(5);
     scene.fleet.wait(scene.control.run(at(1))).unwrap();
+    // The leader deletes a request before its run, so no successor would run it.
     scene.fleet.run_for(25 * MS);
     scene.fleet.wait(service.close()).unwrap();
     assert_eq!(scene.starts.entries(), [5, 1]);
@@ -51,6 +63,7 @@ fn a_stalled_leader_does_not_run_a_time_that_has_passed_in_a_pause_or_a_drain() 
             scene.fleet.run_for(PROMPT);
         });
         scene.run_to(6);
+        // A drained leader leaves the time to a successor, so it has no outcome yet.
         let expected = if is_drain { Vec::new() } else { vec![(5, 5, Paused)] };
         assert_eq!((scene.starts.len(), scene.entries()), (0, expected));
     }
@@ -59,6 +72,7 @@ fn a_stalled_leader_does_not_run_a_time_that_has_passed_in_a_pause_or_a_drain() 
 #[test]
 fn a_stalled_leader_still_runs_the_time_for_which_it_has_slept() {
     let mut scene = Scene::single();
+    // The leader wakes half a second late, which `max_delay` would otherwise not allow.
     let _call = scene.call_on(0, from_5_every(3_600).max_delay(Duration::ZERO));
     scene.run_to(4);
     scene.while_stalled(|scene| scene.run_to(5));
@@ -70,6 +84,7 @@ fn a_stalled_leader_still_runs_the_time_for_which_it_has_slept() {
 fn a_host_that_stops_during_a_run_reports_no_timeout() {
     let mut scene = Scene::single();
     let failures = Log::new();
+    // The job runs until it is told to stop, and the policy reports to `failures`.
     let _call = scene.call_with_policy(&failures.policy().run_timeout(60 * SECOND));
     scene.await_starts(1);
     scene.while_stalled(|scene| scene.fleet.restart(0));

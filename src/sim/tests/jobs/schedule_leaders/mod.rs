@@ -4,6 +4,11 @@
 //! Done)` is an entry for the due times 5 and 6. The *leader* is the instance that runs the
 //! schedule, and need not be the Raft leader. The other instances are *candidates*. `while_stalled`
 //! keeps the calls from being polled.
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`, whose election is at `/job/leader`.
+//! `from_5_every(n)` is due at 5 s and then every `n` seconds. `call` starts an instance with a
+//! job, and `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its
+//! instance. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
 
 mod attempts;
 mod changes;
@@ -50,6 +55,8 @@ impl Scene {
             names.push(name);
             timer.sleep(duration)
         });
+        // The instance joins the election before the next one, so the order of the calls is that of
+        // the queue.
         self.fleet.run_for(PROMPT);
         call
     }

@@ -3,6 +3,16 @@
 //! A pause skips only the times that fall within it. `quorate-paused` holds the current pause, and
 //! `quorate-pauses` lists the dates of pauses and resumptions, so that a second pause does not
 //! erase the first (docs/design/schedules.md, "Pauses").
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
+//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
+//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
+//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
+//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
+//! those other than `Done`, that the application was told. `abandon` leaves the znodes of a
+//! schedule whose only instance has stopped at 4.5 s. `with_delay` is a failure policy with a
+//! constant delay, and `set_rights` grants everyone only those rights. `outside(true)` makes the
+//! clients remote.
 
 use super::*;
 
@@ -40,8 +50,12 @@ fn a_pause_keeps_its_times_if_the_raft_leader_has_another_clock_and_through_a_fa
     for skew in [-3_600, -3, 3, 3_600] {
         let mut scene = Scene::new();
         scene.abandon(from_5_every(1));
+        // Machine 2 is the Raft leader, whose clock dates the commands. `skew` is its error in
+        // seconds.
         scene.fleet.set_skew(2, skew);
         scene.pause_between(6, 8);
+        // This leader converts the dates to its own time, and then hangs in its first run. Its
+        // successor must use the converted dates, although the skew is gone.
         let stuck = scene.call(&scene.service(0), from_5_every(1), |_, _| pending());
         scene.run_to(9);
         scene.fleet.set_skew(2, 0);
@@ -104,6 +118,7 @@ fn a_successor_does_not_give_up_a_time_that_began_to_fail_after_the_resumption()
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));
     scene.put("quorate-pauses", "");
+    // The list cannot be written, so the successor has only the dates of `quorate-paused`.
     scene.set_rights("/job/quorate-pauses", Rights::READ);
     scene.pause_between(6, 7);
     let service = scene.service(0).with_failure_policy(with_delay(60 * SECOND));
@@ -112,5 +127,6 @@ fn a_successor_does_not_give_up_a_time_that_began_to_fail_after_the_resumption()
         let _call = scene.call(&service, from_5_every(1), async |_, term| term.fail("no database"));
         scene.run_to(second);
     }
+    // Time 5 still waits for its next attempt.
     assert_eq!(scene.entries(), []);
 }

@@ -2,11 +2,25 @@
 //!
 //! A leader stores a loss as unreported, reports it to the application, and then *marks* it as
 //! reported (docs/design/schedules.md, "Reports").
+//!
+//! The *leader* is the instance that runs the schedule. Its *record* has the last passed time in
+//! `last`, in Unix milliseconds, and the outcomes in `quorate-outcomes`. A `Scene` is a simulated
+//! cluster with a schedule at `/job`. Its times are seconds from the start: `from_5_every(n)` is
+//! due at 5 and then every `n` seconds, and `run_to(7)` runs until 7.5 s. `call` starts an instance
+//! with a job, and `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its
+//! instance. `starts` logs the due time of each attempt. `entries` returns the stored outcomes as
+//! (first time, last time, outcome), and `reported` the losses, those other than `Done`, that the
+//! application was told. `abandon` leaves the znodes of a schedule whose only instance has stopped
+//! at 4.5 s. `put` and `get` take the name of a child of `/job`. `control.run(at(t))` requests a
+//! further run of the past time `t`. `PROMPT` (90 ms) is enough for a few round trips, but not for
+//! a periodic check.
 
 use super::*;
 
 #[test]
 fn a_loss_is_reported_before_a_long_run_and_is_marked_without_waiting_for_one() {
+    // At 7.5 s, time 5 is later than `max_delay`. With an interval of 2 s, each leader also starts
+    // time 7, which never returns. `starts` is the number of runs for each leader.
     for (interval, starts) in [(2, 1), (3_600, 0)] {
         let mut scene = Scene::single();
         let schedule = from_5_every(interval).max_delay(2 * SECOND);
@@ -47,8 +61,10 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));
     scene.run_to(22);
-    // A leader of release 0.5 has listed every second time. That makes 18 entries, and the outcomes
-    // keep 16.
+    // A leader of release 0.5 stores no outcomes, but has listed every second time as given up. A
+    // line has the due time, the start, the duration in ms, the outcome, the origin, the instance
+    // and a message. The times in between are unknown. That makes 18 entries, and the outcomes keep
+    // 16.
     let line = |due| format!("{0}\t{0}\t1\tgiven_up\tdue\told\t\n", millis(due));
     let lines: String = (6..=22).step_by(2).map(line).collect();
     scene.put("quorate-runs", format!("quorate:runs\n{lines}"));
@@ -64,6 +80,8 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
 fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
     for has_new_leadership in [true, false] {
         let mut scene = Scene::single();
+        // The earlier schedule has other times, so the status below shows that the new leader has
+        // written the rest of the record.
         scene.abandon(from_5_every(3_600).offset(SECOND));
         let outcomes = scene.get("quorate-outcomes");
         scene.delete("/job/quorate-outcomes");
@@ -79,6 +97,7 @@ fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
         // A leader that stays finds the znode when it tries to create it again, after a minute.
         let due = if has_new_leadership { 35 } else { 65 };
         if has_new_leadership {
+            // Deleting its claim makes the instance take over anew, and read the record again.
             scene.delete(scene.terms.last().fence().path.as_str());
         }
         scene.fleet.cluster.poll_interval = SECOND / 10;
@@ -105,7 +124,8 @@ fn an_edit_of_the_record_under_a_policy_delays_neither_the_next_time_nor_a_reque
     let service = scene.service(0).with_failure_policy(with_delay(60 * SECOND));
     let timer = scene.fleet.client(0);
     let _call = scene.call(&service, from_5_every(3), move |_, _| timer.sleep(SECOND));
-    // The first edit is made during a run, and the second between two runs.
+    // The first edit is made during a run, and the second between two runs. If either counted as a
+    // failure, the policy would wait for a minute.
     scene.run_to(5);
     scene.put("last", millis(6).to_be_bytes().to_vec());
     scene.run_to(9);

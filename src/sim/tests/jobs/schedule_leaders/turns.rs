@@ -4,6 +4,13 @@
 //! or 5 s of work, or if the host leads more than its *share* of the schedules. A schedule is
 //! *heavy* if its last run took 5 s (docs/design/schedules.md, "Terms and turns"). The instances
 //! are named `a` and `b`, and `names` logs the one that has made each run.
+//!
+//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
+//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
+//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
+//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt.
+//! `call_named` takes a machine, a name, the schedule, the duration of a run, and `names`. A time
+//! that is later than `max_delay` is skipped. `outside(true)` makes the clients remote.
 
 use super::*;
 
@@ -16,7 +23,9 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
     // instance that makes the second run.
     for (own, other, skew, expected) in [
         (&schedule, &schedule, 3, 'b'),
+        // Clocks that differ by over 10 s do not agree.
         (&schedule, &schedule, 11, 'a'),
+        // By the clock of `b`, the next time is already later than `max_delay`.
         (&punctual, &punctual, 3, 'a'),
         (&schedule, &from_5_every(7), 0, 'a'),
     ] {
@@ -27,6 +36,8 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
         let _second = scene.call_named(1, 'b', other.clone(), 5 * SECOND, &names);
         scene.await_starts(2);
         assert_eq!(names.entries(), ['a', expected], "{other:?}, {skew} s");
+        // This is the number of schedules that the host of `a` leads, from which it judges its
+        // share.
         let leaders = scene.fleet.client(0).shared().services.schedules.lock().leaders;
         assert_eq!(leaders, usize::from(expected == 'a'));
     }
@@ -50,6 +61,7 @@ fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
                 .spawn(service.lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(())))
         });
         scene.run_to(11);
+        // These are the runs of the times 5 to 11.
         let expected = if has_old_release { "aaaaaab" } else { "aaaaaaa" };
         assert_eq!(String::from_iter(names.entries()), expected);
     }
@@ -62,6 +74,8 @@ fn a_turn_of_hosts_that_are_all_above_their_shares_ends_early_only_once() {
     let names = Log::new();
     let mut calls = Vec::new();
     for (index, name) in [(0, 'a'), (1, 'b')] {
+        // Each host also leads a schedule of its own, so whichever leads `/job` has two, and a
+        // share of one.
         let own = scene
             .service(index)
             .schedule(format!("/{name}"), from_5_every(3_600), |_, _| ready(()));
@@ -82,7 +96,8 @@ fn a_busy_leader_does_not_hand_over_if_that_would_skip_a_time() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
     let schedule = from_5_every(60).max_delay(100 * MS);
-    // A run leaves only 150 ms before the next due time.
+    // A run leaves only 150 ms before the next due time. Even with `max_delay`, that is too little
+    // for a handover.
     let duration = 60 * SECOND - 150 * MS;
     let _calls =
         ['a', 'b'].map(|name| scene.call_named(0, name, schedule.clone(), duration, &names));
@@ -118,6 +133,7 @@ fn heavy_schedules_spread_evenly_beside_short_ones_and_then_stay() {
         scene.fleet.run_for(SECOND / 2);
     }
     scene.run_to(37);
+    // For the fourth and the fifth due time, this lists the heavy jobs that each machine has run.
     let [fourth, fifth] = [29, 37].map(|seconds| {
         let mut jobs = [const { Vec::new() }; 3];
         for (due, index, job) in runs.entries() {
