@@ -3,6 +3,12 @@
 //! `log` overwrites any bytes, which mostly tests the checksums. `manifest` repairs the checksums
 //! after its edits, and so tests the validation behind them. docs/design/storage.md has the layouts
 //! that the offsets in this file refer to.
+//!
+//! The *manifest* is the file that lists the live files of a store. The log is stored
+//! in *segments*, which are files of 512-byte sectors. A *batch* is the sectors of one durable
+//! write, and each sector begins with an 8-byte *stamp* that identifies its batch. The *hard state*
+//! is Raft's term, vote and commit index. `real_store` returns a disk with a valid store, and the
+//! entries in that store. `Input` turns the fuzzer's bytes into choices.
 
 use std::{
     path::{Path as Directory, PathBuf},
@@ -28,6 +34,7 @@ pub(super) fn log(data: &[u8]) {
             let same = written.starts_with(&restored.entries);
             assert!(same, "unexpected entries: {:?}", restored.entries);
             let short = restored.entries.len() < written.len();
+            // A store that has lost entries must report that the tail of its log was cut.
             assert!(!short || restored.tail_cut, "unreported truncation");
         }
         Err(WalError::Io { .. }) => panic!("a sound disk gives no such error"),
@@ -35,7 +42,8 @@ pub(super) fn log(data: &[u8]) {
     }
 }
 
-/// Returns no damage, and a few edits in the format of `damage`.
+/// Returns no damage, and a few edits in the format of `damage`. Each edit has four bytes: the
+/// index of a file, a 16-bit offset, and the new value.
 pub(super) fn log_seeds() -> Vec<Vec<u8>> {
     vec![Vec::new(), vec![0, 0, 0, 1], vec![1, 0, 2, 9, 1, 4, 2, 9], vec![2, 100, 2, 255]]
 }
@@ -58,7 +66,8 @@ pub(super) fn manifest(data: &[u8]) {
     }
     match open(&fs) {
         Ok((wal, restored)) => {
-            // The last batch may have become an entry.
+            // An edit may have turned the hard state in the last batch into a log entry, so the
+            // last entry is then left out of the comparison.
             let kept = restored.entries.len().saturating_sub(usize::from(touched[0]));
             let same = written.starts_with(&restored.entries[..kept]);
             assert!(same, "unexpected entries: {:?}", restored.entries);
@@ -80,6 +89,7 @@ pub(super) fn manifest(data: &[u8]) {
         }
         Err(WalError::Io { .. }) => panic!("a sound disk gives no such error"),
         Err(error) => {
+            // Only an edited store may fail to open, and the failed attempt must not repair it.
             assert_ne!(touched, [false; 2], "{error}");
             assert!(open(&fs).is_err(), "it was not opened before: {error}");
         }
@@ -87,7 +97,9 @@ pub(super) fn manifest(data: &[u8]) {
 }
 
 pub(super) fn manifest_seeds() -> Vec<Vec<u8>> {
-    // One seed for each number in the manifest, the batch and its record.
+    // There is one seed for each choice of `edit_manifest` that selects a number, and for each of
+    // `edit_batch`. The first byte selects the manifest (0) or the batch (1), and the second the
+    // place. The rest is the new number: 1 gives `u64::MAX`, and 3, 2, 0 gives 2.
     let mut seeds: Vec<Vec<u8>> = (0..12).map(|place| vec![0, 4 + place, 1]).collect();
     seeds.extend((0..14).map(|place| vec![1, place, 3, 2, 0]));
     seeds.push(Vec::new());
@@ -108,6 +120,7 @@ struct VoteOnlyStore {
 
 impl VoteOnlyStore {
     fn new() -> Self {
+        // The hard state has the term 2, a vote for member 1, and the commit index 11.
         let ((fs, written), last) = (real_store(), HardState::new(2, 1, 11));
         match open(&fs) {
             Ok((mut wal, _)) => {
@@ -127,7 +140,8 @@ fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
     let mut bytes = fs.contents(&file).unwrap_or_default();
     let at = usize::from(input.byte());
     if (4..16).contains(&at) {
-        // The manifest's twelve 64-bit numbers start at offset 48.
+        // The choices 4 to 15 select the manifest's twelve 64-bit numbers, which start at offset
+        // 48.
         set_number(&mut bytes, 16 + 8 * at, input);
     } else {
         let length = bytes.len();
@@ -145,13 +159,16 @@ fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
 fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) {
     let mut bytes = fs.contents(segment).unwrap_or_default();
     if let Some(sector) = bytes.get_mut(at..at + 512) {
+        // The choices 0 to 11 select a 64-bit number in the batch's header or record. The other two
+        // select any of the 504 bytes after the stamp.
         let place = input.below(14);
         match place {
             0..12 => set_number(sector, 8 + 8 * place, input),
             _ => sector[8 + usize::from(input.short()) % 504] = input.byte(),
         }
-        // The header's checksum is at offset 12. That of the batch is at 60, and continues the
-        // previous batch's, which is at 56.
+        // The header's checksum is at offset 12, and covers the bytes 16 to 59. The batch's
+        // checksum is at offset 60. It continues the previous batch's checksum, which is at offset
+        // 56, over the whole sector except its own field.
         let crc = crc32c::crc32c(&sector[16..60]);
         sector[12..16].copy_from_slice(&crc.to_le_bytes());
         let before = u32::from_le_bytes([sector[56], sector[57], sector[58], sector[59]]);
@@ -202,6 +219,8 @@ mod tests {
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");
         assert_eq!(restored.hard_state, Some(HardState::new(77, 1, 11)));
+        // The choice 11 is the length of the active segment. It becomes 0x0900, which differs from
+        // the length of the file.
         edit_manifest(&fs, &mut Input::new(&[11, 3, 0, 9]));
         let error = open(&fs).expect_err("more was durable than there is");
         assert!(matches!(error, WalError::Corrupt { .. }), "{error}");

@@ -4,6 +4,11 @@
 //! Each step of a script begins with a byte that selects it: raw bytes (0), an opcode with a random
 //! body (1), a mutated request (2 and 3), a handshake (4), a delay (5), a read of the responses
 //! (6), or a new connection (7). An *xid* is the number that matches a response with its request.
+//!
+//! There are no sockets: `Server` plays the listener. A `Connection` is the server's side of one
+//! client, and its *asks* are its requests to the node. The `Gateway` passes those to the node, and
+//! returns the responses and the changes of the tree. `hello(session, secret)` is the handshake, in
+//! which the session 0 asks for a new session. `Input` turns the fuzzer's bytes into choices.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
@@ -51,6 +56,7 @@ fn converse(script: &[u8]) {
             }
             1 => {
                 let op = OpCode::ALL[input.below(OpCode::ALL.len())].number();
+                // The four zeros are the room for the xid, which `send` fills in.
                 let packet = [&[0; 4][..], &op.to_be_bytes(), &input.bytes(48)].concat();
                 server.send(&mut client_side, packet, &mut input);
             }
@@ -60,7 +66,8 @@ fn converse(script: &[u8]) {
             }
             4 => {
                 let (session, mut packet) = (i64::from(input.byte() % 3), Vec::new());
-                // The first connection's secret is 3, and its session 1.
+                // The session of the first fuzzed connection is 1, and its secret is 3. These small
+                // ranges thus let a later handshake resume that session, or present a wrong secret.
                 let secret = u128::from(input.byte() % 4).to_le_bytes();
                 hello(session, &secret).encode(&mut packet);
                 server.send(&mut client_side, packet, &mut input);
@@ -91,13 +98,16 @@ fn changed_request(input: &mut Input) -> Vec<u8> {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // A handshake, one of each request in fragments, a delay, and a read of the responses.
+    // Each script has a handshake (4, 0, 0) in fragments of 10 bytes (9), and then six of the
+    // sample requests, unchanged (2, at, 0) and in fragments of 8 bytes (7). Each packet is
+    // followed by a delay of 200 ms (5, 200, 0) and a read of all responses (6, 255).
     let script = |from: u8| {
         let asks = (from..from + 6).flat_map(|at| [2, at, 0, 7, 5, 200, 0, 6, 255]);
         [CONVERSATION, 4, 0, 0, 9, 5, 200, 0, 6, 255].into_iter().chain(asks).collect()
     };
     let scripts = (0..requests().len()).step_by(6).map(|from| script(from as u8));
-    // A ping as raw bytes, without a handshake: its length, the xid -1 and the opcode 11.
+    // A ping as 12 raw bytes, without a handshake: its length, the xid -1 and the opcode 11. The
+    // last byte selects fragments of two bytes.
     let raw = vec![CONVERSATION, 0, 12, 0, 0, 0, 8, 255, 255, 255, 255, 0, 0, 0, 11, 1];
     super::packets::seeds().into_iter().chain(scripts).chain([raw]).collect()
 }
@@ -155,6 +165,7 @@ impl Server {
         let (watches, options) = (Watches::default(), Arc::new(options));
         let now = Duration::ZERO;
         let mut server = Self { host, gateway, watches, options, now, next: 1 };
+        // `run` needs a connection, so this one is opened only to let the election pass.
         let mut anonymous = FuzzedClient::new(server.connection());
         server.run(&mut anonymous, ELECTION);
         server
@@ -169,7 +180,8 @@ impl Server {
         (self.next, Connection::new(options, (self.next, peer), secret, self.now))
     }
 
-    /// Sends a length-prefixed packet with a new xid.
+    /// Sends a length-prefixed packet with a new xid. The first packet of a connection counts as
+    /// the handshake, which has no xid, and is sent unchanged.
     fn send(&mut self, client_side: &mut FuzzedClient, mut packet: Vec<u8>, input: &mut Input) {
         let first = client_side.sent.is_empty() && !client_side.greeted;
         if let Some((number, rest)) = packet.split_first_chunk_mut().filter(|_| !first) {
@@ -190,11 +202,13 @@ impl Server {
             let mut patience = 0;
             while !client_side.connection.wants_input() {
                 if client_side.connection.is_over() || patience == TURNS_MAX {
+                    // The rest of the bytes is dropped, so the last packet may be incomplete.
                     client_side.is_malformed = true;
                     return;
                 }
                 patience += 1;
                 self.take(client_side, u8::MAX);
+                // This is longer than `TICK`, so that the node takes a tick.
                 self.run(client_side, Duration::from_millis(60));
             }
             client_side.connection.receive(piece, &mut self.watches, self.now);
@@ -211,6 +225,7 @@ impl Server {
             self.gateway.send(asks);
             let turn = self.host.turn(Now { mono: self.now, wall_ms: 1_000 });
             self.tell(client_side);
+            // The clock jumps to the next tick only when the node has no work left.
             if !turn.more {
                 if turn.next_tick > until {
                     break;
@@ -229,7 +244,7 @@ impl Server {
                 GatewayEvent::Guest(id, answer) if id == client_side.id => {
                     client_side.connection.answer(answer, &mut self.watches, self.now);
                 }
-                // This belongs to a closed connection.
+                // This response is for an earlier connection, which has been closed.
                 GatewayEvent::Guest(..) => {}
                 GatewayEvent::Changes(changes) => {
                     for event in &changes.events {
@@ -332,6 +347,7 @@ impl FuzzedClient {
                 let response = Response::decode(Some(op), packet);
                 assert!(response.is_ok(), "{op:?} is answered with {packet:?}");
             }
+            // An unknown opcode must be answered with an error.
             known => assert!(known.is_some() || header.err != 0, "{op} is no operation"),
         }
     }
@@ -353,6 +369,7 @@ const TICK: Duration = Duration::from_millis(50);
 const ELECTION: Duration = Duration::from_millis(250);
 /// The timeout of a well-behaved client, in ticks.
 const PATIENCE: usize = 120;
-/// Small, so that both limits are reached.
+/// The limits of a connection on the size of a packet and on its pending requests. Both are small,
+/// so that short scripts reach them.
 const PACKET_BYTES_MAX: usize = 300;
 const REQUESTS_MAX: usize = 5;

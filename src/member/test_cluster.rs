@@ -34,7 +34,8 @@ use crate::{
 /// ```
 pub struct TestCluster {
     slots: Vec<Arc<Slot>>,
-    /// The addresses and the streams of the first member, with which clients connect.
+    /// The addresses of all founders, and the in-process connections of the first member. Remote
+    /// clients connect through these.
     network: InProcess,
 }
 
@@ -152,7 +153,8 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        // A member waits for its jobs to end, and this thread may be the one that polls them.
+        // A member waits for its jobs to end, and this thread may be the one that polls them. Each
+        // member is therefore stopped by a `Transition`, whose thread goes on after its drop.
         for slot in mem::take(&mut self.slots) {
             drop(Transition::spawn(move || {
                 let _restarting = slot.restarting.lock();
@@ -182,8 +184,8 @@ impl Slot {
 
     fn restart(&self) -> Result<Arc<Member>, MemberError> {
         let _restarting = self.restarting.lock();
-        // Unlike `stop`, this never leaves the cluster, and it releases the disk for the new
-        // member.
+        // `end` stops the old member's threads, which releases the disk for the new member. Unlike
+        // `Member::stop`, it never leaves the cluster.
         self.member().end()?;
         let member = Arc::new((self.builder)().start()?);
         *self.current.lock() = Arc::clone(&member);
@@ -202,4 +204,5 @@ fn wait_until_ready(member: &Member) -> Result<(), MemberError> {
     Ok(())
 }
 
+/// The minute that `TestCluster::start` documents for each member to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -22,13 +22,17 @@ pub(crate) fn run(input: &[u8]) {
 
 /// Returns records as instances write them.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    // The current cluster comes first, and then its predecessor.
     let lineages = vec![Lineage::from_bytes([2; 16]), Lineage::from_bytes([1; 16])];
+    // `applicants` has the random nonces of the processes that ask to join.
     let running = Record {
         members: vec!["10.0.0.1:7001".to_owned(), "[::1]:7001".to_owned()],
         applicants: vec![7, u64::MAX],
         // Each founding adds 2^40 to the zxid, so this is the record of a second cluster.
         ..Record::new(State::Running, lineages, 1 << 41)
     };
+    // A new cluster may replace a blank record, or one that is marked as `Rescuing`, after this
+    // time without a renewal.
     let wait = Some(Duration::from_secs(30));
     let records = [
         Record { wait, ..Record::new(State::Blank, Vec::new(), 0) },

@@ -5,6 +5,7 @@ use crate::{DigestId, Identity};
 
 #[test]
 fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_they_set() {
+    // The repetition gives the secret the 16 bytes that it must have.
     let secret = |text: &str| ClusterSecret::new(text.repeat(16)).unwrap();
     let user = |name| Identity::Digest(DigestId::of_password(name, "password").unwrap());
     let builder = Member::builder("a").client_secret(secret("a")).superuser(user("ann"));
@@ -24,8 +25,11 @@ fn options_of_the_transport_replace_only_the_client_secrets_and_superusers_that_
 
 #[test]
 fn an_address_to_listen_on_is_kept_beside_the_streams_of_the_application() {
-    // A standalone member is only a convenient source of in-process streams.
+    // *Streams* are connections that the application supplies in place of sockets. A standalone
+    // member is only a convenient source of them.
     let streams = Member::standalone().with_implied_options().unwrap().transport.streams.unwrap();
+    // With streams and `advertise`, `listen` is optional, and `with_implied_options` fills in a
+    // placeholder if it is missing.
     let builder = Member::builder("a").streams(streams).advertise("a:1").listen("127.0.0.1:0");
     assert_eq!(builder.with_implied_options().unwrap().listen, "127.0.0.1:0");
 }

@@ -7,6 +7,16 @@
 //! With an anchor, the file `FOUNDING` holds the *intent*, which is the lineage that the instance
 //! has tried to found. A member of a replaced cluster *retires*, and writes its *kept data* to
 //! `SURVIVOR`. A store that is *set aside* moves to a directory `set-aside-N`.
+//!
+//! A store exists if its file `MANIFEST` does. A directory `set-aside-N` with the file `REMOVED`
+//! has the store of a member that has left or closed its cluster, and is deleted for the next such
+//! store. `ANCHORED` marks the directory of an instance with an anchor, and `REPAIRS` has a line
+//! for each replaced damaged store. Without an anchor, `RESCUE` is an operator's request for a
+//! rescue, and `RESCUED` holds the state from which the rescued cluster starts.
+//!
+//! The last instance *closes* its cluster when it stops, which it writes to the record. `Patience`
+//! is the time that the stop may take. The record's `wait` is the time before a new cluster may
+//! replace it, and `generations` counts the lineages whose data a rescue may use.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
@@ -28,6 +38,7 @@ use crate::{
     wal::{Fault, MANIFEST, MemoryFs},
 };
 
+/// The lineage of a cluster that the instance has not founded.
 const OTHER: Lineage = Lineage::from_bytes([9; 16]);
 const OWN_ADDRESS: &str = "10.0.0.1:1";
 
@@ -59,7 +70,8 @@ impl Process {
     /// Like [`new`](Self::new), with these founders, or with an anchor if there are none.
     fn with_founders(fs: &MemoryFs, founders: &[&str], network: MemoryNetwork) -> Self {
         let has_anchor = founders.is_empty();
-        // The number of operations so far differs at each start on the same disk.
+        // The number of operations on the disk so far differs at each start, and so gives each
+        // process its own nonce and random bytes.
         let mut random = u128::from(fs.operations()) << 32;
         let nonce = fs.operations() + 1;
         let ip = IpAddr::from([10, 0, 0, 1]);
@@ -261,6 +273,8 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     // An attempt to found another cluster may still take effect.
     process.fs.put(&path(FOUNDING), OTHER.to_string().as_bytes());
     let mut process = process.successor().started();
+    // The intent therefore stays, but must not make the member read its anchor more often than
+    // every 5 s.
     process.run_until(Process::serves);
     process.run_for(1);
     process.reads = 0;
@@ -295,6 +309,7 @@ fn a_founder_at_rest_has_no_intent_and_reads_its_anchor_once_in_five_seconds() {
 
 #[test]
 fn the_last_instance_closes_with_a_wait_only_if_a_session_remains() {
+    // The wait is the session's TTL in seconds.
     for (has_session, wait) in [(false, 0), (true, 30)] {
         let mut process = Process::founder(true);
         let _session =
@@ -323,6 +338,7 @@ fn recoveries_and_closings_keep_one_old_store_each() {
         assert_eq!(process.has(SURVIVOR), state == rescuing, "no cluster continues a closed one");
         process.run_until(Process::serves);
     }
+    // Four stores were set aside, and only the latest of each kind is left.
     let stores = [1, 2, 3].map(|number| process.has(&format!("set-aside-{number}/MANIFEST")));
     assert_eq!(stores, [true, true, false]);
 }
@@ -345,8 +361,8 @@ fn a_closing_on_a_full_disk_deletes_the_store() {
 #[test]
 fn the_least_space_with_which_an_instance_founds_is_enough_for_a_session() {
     let mut process = Process::new(&MemoryFs::new(), true).started();
-    // The capacity starts too low, and grows until the instance founds. The 64 KiB are for the
-    // small files that outlast a store.
+    // The capacity starts too low, and grows by 128 KiB until the instance founds. The odd 64 KiB
+    // are for the small files that outlast a store.
     let mut capacity = (3 << 20) + (1 << 16);
     while !process.serves() {
         capacity += 1 << 17;
@@ -371,10 +387,12 @@ fn a_second_rescue_continues_from_the_kept_data_which_is_then_deleted() {
     process.run_for(1);
     process.supersede(State::Running);
     process.run_until(|process| process.has(SURVIVOR));
+    // The store of a replaced cluster is set aside, but not as that of a member that has left.
     assert!(process.has("set-aside-1/MANIFEST") && !process.has("set-aside-1/REMOVED"));
     let survivor = process.file(SURVIVOR).unwrap();
 
     let mut process = process.successor().started();
+    // The successor has died too, and an operator marks its record.
     let state = State::Rescuing { allows_empty: false };
     process.record = Some(Record { state, ..process.record() }.to_text("a"));
     process.run_until(Process::serves);
@@ -404,6 +422,7 @@ fn a_store_is_set_aside_at_the_start_only_if_the_kept_data_was_taken_from_it() {
     let mut damaged = survivor.clone();
     damaged[10] ^= 1;
     for (bytes, is_set_aside) in [(&survivor, true), (&damaged, false)] {
+        // The crash has come after the write of the kept data, and before the store was set aside.
         let fs = before.fork();
         fs.put(&path(SURVIVOR), bytes);
         assert_eq!(Process::new(&fs, true).started().has(MANIFEST), !is_set_aside);
@@ -436,6 +455,7 @@ fn each_rescue_adds_to_the_record_of_the_replaced_clusters() {
         assert_eq!(process.instance.succession.lineages(), replaced);
     }
 
+    // An instance with an anchor must refuse the interrupted rescue of a cluster without one.
     let fs = interrupt_rescue(process).fs;
     let refusal = Process::new(&fs, true).instance.start(Duration::ZERO).unwrap_err();
     assert!(matches!(refusal, MemberError::OtherKindOfCluster { has_anchor: false, .. }));
@@ -445,6 +465,8 @@ fn each_rescue_adds_to_the_record_of_the_replaced_clusters() {
 fn a_blank_store_is_used_to_join_and_replaced_if_the_peers_know_another() {
     let id = NodeId::new(7).unwrap();
     let store = |byte| StoreId::from_bytes([byte; 16]);
+    // A node ends with this if its peers know another store for its id. A *blank* store has an id,
+    // but no data.
     let wiped = Ended::Wiped { id, known: store(1), own: store(2) };
     let mut process = Process::new(&MemoryFs::new(), false);
     drop(process.instance.dir.create_store(id).unwrap());
@@ -471,6 +493,7 @@ fn a_blank_store_is_used_to_join_and_replaced_if_the_peers_know_another() {
 fn an_instance_whose_cluster_was_rescued_sets_its_store_aside_and_never_bootstraps() {
     let mut process = Process::founder(false);
     process.host = None;
+    // A node ends with this once another survivor has rescued its cluster.
     process.ended = Some(Ended::Succeeded);
     process.run_for(1);
     assert!(process.has("set-aside-1/MANIFEST"));
@@ -485,6 +508,7 @@ fn an_instance_whose_cluster_was_rescued_sets_its_store_aside_and_never_bootstra
 fn each_replacement_of_a_damaged_store_is_noted() {
     let mut process = Process::founder(true);
     for count in 1..=2 {
+        // Zeros are no valid manifest.
         process.fs.put(&path(MANIFEST), &[0; 200]);
         process = process.successor().started();
         let repairs = String::from_utf8(process.file(REPAIRS).unwrap()).unwrap();
@@ -500,6 +524,7 @@ fn a_warning_of_the_controller_appears_in_the_status_of_the_node() {
     assert!(process.status().warnings[0].contains("split brain"));
 }
 
+/// An *objection* is a sign that a cluster exists already, here a caller that wants to join one.
 #[test]
 fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     let network = MemoryNetwork::new();
@@ -512,6 +537,7 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     process.instance.controller.lock().respond(source, &joiner.encode(), process.now);
     process.turn();
 
+    // The other founder is a plain host that agrees to the bootstrap at once.
     let settings = process.instance.controller.lock().settings().clone();
     let id = settings.founder_id("b:1");
     let config = Config::founding(ClusterId::named("a"), id, settings.founder_ids());
@@ -531,7 +557,8 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     assert!(process.now >= objection_ends, "{:?}", process.now);
 }
 
-/// A status that was requested before a sleep must not decide whether a voter may stop.
+/// An idle instance skips its turns, and calls `discard_status` afterwards. A status that was
+/// requested before that sleep must not decide whether a voter may stop, which `remainder` does.
 #[test]
 fn a_status_from_before_a_sleep_does_not_count_as_a_new_one() {
     let mut process = Process::founder(false);
@@ -552,6 +579,7 @@ fn a_rescue_file_is_taken_only_once_it_has_been_written_or_has_stayed_empty() {
         assert!(process.fs.take(&path("RESCUE")), "a shell may be about to write it");
         poll(&mut process);
     }
+    // A file that is still empty at the second poll is taken.
     process.fs.put(&path("RESCUE"), b"");
     process.run_for(1);
     assert!(!process.has("RESCUE"));
@@ -567,6 +595,7 @@ fn a_rescue_file_is_taken_only_once_it_has_been_written_or_has_stayed_empty() {
 fn a_rescue_file_that_cannot_be_read_is_refused_and_cannot_take_effect_later() {
     let process = Process::new(&MemoryFs::new(), false).started();
     process.fs.put(&path("RESCUE"), b"a:1");
+    // The next read of the disk fails.
     process.fs.arm(&[Fault::FailRead(1)]);
     assert!(RescueFile::discard_stale(&process.instance.dir, &process.instance.logger).is_err());
     assert!(!process.has("RESCUE"));

@@ -3,6 +3,11 @@
 //! The *anchor* is one external *record*, through which instances without founders find or *found*
 //! their cluster. Each founding raises the zxid by 2^40. `drop` ends a member without leaving its
 //! cluster, which stands for a crash.
+//!
+//! These are real members on loopback. A `World` has the options and the temporary directory that
+//! the instances share, and `World::new(&[])` lists no founders. `ready` waits until members are
+//! ready, and `members` returns the numbers of voters and of all members. `until` polls a condition
+//! until it yields a value, or fails with its description.
 
 use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
@@ -58,6 +63,7 @@ fn founded(member: &Member) -> (String, u64) {
 fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
     let (world, anchor) = (World::new(&[]), InMemory::default());
     let first = builder(&world, "1", &anchor).start().unwrap();
+    // `ids(path, 1)` reserves one unique id with each write. The ids start at the founding's zxid.
     let id = first.ids("/ids", 1).next().wait().unwrap();
     let (origin, first_zxid) = founded(&first);
     assert_eq!(id, first_zxid);
@@ -68,9 +74,11 @@ fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
     assert_eq!(members(&second), (2, 2), "it is ready only with a vote");
     first.stop().unwrap();
     assert_eq!(second.ids("/ids", 1).next().wait().unwrap(), id + 1);
-    // On a busy machine the time may not suffice. The restart then completes the closing.
+    // The last instance closes the cluster, so that the next one starts with an empty tree. On a
+    // busy machine, 6 s may not suffice, and the restart then completes the closing.
     let _ = second.leave(Duration::from_secs(6));
     drop((first, second));
+    // The future that makes a member's calls holds a clone of the anchor.
     until("the futures have ended", || (Arc::strong_count(&anchor.record) == 1).then_some(()));
 
     let next = builder(&world, "2", &anchor).start().unwrap();
@@ -82,7 +90,8 @@ fn the_tree_outlives_its_first_instance_and_ids_outlive_the_tree() {
     assert!(next.ids("/ids", 1).next().wait().is_err(), "it could repeat in the next cluster");
     assert!(next.ids("/other", 1).starting_at(end + 1).next().wait().is_err());
 
-    // With an anchor, no TTL may exceed 30 s, so both limits are cut to that.
+    // With an anchor, no TTL may exceed 30 s, so both limits are cut to that. Only a superuser may
+    // set them.
     let admin = next.client().with_identities(Identities::superuser());
     let limits = Limits { session_ttl_min: Duration::from_secs(40), ..Limits::default() };
     admin.set_limits(limits).wait().unwrap();
@@ -112,11 +121,14 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     assert!(refusal(anchored("1").session_ttl(2 * longest)).contains("at most 30s"));
     assert!(refusal(Member::standalone().anchor(anchor.clone(), drop)).contains("`anchor`"));
 
+    // The directory `1` gets a cluster with an anchor, and `2` one with a founder.
     let member = anchored("1").session_ttl(longest).start().unwrap();
     ready(&[&member, &with_founder("2").start().unwrap()]);
     let seeds = [member.transport().local_addr()];
     let unanchored = world.builder("3", "127.0.0.1:0").seeds(seeds).start().unwrap();
     until("it says why", || unanchored.waiting().filter(|why| why.contains("has an anchor")));
+    // This instance has an empty anchor of its own, and must not found beside the member at its
+    // seed.
     let other = builder(&world, "4", &InMemory::default()).found_at_once(false).seeds(seeds);
     let other = other.start().unwrap();
     until("it says why", || other.waiting().filter(|why| why.contains("answers at the seed")));
@@ -136,6 +148,8 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
     let (world, anchor) = (World::new(&[]), InMemory::default());
     let wait = Duration::from_secs(20);
     let start = |dir| builder(&world, dir, &anchor).recover_after(wait).start().unwrap();
+    // `has_been_ready` is the probe for a load balancer. It fails until the member has been ready
+    // once, and must then keep passing through a recovery.
     anchor.hangs.store(true, Ordering::SeqCst);
     let first = start("1");
     assert!(first.health().has_been_ready.is_err());
@@ -153,7 +167,8 @@ fn a_survivor_recovers_and_keeps_passing_the_probe_for_its_load_balancer() {
         Some(second.health()).filter(|health| health.ready.is_err())
     });
     assert_eq!(health.has_been_ready, Ok(()));
-    // The member has no node for a moment, which one probe in each round would miss.
+    // The member has no node for a moment of the recovery. A single probe in each poll would
+    // probably miss that moment, so each makes 100.
     until("it has recovered", || {
         for _ in 0..100 {
             assert_eq!(second.health().has_been_ready, Ok(()));
@@ -180,7 +195,8 @@ fn two_voters_keep_their_lock_without_the_anchor_and_say_so() {
     let pair = [start("1"), start("2")];
     let lock = pair[1].lock("/lock").acquire().wait().unwrap();
     // The record lists the voters together with the long wait: the outage of 300 s and a margin.
-    // The second renewal with the list shows that the leader has got the reply to the first.
+    // Those voters can then extend the leader's permit by promising not to begin a recovery. A
+    // second record with the list shows that the leader has got the reply to the first.
     let mut records = BTreeSet::new();
     until("the voters are listed", || {
         records.extend(anchor.record.lock().clone().filter(|text| text.contains("\nwait 330\n")));
@@ -211,8 +227,8 @@ fn the_survivor_of_two_voters_keeps_its_cluster_and_its_lock() {
             pair.push(builder(&world, dir, &anchor).start().unwrap());
             ready(&[pair.last().unwrap()]);
         }
-        // The write of the lock follows the confirmation of the tie-break's offer in the log, so
-        // the survivor can claim that offer.
+        // A tie-break needs an *offer* in the record, which both voters confirm in their log. The
+        // write of the lock follows that confirmation, so the survivor can claim the offer.
         let survivor = pair.remove(survivor);
         let lock = survivor.lock("/lock").acquire().wait().unwrap();
         let origin = founded(&survivor);

@@ -4,6 +4,11 @@
 //! them. Most tests therefore run on a runtime with one thread, and fail by hanging. Jobs report
 //! their progress on the channel `steps`. A job's *notice* is the time that it gets to finish after
 //! it has been asked to stop.
+//!
+//! A `World` has the options and the temporary directory that real instances share, and `InMemory`
+//! is their anchor. `members` returns the numbers of voters and of all members. `until` polls a
+//! condition until it yields a value. `DEADLINE` is a generous timeout, and `NEVER` a time that no
+//! test reaches. The *patience* is the time that leaving the cluster may take.
 
 use futures_util::FutureExt as _;
 use testkit::log::LogCapture;
@@ -42,6 +47,7 @@ fn dropping_a_member_does_not_cancel_its_shutdown_and_nothing_warns() {
         }
     });
     assert!(anchor.record.lock().as_ref().unwrap().contains("state closed"));
+    // The empty prefix selects all records.
     let levels = log.levels_of("");
     assert!(!levels.iter().any(|level| level.is_at_least(slog::Level::Warning)), "{}", log.text());
 }
@@ -75,6 +81,8 @@ fn an_instance_that_has_left_keeps_one_old_store_and_cannot_revive_its_cluster()
         until("it has left", || (members(&first) == (1, 1)).then_some(()));
     }
     let has = |name| world.data.path().join("2").join(name).exists();
+    // A store has a `MANIFEST`. Each departure has moved the store to `set-aside-1`, in place of
+    // the previous one.
     assert_eq!(["MANIFEST", "set-aside-1/MANIFEST", "set-aside-2"].map(has), [false, true, false]);
 
     drop(first);
@@ -85,6 +93,7 @@ fn an_instance_that_has_left_keeps_one_old_store_and_cannot_revive_its_cluster()
 
 #[test]
 fn a_member_does_not_wait_for_jobs_that_only_its_dropping_thread_could_poll() {
+    // The last two kinds are schedules: one whose run is in progress, and one between two runs.
     for kind in ["lead", "lock", "partitions", "run", "idle schedule"] {
         one_thread().block_on(async {
             let member = Member::standalone().start().unwrap();
@@ -117,6 +126,8 @@ fn a_member_does_not_wait_for_jobs_that_only_its_dropping_thread_could_poll() {
 
 #[test]
 fn a_call_that_owns_its_member_can_be_dropped_by_a_thread_that_has_never_polled_it() {
+    // The first job of the call takes the member, so dropping the call drops the member. `other` is
+    // a job that still runs then, and that no thread polls any more.
     for kind in ["lead", "lock", "partitions", "run"] {
         let member = Member::standalone().start().unwrap();
         let service = member.service().clone();
@@ -165,6 +176,7 @@ fn a_job_on_another_thread_keeps_its_notice_beside_one_that_cannot_be_polled() {
         let job = move |term: Term| async move {
             step.send(()).unwrap();
             term.stopping().await;
+            // The job takes a part of its notice to finish, and must keep its lock meanwhile.
             thread::sleep(Duration::from_millis(600));
             assert!(term.is_held());
             step.send(()).unwrap();
@@ -203,6 +215,7 @@ fn the_job_of_a_member_that_is_dropped_during_its_shutdown_can_finish() {
 fn an_address_that_the_listener_cannot_serve_is_a_warning() {
     let (world, log) = (World::new(&[]), LogCapture::default());
     let builder = builder(&world, "1", &InMemory::default()).logger(log.logger());
+    // The instance listens on an IPv4 address, but advertises an IPv6 one.
     drop(builder.advertise("[::1]:0").start().unwrap());
     assert_eq!(log.levels_of("other instances cannot connect"), [slog::Level::Warning]);
 }

@@ -3,6 +3,12 @@
 //! Empty founders first *listen* for signs of an existing cluster, because a second one would be a
 //! split brain. `name_of` returns a host name that resolves to the given addresses, and `point`
 //! changes them, as DNS would.
+//!
+//! `addresses` reserves free ports on loopback. A `World` has the founders and the temporary
+//! directory that instances share, and `start(dir, address)` starts one in a subdirectory. The
+//! founders of `World::new` skip the listening (`found_at_once`). `until_ok` retries a call until
+//! it succeeds, or fails with its description. `patient` sets timeouts that a busy machine does not
+//! reach.
 
 use std::fs;
 
@@ -32,7 +38,7 @@ fn wait_for_cause(member: &Member, cause: &str) {
     });
 }
 
-/// Starts a host that dials `peers`, by id.
+/// Starts a host at the address `listen`. It dials `peers`, each of which is an id and an address.
 fn host(config: ConfigBuilder, listen: &str, peers: &[(u64, &str)]) -> Driver {
     host_with(config, listen, peers, TcpOptions::default())
 }
@@ -95,6 +101,7 @@ fn a_seed_is_asked_at_every_address() {
     let old = old_world.start("data", &at[1]);
     until_ok("a write", || old.put("/data", "kept").wait());
     let world = listening(&at[..1]);
+    // The seed's first address leads to the new founder itself, and only the second to the cluster.
     let new = world.builder("data", &at[0]).seeds([name_of(&at)]).start().unwrap();
     assert_eq!(until_ok("a read", || new.get("/data").wait()).unwrap(), "kept");
 }
@@ -111,6 +118,7 @@ fn never_found_waits_for_the_cluster_and_then_joins_it() {
     until_ok("a write", || all[0].put("/data", "kept").wait());
     ready(&all.each_ref());
     drop(all);
+    // The option does not hinder members with data, or an empty founder that can join them.
     let all = [start("0", 0), start("1", 1), start("empty", 2)];
     assert_eq!(until_ok("a read", || all[2].get("/data").wait()).unwrap(), "kept");
 }
@@ -160,6 +168,8 @@ fn a_host_asks_every_address_of_a_configured_member() {
     let _empty = host(joiner, &at[1], &[]);
     let old = host(founder(3, &[3]).found_at_once(true), &at[2], &[]);
     until_ok("it is ready", || old.client().status().wait().unwrap().check_ready());
+    // The name of member 2 leads to the empty joiner first, and then to member 3, which has a
+    // cluster.
     let new = host(founder(1, &[1]), &at[0], &[(2, &name_of(&at[1..]))]);
     wait_for_cause_of_host(&new, "member 3 belongs to an existing cluster");
 }
@@ -176,12 +186,13 @@ fn hosts_do_not_found_if_the_name_of_a_founder_leads_to_two() {
 fn connected_hosts_find_empty_founders_that_have_taken_their_names() {
     let at: [String; 4] = addresses();
     let names = [name_of(&at[..1]), name_of(&at[1..2])];
-    // The name of member 1 is `names[0]`. Each member dials the other under that one's name.
+    // The name of member 1 is `names[0]`, and that of member 2 is `names[1]`. Each dials the other.
     let start = |id: u64, listen: &str| {
         host(founder(id, &[1, 2]), listen, &[(3 - id, &names[2 - id as usize])])
     };
     let old = [start(1, &at[0]), start(2, &at[1])];
     until_ok("it is ready", || old[0].client().status().wait().unwrap().check_ready());
+    // The names move to new addresses, while the old members keep their connections.
     point(&names[0], &at[2..3]);
     point(&names[1], &at[3..]);
     let new = [start(1, &at[2]), start(2, &at[3])];
@@ -207,6 +218,7 @@ fn founders_wait_for_a_seed_that_rejects_their_secret() {
 #[test]
 fn a_caller_without_the_secret_delays_a_sole_founder_only_while_it_calls() {
     let at: [String; 2] = addresses();
+    // The stray host keeps dialing the founder's address, in order to reach some member 7.
     let stray = host(founder(2, &[2]).found_at_once(true), &at[1], &[(7, &at[0])]);
     let world = listening(&at[..1]);
     let secret = ClusterSecret::new("the secret of the new cluster").unwrap();
@@ -223,7 +235,8 @@ fn a_host_waits_for_a_configured_member_that_rejects_its_secret() {
     let options = TcpOptions { secret, ..TcpOptions::default() };
     let old = host_with(founder(2, &[2]).found_at_once(true), &at[1], &[], options);
     let new = host(founder(1, &[1]), &at[0], &[(2, &at[1])]);
-    // This one starts later, and so has listened for less long.
+    // This host starts later than `new`. Once it is ready, the listening period of `new` has
+    // therefore ended too.
     let [address] = addresses();
     let unhindered = host(founder(3, &[3]), &address, &[]);
     let is_ready = |host: &Driver| host.client().status().wait().unwrap().check_ready();
@@ -238,6 +251,8 @@ fn a_service_that_is_created_before_the_bootstrap_gets_the_fast_takeover() {
     let at: [String; 1] = addresses();
     let world = World::new(&at);
     let ttl = Duration::from_secs(3);
+    // `never_found` keeps the member before its bootstrap. `fast_takeover` sets a short TTL for the
+    // sessions of its jobs.
     let member = world.builder("1", &at[0]).never_found(true).fast_takeover(ttl).start().unwrap();
     // `Service::new` takes its TTL from here.
     assert_eq!(*member.client().shared().fast_takeover.lock(), Some(ttl));

@@ -161,6 +161,7 @@ fn members_find_each_other_at_new_addresses_by_one_that_stayed() {
         member.stop().expect("it runs");
     }
     // The directories 0, 1 and 2 restart at the addresses 0, 3 and 4.
+    // Only the first keeps its address, so the other two can find each other only through it.
     let all = [0, 3, 4].map(|n| world.start(&(n % 3 + n / 3).to_string(), &at[n]));
     ready(&all.each_ref());
     assert_eq!(members(&all[2]), (3, 3));
@@ -176,6 +177,7 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     };
     let first = world.start("1", &at[0]);
     waits_for(&first, &at[1]);
+    // This instance lists a third founder, which never starts.
     let other = World::new(&at[..3]);
     let differs = other.start("2", &at[1]);
     waits_for(&first, "lists different founders");
@@ -289,6 +291,7 @@ fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
         };
         (0..3).all(is_woken).then_some(())
     });
+    // With a status, `is_idle` also requires that nothing relevant has changed since that status.
     let before = first.client().status().wait().expect("it runs");
     drop((second, third));
     until("it says that it is alone", || first.waiting());
@@ -311,6 +314,8 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
         all.remove(0).stop().expect("it runs");
         all.push(world.start(place, place));
         ready(&[&all[2]]);
+        // A restarted member releases the permission that it had before its stop. The next member
+        // may ask only after that.
         let released = all[2].probes.permission.released();
         all[2].client().block_on_timeout(Some(DEADLINE), released).expect("the release ends");
     }
@@ -413,6 +418,7 @@ fn a_value_followed_before_the_bootstrap_is_available_after_it() {
     };
     let first = start(0);
     let mut value = first.follow("/a");
+    // The default timeout of a request is 10 s.
     assert!(value.wait_timeout(Duration::from_secs(11)).is_none(), "it waits for the others");
     let others = [1, 2].map(start);
     let value = value.wait().expect("the cluster is founded");
@@ -423,6 +429,7 @@ fn a_value_followed_before_the_bootstrap_is_available_after_it() {
 #[test]
 fn options_of_the_transport_do_not_take_the_secret_away() {
     use crate::tcp::{ClusterSecret, TcpOptions, TcpRefusal};
+    // An *unproven* peer is one that has not shown the secret, as `stranger` here.
     for accepts_unproven in [false, true] {
         let at: [String; 2] = addresses();
         let world = World::new(&at[..1]);
@@ -465,8 +472,10 @@ fn members_write_their_znodes_whatever_clients_do() {
     let world = World::new(&at);
     let all = at.each_ref().map(|it| world.start(it, it));
     ready(&all.each_ref());
+    // This znode holds the permission to stop.
     let refused = all[1].put("/quorate/stopping", "x").wait().expect_err("it is reserved");
     assert!(!refused.is_transient() && refused.to_string().contains("reserved"), "{refused}");
+    // This ACL lets no client create a znode below the root. The members must still be able to.
     let grant = crate::Grant { principal: crate::Principal::World, rights: crate::Rights::ADMIN };
     let acl = crate::Acl::new([grant]).expect("one grant");
     let lock_out = crate::Op::SetAcl { path: crate::Path::root(), acl, version: None };

@@ -1,4 +1,8 @@
 //! Remote clients that know their cluster by a name with several addresses.
+//!
+//! `name_of` returns a host name that resolves to the given addresses, in order. `addresses`
+//! reserves free ports, and a `World` starts real members with the given founders. `until_ok`
+//! retries a call until it succeeds.
 #![expect(clippy::disallowed_types, reason = "a listener stands for a frozen process")]
 
 use std::net::TcpListener;
@@ -9,8 +13,8 @@ use crate::{
     tcp::{Connect, test_names::name_of},
 };
 
-/// Starts a member with `secure_member`, and reads from it through a name whose `first` address
-/// leads elsewhere.
+/// Starts a sole founder, and reads from it through a name whose `first` address leads elsewhere.
+/// `secure_member` and `secure_client` add the options for TLS, if any.
 fn read_past(
     first: String,
     secure_member: impl FnOnce(Builder) -> Builder,
@@ -39,7 +43,7 @@ fn a_client_with_tls_gets_past_a_frozen_process_at_the_first_address() {
 
     use crate::tls::{Certificates, MemberCertificates};
 
-    // 2040 is the year in which the certificate expires.
+    // The certificate is for the cluster `tests`, has the subject `one`, and expires in 2040.
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = MemberCertificates::new(own, "tests").unwrap();
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -52,6 +56,7 @@ fn a_client_with_tls_gets_past_a_frozen_process_at_the_first_address() {
 fn a_client_gets_past_a_member_without_a_leader_at_the_first_address() {
     let at: [String; 2] = addresses();
     let other = World::new(&at);
+    // The second founder never starts, so this member gets no leader.
     let _without_quorum = other.start("data", &at[0]);
     read_past(at[0].clone(), |member| member, |client| client);
 }

@@ -1,5 +1,8 @@
 //! A panic on a thread or in a task of a member stops that member (docs/design/run-loop.md,
 //! "Panics").
+//!
+//! `addresses` reserves free ports. A `World` has the founders that real instances share, and
+//! `start(dir, address)` starts one. `until` polls a condition until it yields a value.
 
 use std::{fmt, io, sync::atomic::AtomicBool};
 
@@ -58,6 +61,7 @@ fn a_panic_of_the_controller_stops_a_running_member() {
 #[test]
 fn a_panic_of_a_task_stops_a_member_with_or_without_a_node() {
     let at: [String; 2] = addresses();
+    // The second founder never starts, so the member then runs no node.
     for founders in [&at[..1], &at[..]] {
         let world = World::new(founders);
         let member = world.start("1", &at[0]);
@@ -75,6 +79,8 @@ fn a_panic_of_the_network_stops_its_member() {
     let world = World::new(&at);
     let member = world.start("1", &at[0]);
     ready(&[&member]);
+    // The member probes its own address, which calls this handler on the network's thread.
+    // `ANY_NODE` is the receiver's id in a probe.
     member.transport().set_discovery_handler(DiscoveryHandler {
         receiver: ANY_NODE,
         answer: Box::new(|_, _| panic!("a bug")),
@@ -108,6 +114,8 @@ fn a_panic_that_ends_the_future_of_the_anchor_stops_its_member() {
         }
     }
 
+    // A panic inside a call of the anchor only fails that call. This one comes afterwards, when the
+    // error is formatted.
     let world = World::new(&[]);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let spawn = move |calls| thread::spawn(move || runtime.block_on(calls));
@@ -118,6 +126,7 @@ fn a_panic_that_ends_the_future_of_the_anchor_stops_its_member() {
 fn a_panic_on_the_thread_of_a_remote_client_or_in_its_task_fails_its_calls() {
     let cluster = TestCluster::start(1).wait().unwrap();
     for is_in_task in [false, true] {
+        // Without the task, the client's thread panics at its first log record.
         let is_broken = Arc::new(AtomicBool::new(!is_in_task));
         let client = cluster.connect().logger(fragile("client", &is_broken)).start().unwrap();
         if is_in_task {

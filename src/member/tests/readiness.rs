@@ -1,11 +1,16 @@
 //! `Member::health` of instances that lag, have a full disk, or do not respond.
 //!
 //! A *probe* here is a call of `health` or `may_stop`, as an orchestrator would make it.
+//!
+//! `may_stop` gives one voter at a time the permission to stop. `ready` waits until members are
+//! ready, and `until` and `until_ok` poll a condition until it holds. `patient` sets timeouts that
+//! a busy machine does not reach.
 
 use super::*;
 use crate::{member::builder::InProcess, node::NotReady, tcp::Streams, wal::MemoryFs};
 
-/// Three founders in this process, with their disks in memory.
+/// Three founders in this process, with their disks in memory. A member restarts with the same
+/// disk.
 struct Founders {
     /// The address and the in-process streams of each founder.
     places: Vec<InProcess>,
@@ -50,6 +55,7 @@ fn a_restarted_instance_is_ready_only_once_it_has_what_it_missed() {
     let third = founders.start(2);
     ready(&[&third]);
     let path = "/price".parse().expect("a path");
+    // A local read shows what the member had applied when it became ready.
     let price = third.client().get(&path, Consistency::Local).wait();
     assert_eq!(price.map(|(data, _)| data), Ok("new".into()));
 }
@@ -97,6 +103,7 @@ async fn the_async_probes_leave_the_runtime_free_and_agree_with_the_blocking_one
 #[cfg(feature = "tls-no-provider")]
 fn the_health_of_a_member_warns_of_an_expired_certificate() {
     let member = Member::standalone().start().unwrap();
+    // The times count from the Unix epoch, so this certificate has long expired.
     let expiry = crate::node::CertificateExpiry {
         port: "member",
         ends_at: Duration::ZERO,

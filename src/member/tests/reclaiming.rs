@@ -2,6 +2,10 @@
 //!
 //! With that option, a member records the key of its session in a locked file. After a crash, the
 //! next process closes that session instead of waiting for it to expire.
+//!
+//! `addresses` reserves free ports. A `World` has the founders and the temporary directory that
+//! real instances share, and `start(dir, address)` starts one in a subdirectory. `until` polls a
+//! condition until it yields a value. The text of an `expect` says why the call must succeed.
 
 use super::*;
 use crate::{member::session_file::SessionFile, platform};
@@ -9,7 +13,8 @@ use crate::{member::session_file::SessionFile, platform};
 /// A TTL with which no session expires during a test.
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Opens and locks the session file of the directory `1`, and returns the key that it records.
+/// Opens and locks the session file of the directory `1`, and returns the key that it records. The
+/// file is valid only for one boot of the machine, which `boot_id` identifies.
 fn open_file(world: &World) -> std::io::Result<(SessionFile, Option<crate::client::SessionKey>)> {
     SessionFile::open(&world.data.path().join("1"), &platform::system::boot_id()?)
 }
@@ -22,7 +27,8 @@ fn a_restart_closes_the_recorded_session_only_with_the_option() {
     let exists = |member: &Member| {
         member.client().exists(&path, Consistency::Linearizable).wait().expect("it runs").is_some()
     };
-    // Leave a session behind, as a crash does.
+    // Leave a session behind, as a crash does. `leave` stops its keep-alives without closing it,
+    // and returns its key.
     let member = world.start("1", &at[0]);
     let session = member.client().open_session(HOUR).wait().expect("it runs");
     session.create(&path, "", CreateMode::Ephemeral).wait().expect("it runs");
@@ -30,6 +36,7 @@ fn a_restart_closes_the_recorded_session_only_with_the_option() {
     drop(member);
 
     let member = world.start("1", &at[0]);
+    // After this write, the member serves, and so has had the chance to close the session.
     member.put("/a", "").wait().expect("it runs");
     assert!(exists(&member));
     drop(member);
@@ -47,6 +54,7 @@ fn the_session_is_recorded_and_stays_locked_while_a_job_can_run() {
     service.with_lock_blocking("/lock", drop).expect("it runs");
     drop(member);
     assert_eq!(service.put("/a", "").wait().err(), Some(crate::Error::ServiceClosed));
+    // The remaining `Service` keeps the file locked.
     assert!(open_file(&world).is_err());
     drop(service);
     assert!(until("the lock is free", || open_file(&world).ok()).1.is_some());
@@ -63,6 +71,7 @@ fn the_recorded_session_is_closed_even_if_the_quorum_returns_after_a_timeout() {
     open_file(&world).expect("it is not locked").0.record(session.leave()).expect("it is writable");
     drop((first, second));
 
+    // Requests time out after 20 ticks, which is 1 s. `patient` sets a long election timeout.
     let impatient = crate::Limits { request_ticks_max: 20, ..crate::Limits::default() };
     let first = world.builder("1", &at[0]).reclaim_session(true);
     let first = first.configure(move |config| patient(config).limits(impatient.clone()));

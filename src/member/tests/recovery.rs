@@ -3,6 +3,12 @@
 //! A *rescue* starts a new cluster from a survivor's data. An operator requests it with
 //! `Member::rescue`, or with a file `RESCUE` that has the addresses of the lost members. Most
 //! instances here use their address as the name of their directory.
+//!
+//! `addresses` reserves free ports. A `World` has the founders and the temporary directory that
+//! instances share, and `start(dir, address)` starts one. Founders skip listening for an existing
+//! cluster unless `is_new` is cleared. `until` polls a condition until it yields a value. A store
+//! that is replaced moves to the directory `set-aside-1`, and `REPAIRS` has a line for each
+//! replacement.
 
 use std::{fs, path::PathBuf};
 
@@ -17,6 +23,7 @@ impl World {
     fn damage_manifest(&self, dir: &str) {
         let file = self.file(dir, "MANIFEST");
         let mut bytes = fs::read(&file).expect("there is a store");
+        // The checksum covers the whole file, so the choice of the bit does not matter.
         bytes[30] ^= 4;
         fs::write(&file, bytes).expect("it is writable");
     }
@@ -87,6 +94,7 @@ fn sole_voters_that_become_peers_refuse_clients() {
         let alone = world.builder(address, address).founders([address]).start();
         ready(&[&alone.expect("the options are right")]);
     }
+    // Both then restart as founders of one cluster, and find each other.
     let [first, second] = at.each_ref().map(|it| world.start(it, it));
     for member in [&first, &second] {
         until("it refuses", || {
@@ -111,6 +119,7 @@ fn a_damaged_store_is_replaced_a_limited_number_of_times() {
     founder.put("/a", "1").wait().expect("the cluster works");
     drop(learner);
     world.damage_manifest(&at[1]);
+    // This belongs to the volume, and must not be moved with the store.
     fs::create_dir(world.file(&at[1], "lost+found")).expect("it is writable");
     // After four earlier repairs, the next is the last that is allowed.
     fs::write(world.file(&at[1], "REPAIRS"), "earlier\n".repeat(4)).expect("it is writable");
@@ -156,9 +165,11 @@ fn one_survivor_rescues_the_cluster_and_stale_requests_are_refused() {
     assert!(refused.starts_with("refused") && refused.contains("has a leader"), "{refused}");
 
     drop((first, lost));
+    // A request that is written while the instance is down must not take effect at its start.
     fs::write(world.file(&at[0], "RESCUE"), &at[1]).expect("it is writable");
     let first = start(&at[0], &at[0]);
     assert!(world.rescue_result(&at[0]).contains("predates this start"));
+    // This request also declares the running learner lost.
     assert!(matches!(first.rescue(&at[1..]), Err(RescueError::Answers { .. })));
 
     // Two survivors are asked at once, and exactly one must succeed. The file has a byte order mark
@@ -171,6 +182,7 @@ fn one_survivor_rescues_the_cluster_and_stale_requests_are_refused() {
     assert_ne!(by_call.is_ok(), by_file.starts_with("done"), "{by_call:?}, {by_file}");
     let (rescuer, other) = if by_call.is_ok() { (&first, &learner) } else { (&learner, &first) };
     assert_eq!(rescuer.get("/a").wait(), Ok(Some("1".into())));
+    // The other survivor has either heard of the rescue, or has already given up its store.
     let again = other.rescue(&at[1..2]);
     assert!(matches!(again, Err(RescueError::AlreadyRescued { .. } | RescueError::NoState)));
 }
@@ -194,6 +206,8 @@ fn unusable_files_of_other_users_do_not_prevent_a_start() {
     let [address] = addresses();
     let world = World::new(std::slice::from_ref(&address));
     world.start("data", &address).put("/a", "1").wait().expect("the cluster works");
+    // These directories cannot be read as files. `set-aside.pending` normally holds the number of
+    // the directory to which a store is being moved.
     for name in ["RESCUE", "RESCUE.result"] {
         fs::create_dir(world.file("data", name)).expect("it is writable");
     }

@@ -1,4 +1,8 @@
 //! Secrets stay out of `Debug` output, and away from the other users of the machine.
+//!
+//! `addresses` reserves free ports, and a `World` starts real members with the given founders.
+//! `DEADLINE` is a generous timeout, and `NEVER` a TTL that no test reaches. The hash of a password
+//! counts as a secret too.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -139,10 +143,12 @@ fn certificates_hide_their_key() {
     use crate::tls::{Certificates, MemberCertificates};
 
     let authority = testkit::certificates::Authority::new();
+    // The certificate is for the cluster `tests`, has the subject `member`, and expires in 2090.
     let [certificate, key, authorities] = authority.write(&["member.tests"], "member", 2090);
     let certificates = Certificates::from_files(certificate, &key, authorities).unwrap();
     let output = format!("{:?}", MemberCertificates::new(certificates, "tests").unwrap());
     let pem = std::fs::read_to_string(key).unwrap();
+    // The last line of the key may be so short that the output contains it by chance.
     assert!(pem.lines().filter(|line| line.len() > 16).all(|line| !output.contains(line)));
     // A key in binary form would be printed as a long list of numbers.
     assert!(output.matches(", ").count() < 32, "{output}");
@@ -184,9 +190,10 @@ fn the_records_and_connections_of_zookeeper_hide_secrets() {
         assert_hides(value);
     }
 
-    // The packet is incomplete, so it stays in the buffer.
+    // The length prefix announces 1,000 bytes, so the packet is incomplete and stays in the buffer.
     let mut bytes = 1_000_u32.to_be_bytes().to_vec();
     auth.encode(1, &mut bytes);
+    // This is the id of the connection and the address of its client.
     let peer = (1, [127, 0, 0, 1].into());
     let mut open =
         Connection::new(Arc::new(connection.clone()), peer, session_secret(), Duration::ZERO);
@@ -251,6 +258,7 @@ fn a_data_directory_is_closed_to_others_and_an_exposed_file_is_reported() {
     set_mode(&data.join("myid"), 0o644);
     assert_eq!(warnings_of_a_start(), 0);
 
+    // The warning needs both readable files and a directory that other users can enter.
     for file in &files {
         set_mode(file, 0o644);
     }

@@ -2,6 +2,12 @@
 //!
 //! `Fixture::plain` acts as an anonymous client, and `plain_as` with the given identities. In the
 //! table-driven tests, an operation concerns `/p/n`, whose parent is `/p`.
+//!
+//! `Fixture::txn` runs in a session, under the sequence number `Seq`. `open(secret(n),
+//! SHORTEST_TTL)` opens one. `set` and `delete` end with the expected version, if any.
+//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
+//! `check_indexes` verifies its derived data. Zxids start at 1, and each transaction that changes
+//! something takes the next.
 
 use super::*;
 use crate::op::{
@@ -17,7 +23,7 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
         Op::Put { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
         Op::PutLeased { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
         Op::Put { .. } | Op::PutLeased { .. } => Some(("/p", Rights::CREATE)),
-        // These need two permissions; see `ranges`.
+        // These need two permissions, and are tested in the module `ranges`.
         Op::DeleteRange(_) | Op::PutWithTtl { .. } => None,
         Op::Delete { .. } | Op::DeleteIfPresent { .. } | Op::DeleteTree { .. } => {
             Some(("/p", Rights::DELETE))
@@ -25,7 +31,7 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
         Op::Check(_) | Op::Get { .. } | Op::Exists { .. } => Some(("/p/n", Rights::READ)),
         Op::List(_) | Op::GetIfPresent { .. } => Some(("/p/n", Rights::READ)),
         Op::SetAcl { .. } => Some(("/p/n", Rights::ADMIN)),
-        // Either of two permissions suffices; see below.
+        // The permission to read or to administer suffices. Other tests of this file cover both.
         Op::GetAcl { .. } => None,
         // Any session may manage its own leases.
         Op::Grant { .. } | Op::Revoke { .. } => None,
@@ -102,6 +108,7 @@ fn every_operation_needs_its_permission_alone_and_in_a_transaction() {
                     }
                     refused += 1;
                     let no = OpError::NoAuth { path: path(at), right };
+                    // In the longer transactions of `ways`, the operation is the second.
                     let (index, cause) = (1, Box::new(no.clone()));
                     let expected = match txn.ops().count() {
                         1 => no,
@@ -131,6 +138,7 @@ fn an_error_reveals_no_more_of_a_znode_than_its_caller_may_read() {
     let at = |text: &str| path(text);
     let quota = Quota { bytes_hard: Some(9), ..Quota::default() };
     let bytes = LimitName::QuotaBytes;
+    // `/p/n` has the version 1 and the ACL version (`aversion`) 1, so expecting 7 or 9 fails.
     let version = |actual| OpError::BadVersion { path: at("/p/n"), expected: 7, actual };
     let aversion = |actual| OpError::BadVersion { path: at("/p/n"), expected: 9, actual };
     let full = |limit, value, max| OpError::Quota { path: at("/p/n"), limit, value, max };
@@ -227,6 +235,7 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     for at in ["/d", "/d/d", &at[..200]] {
         fixture.plain(Op::SetQuota { path: path(at), quota }).result.unwrap();
     }
+    // `LOOKS` counts the lookups of quotas. There must be only a few, and not one for each znode.
     let looks = crate::namespace::quota::tests::LOOKS.get();
     let nodes = fixture.plain(Op::DeleteTree { path: path("/d/d/d") }).result;
     assert_eq!(nodes, Ok(Outcome::DeletedTree { nodes: 998 }));
@@ -235,7 +244,9 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     let usage = fixture.ns.view().quota(&path("/d")).unwrap().unwrap().1;
     assert_eq!(usage, Usage { nodes: 2, bytes: 4 });
     check_indexes(&restored(&fixture.ns, 1000));
-    // The state before the deletion has the usages again, also that of the deleted quota.
+    // A view of the state before the deletion has the old usages, also that of the deleted quota.
+    // Each znode has 2 bytes, and the subtree at depth `d` has the 1,001 - `d` znodes from there
+    // on.
     let then = fixture.ns.past().at(Zxid::new(fixture.ns.zxid().as_u64() - 1)).unwrap();
     let usage = |at: &str| then.quota(&path(at)).unwrap().unwrap().1;
     assert_eq!(usage("/d/d"), Usage { nodes: 999, bytes: 1998 });
@@ -286,6 +297,7 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
     assert_eq!(fixture.plain(Op::Get { path: path("/mine/child") }).result, child);
     let kept = fixture.ns.state.tree.get("/mine/child").unwrap();
     let above = fixture.ns.state.tree.get("/mine").unwrap();
+    // `special` has the rare attributes of a znode, such as its ACL.
     let [kept, above] = [kept, above].map(|it| it.special.as_ref().unwrap());
     assert!(Arc::ptr_eq(kept, above), "it is kept once");
     let fixture = &mut Fixture { ns: restored(&fixture.ns, 100), counter: 0, epoch: 1 };
@@ -316,6 +328,8 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
 fn an_acl_is_replaced_by_version_and_read_without_its_secrets() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "", CreateMode::Persistent));
+    // "secret" stands for the hash of the password. A caller without the admin permission gets the
+    // ACL with that hash masked.
     let ann = Identity::Digest(DigestId::new("ann", "secret").unwrap());
     let who = || Identities::new([ann.clone()]).unwrap();
     let all = Principal::Digest(DigestId::new("ann", "secret").unwrap());
@@ -410,7 +424,8 @@ fn an_event_is_delivered_to_callers_that_could_read_the_znode() {
     fixture.plain(delete("/a", None));
     assert_eq!(told(&fixture.ns, &Identities::none()), [1]);
     assert_eq!(told(&fixture.ns, &reader()), [1, 2, 3]);
-    // A new znode with the same name makes no difference.
+    // A new znode with the same name makes no difference. The deletion has taken the zxid 6, and
+    // these two writes take 7 and 8.
     fixture.plain(create("/a", "", CreateMode::Persistent));
     fixture.plain(set_acl(&none));
     assert_eq!(told(&fixture.ns, &reader()), [1, 2, 3]);
@@ -465,6 +480,7 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     let too_many = OpError::Limit { limit: LimitName::SubtreeNodes, value: 5, max: 4 };
     assert_eq!(fixture.plain(set_quota("/", Some(one))).result, Err(too_many));
     fixture.plain(Op::DeleteTree { path: path("/q") }).result.unwrap();
+    // `metered` returns the quota of a znode.
     assert!(fixture.ns.state.tree.metered("/q").is_none(), "it goes with its node");
     check_indexes(&fixture.ns);
 }
@@ -515,6 +531,9 @@ fn a_refused_deletion_of_a_tree_names_no_path_that_exceeds_the_room_for_its_repl
     }
 }
 
+/// The events of a transaction are shared among watchers with the same `visibility_key`. That key
+/// has one bit for each distinct ACL in the transaction. With more than 64, or once a later
+/// transaction has replaced an ACL, it has the watcher's identities instead.
 #[test]
 fn watchers_share_the_events_of_a_transaction_only_if_they_may_see_the_same() {
     let address = |last: u8| std::net::IpAddr::from([10, 0, 0, last]);
@@ -522,14 +541,14 @@ fn watchers_share_the_events_of_a_transaction_only_if_they_may_see_the_same() {
         let principal = Principal::Ip { addr: address(last), bits: 32 };
         Acl::new([Grant { principal, rights: Rights::ALL }]).unwrap()
     };
-    // The first znode is readable only from the first address, and so on.
+    // Each znode is readable only from the address that ends with its number.
     let create_for = |last: u8| Op::Create {
         path: path(&format!("/{last:03}")).into(),
         data: Bytes::new(),
         mode: CreateMode::Persistent,
         acl: Some(only(last)),
     };
-    // A key tells up to 64 distinct ACLs apart. The addresses 200 and 201 match none of them.
+    // The addresses 200 and 201 match none of the ACLs.
     for acl_count in [2, 64, 65] {
         let mut fixture = Fixture::new();
         let zxid = fixture.plain(Txn::all((0..acl_count).map(create_for))).zxid;

@@ -4,6 +4,11 @@
 //! such a cluster (`into_anchored`) starts from an empty tree or from the state of a *survivor*, a
 //! member of the previous cluster. The new cluster is that cluster's *successor*, and has a
 //! *lineage*, an identity of its history, of its own. See docs/design/anchor.md.
+//!
+//! `into_restored` prepares a survivor's state (`Rescue`) or a backup for a new cluster. The
+//! `ancestry` of a state says how its cluster began. `Fixture::plain` applies a transaction outside
+//! any session, and `open(secret(n), ttl_us)` opens a session. `restored(ns, 64)` takes a state
+//! through a snapshot in chunks of any size. The zxids of the foundings are arbitrary.
 
 use std::time::Duration;
 
@@ -21,8 +26,9 @@ fn anchored(ns: Namespace, zxid: u64) -> Fixture {
     Fixture { ns: ns.into_anchored(&start_at(zxid)).unwrap(), ..Fixture::new() }
 }
 
-/// Returns the terms of a founding at `zxid`. The downtime runs from 1,000 ms to `zxid` ms, so that
-/// a test can tell which founding has recorded it.
+/// Returns the terms of a founding at `zxid`. The *downtime* is the period before the founding in
+/// which no job could run. It lasts from 1,000 ms to `zxid` ms here, so that a test can tell which
+/// founding has recorded it.
 fn start_at(zxid: u64) -> AnchoredStart {
     let predecessors = [Lineage::from_bytes([6; 16])].into();
     AnchoredStart {
@@ -62,6 +68,7 @@ fn the_founding_is_recorded_without_an_event_and_survives_a_snapshot() {
     let mut fixture = anchored(Namespace::new(parameters()), 100);
     assert_eq!(founding(&fixture.ns).unwrap(), format!("{LINEAGE} empty"));
     assert_eq!((fixture.ns.lineage(), fixture.ns.release()), (LINEAGE, Release::NEWEST_RULES));
+    // The history is empty: it starts after the current zxid.
     assert_eq!(fixture.ns.history_floor(), fixture.ns.zxid());
     assert!(restored(&fixture.ns, 64).ancestry().is_anchored);
     fixture.plain(put("/a", "")).result.unwrap();
@@ -71,6 +78,8 @@ fn the_founding_is_recorded_without_an_event_and_survives_a_snapshot() {
 #[test]
 fn a_full_quota_does_not_prevent_a_rescue_and_applies_after_it() {
     let mut fixture = Fixture::new();
+    // The survivor gets the lineage that `start_at` names as the predecessor. The root alone fills
+    // the quota.
     fixture.ns.begin_lineage(crate::StoreId::from_bytes([6; 16]));
     let quota = Some(Quota { nodes_hard: Some(1), ..Quota::default() });
     fixture.plain(Op::SetQuota { path: Path::root(), quota }).result.unwrap();
@@ -82,6 +91,7 @@ fn a_full_quota_does_not_prevent_a_rescue_and_applies_after_it() {
 
 #[test]
 fn no_limit_lets_a_session_outlast_the_wait_of_a_successor() {
+    // A successor waits for this time, 30 s, so that all old leases have expired.
     let wait_us = as_micros(ANCHORED_TTL_MAX);
     let long = Parameters { ttl_us_min: 2 * wait_us, ttl_us_max: 4 * wait_us, ..parameters() };
     let short = Parameters { ttl_us_min: wait_us / 4, ttl_us_max: wait_us / 2, ..parameters() };
@@ -112,6 +122,7 @@ fn only_the_restore_of_an_anchored_backup_deletes_the_record_of_the_founding() {
     }
 }
 
+/// The *setting* is the cluster wait: the replicated `recover_after`.
 #[test]
 fn the_setting_for_recovery_limits_new_ttls_while_it_lasts_and_is_part_of_a_snapshot() {
     let longest_us = as_micros(ANCHORED_TTL_MAX);
@@ -140,6 +151,7 @@ fn the_setting_for_recovery_needs_an_anchor_and_the_rules_of_0_7() {
     for mut ns in [unanchored, rescued] {
         let before = ns.digest();
         ns.apply(Command::SetRecovery(RecoveryWait::new(RecoveryWait::MIN)));
+        // An unchanged digest shows that the command was ignored.
         assert_eq!(ns.digest(), before);
     }
 }
@@ -152,6 +164,8 @@ fn only_an_empty_tree_gets_the_downtime_before_its_founding() {
     assert_eq!(survivor.view().read(&path(reserved::DOWNTIME)).unwrap().0, "1000 2000");
 }
 
+/// A *position* says how far the schedule with that `key` has run. The anchor passes the positions
+/// on to the next cluster, which stores them below the znode of its founding.
 #[cfg(feature = "tcp")]
 #[test]
 fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none() {
@@ -172,6 +186,7 @@ fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none
 #[test]
 fn the_tree_lists_exactly_the_znodes_with_the_marker_of_a_schedule() {
     let put = |at, data: &'static str| Op::Put { path: path(at), data: data.into() };
+    // A znode is a schedule if its data is this marker.
     let mark = |at| put(at, reserved::SCHEDULE_MARKER);
     let delete = |at| Op::DeleteTree { path: path(at) };
     let mut fixture = Fixture::new();

@@ -3,6 +3,11 @@
 //!
 //! The *digest* is the hash by which members compare their states. Each change updates it
 //! incrementally, and the decoder of a snapshot computes it from scratch.
+//!
+//! `Fixture::plain` applies a transaction outside any session, and `txn` one in a session.
+//! `Seq::new(n).acked(m)` is the sequence number `n`, and releases the cached replies up to `m`.
+//! `begin_entry(advance_us, wall_ms)` advances the replicated clock and sets the wall clock.
+//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`.
 
 use std::time::Duration;
 
@@ -20,6 +25,7 @@ fn the_digest_covers_everything() {
     let mut fixture = Fixture::new();
     let id = fixture.open(secret(1), SHORTEST_TTL);
     fixture.txn(id, Seq::new(1), create("/a", "1", CreateMode::Container));
+    // `changed` asserts that the digest is a new one, and that a snapshot has the same.
     let mut seen = vec![fixture.ns.state.digest()];
     let mut changed = |fixture: &Fixture, what: &str| {
         let digest = fixture.ns.state.digest();
@@ -106,7 +112,8 @@ fn a_corrupt_state_is_detected() {
     let mut decoder = Decoder::new(ClusterId::named("test"));
     let error = decoder.feed(snapshot(&fixture.ns).into()).unwrap_err();
     assert!(error.to_string().contains("digest"), "{error}");
-    // The next change of the znode hashes its actual contents.
+    // The next change of the znode hashes the corrupt data that it replaces, so the digest then
+    // differs from that of an intact replica.
     fixture.plain(set("/a", "next", None));
     let mut good = Fixture::new();
     good.plain(create("/a", "data", CreateMode::Persistent));
@@ -118,6 +125,8 @@ fn a_corrupt_state_is_detected() {
 /// After any run, the incremental digest equals one computed from scratch.
 #[test]
 fn the_digest_is_that_of_the_snapshot_after_random_runs() {
+    // A full run takes 20 seeds, and a short one 2. The model only supplies the state for which
+    // `Random` generates commands, and the `tight` limits make those reach every limit often.
     let seeds = length::pick(2, 20);
     for seed in 0..seeds {
         let mut model = Model::new(tight());

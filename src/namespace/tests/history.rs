@@ -4,11 +4,16 @@
 //! the latest zxid whose changes are gone. After a *large* transaction, one that takes over half of
 //! the history, a member keeps more changes for its watches for some ticks. That extra room is the
 //! *allowance*, and `watch_floor` is the floor with it (see `namespace::overflow`).
+//!
+//! `Fixture::plain` applies a transaction, and each that changes something takes the next zxid,
+//! from 1 on. `set` and `delete` end with the expected version, if any. `restored(ns, n)` takes a
+//! state through a snapshot in chunks of any size `n`. `history_after` reads the history alone, and
+//! `changes_after` includes the allowance.
 
 use super::*;
 use crate::op::{Acl, Detail, Event, Filter, Grant, Principal, Rights};
 
-/// Returns the newest change as a watch event.
+/// Returns the first change of the newest transaction as a watch event.
 fn newest(ns: &Namespace, detail: Detail) -> Event {
     let last = Zxid::new(ns.zxid().as_u64() - 1);
     let mut changes = ns.history_after(last).unwrap();
@@ -194,10 +199,13 @@ fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
     (0..5).for_each(|_| _ = write(&mut fixture, 1));
     let large = write(&mut fixture, 100);
     assert_eq!(fixture.ns.history_floor(), large);
+    // The history cannot hold the large transaction, but watches still get it and the five changes
+    // before it.
     assert_eq!(fixture.ns.changes_after(first).unwrap().count(), 105);
     assert_eq!(restored(&fixture.ns, 64).digest(), fixture.ns.digest());
 
-    // Other transactions have the usual room of 10 changes beside it, and are dropped whole.
+    // Other transactions have the usual room of 10 changes beside the large one, and are dropped
+    // whole.
     (0..3).for_each(|_| _ = write(&mut fixture, 3));
     assert_eq!(kept(&fixture.ns), 110);
     assert!(fixture.ns.changes_after(first).is_none());
@@ -205,9 +213,11 @@ fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
     // changes thus ends at tick 10, and the one of 20 changes, which follows, at tick 15.
     assert!(fixture.ns.expire_overflow(5, 10).is_none());
     write(&mut fixture, 20);
+    // There is room for 110 changes, so the large transaction has gone, and 9 + 20 remain.
     assert_eq!((fixture.ns.watch_floor(), kept(&fixture.ns)), (large, 29));
 
-    // A smaller one does not prolong the allowance of the largest.
+    // The smaller transaction does not prolong the larger allowance. After tick 10, there is room
+    // for 10 + 20 changes.
     (0..9).for_each(|_| _ = write(&mut fixture, 5));
     assert!(fixture.ns.expire_overflow(10, 10).is_some());
     assert_eq!(kept(&fixture.ns), 30);
@@ -230,6 +240,7 @@ fn watches_can_pass_a_transaction_that_replaces_much_data_until_more_is_replaced
     let mut fixture = Fixture::with(Parameters { history_bytes_max: 10_000, ..parameters() });
     let large = "x".repeat(20_000);
     let start = fixture.plain(Txn::all([put("/a", &large), put("/b", &large)])).zxid;
+    // This replaces 20,000 bytes, more than the whole history holds.
     let first = fixture.plain(put("/a", "")).zxid;
     assert_eq!(fixture.ns.history_floor(), first);
     assert_eq!(fixture.ns.changes_after(start).unwrap().count(), 1);
@@ -244,6 +255,7 @@ fn watches_can_pass_a_transaction_that_replaces_much_data_until_more_is_replaced
 fn the_changes_of_a_large_transaction_expire_even_if_the_history_has_grown_to_their_size() {
     let mut fixture = Fixture::with(Parameters { history_count_max: 10, ..parameters() });
     let large = fixture.plain(Txn::all(vec![put("/a", "x"); 20])).zxid;
+    // The default limits have room for the 20 changes, which have already left the history.
     fixture.ns.apply(Command::SetLimits { origin: origin(9), limits: parameters() });
     assert_eq!(fixture.ns.expire_overflow(10, 10).map(|changes| changes.len()), Some(20));
     assert_eq!(fixture.ns.watch_floor(), large);

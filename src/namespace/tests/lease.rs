@@ -4,6 +4,13 @@
 //! their own TTLs and ephemeral znodes. By default a TTL is between 2 s and one hour, and a
 //! deadline is one tick later than the TTL alone would make it. The 9 in `due(clock_us, 9)` is a
 //! limit on the results that no test reaches.
+//!
+//! `Fixture::open(secret(n), ttl_us)` opens a session with the epoch 1, and `SHORTEST_TTL` gives it
+//! the minimum. `txn` applies a transaction under that session's sequence number `Seq`, and `plain`
+//! one outside any session. Each opening, and each transaction that changes something, takes the
+//! next zxid, from 1 on. `begin_entry(advance_us, wall_ms)` advances the replicated clock.
+//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
+//! `check_indexes` verifies its derived data.
 
 use std::time::Duration;
 
@@ -77,15 +84,18 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
     assert_eq!(reply.result, Ok(Outcome::Revoked { lease, nodes: 3 }));
     let changes = fixture.ns.drain_changes();
     let paths: Vec<_> = changes.iter().map(|it| it.path.as_str()).collect();
+    // The sequential znode was the fourth child of the root, and the numbers start at 0.
     assert_eq!(paths, ["/a", "/b", "/s-0000000003"]);
     let at = zxid.next();
     assert!(changes.iter().all(|it| it.kind == Some(EventKind::Deleted) && it.zxid == at));
     assert_eq!((reply.zxid, fixture.ns.zxid()), (at, at));
     assert!(fixture.ns.view().stat(&path("/own")).unwrap().is_some(), "the session lives on");
     assert_eq!(fixture.txn(id, Seq::new(9), Op::Revoke { lease }).result, none);
+    // The session's own lease cannot be revoked. It ends only when the session is closed.
     let own = id.lease();
     let refused = fixture.txn(id, Seq::new(10), Op::Revoke { lease: own }).result;
     assert_eq!(refused, Err(OpError::NoLease { lease: own }), "a session is closed");
+    // No keep-alive renews the revoked lease, however high its number.
     assert!(!fixture.beat(id, Some(lease), 1, 99));
     check_indexes(&fixture.ns);
 }
@@ -95,6 +105,8 @@ fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     let mut fixture = Fixture::new();
     let (id, other) = (fixture.open(secret(1), 2 * SECOND), fixture.open(secret(2), 2 * SECOND));
     let (lease, _) = granted(&fixture.txn(id, Seq::new(1), grant(2 * SECOND)));
+    // This is the deadline at time 0. The last two arguments of `beat` are the epoch and the
+    // number.
     let base_us = 2 * SECOND + fixture.ns.parameters().tick_us;
     fixture.ns.begin_entry(100, 0);
     assert!(fixture.beat(id, None, 1, 1));
@@ -248,11 +260,14 @@ fn the_tree_is_bounded() {
     restored(&fixture.ns, 100);
 }
 
-/// However many are due, one step deletes no more znodes than one session may own.
+/// However many sessions are due, `due` returns only as many as together own no more znodes than
+/// one session may.
 #[test]
 fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
     let mut fixture = Fixture::with(Parameters { ephemerals_max: 4, ..parameters() });
     let mut ids = Vec::new();
+    // Each session has a number and a count of ephemeral znodes, and ends 1 us after the previous
+    // one.
     for (number, nodes) in [(1, 3), (2, 1), (3, 4), (4, 0), (5, 0)] {
         fixture.ns.begin_entry(1, 0);
         let id = fixture.open(secret(number), SHORTEST_TTL);
@@ -279,6 +294,7 @@ fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
 /// One second in microseconds.
 const SECOND: u64 = 1_000_000;
 
+/// Returns the request for a lease. A TTL of 0 is raised to the minimum.
 fn grant(ttl_us: u64) -> Op {
     Op::Grant { ttl: Duration::from_micros(ttl_us) }
 }
@@ -320,6 +336,7 @@ impl Fixture {
 
     /// Advances the replicated clock to this time.
     fn pass(&mut self, until_us: u64) {
+        // One entry advances the clock by at most `advance_us_max`.
         while self.ns.clock_us() < until_us {
             self.ns.begin_entry(until_us - self.ns.clock_us(), 0);
         }

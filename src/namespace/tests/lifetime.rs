@@ -4,6 +4,12 @@
 //! period*, which starts when it loses its last child, or a TTL znode after its TTL. The leader
 //! proposes a `ReapNode` command for each znode that is *due*, and the state machine checks again
 //! when it applies the command. All times are microseconds of the replicated clock.
+//!
+//! A deadline has a *margin* of one tick (`tick_us`), as that of a lease does. `Fixture::plain`
+//! applies a transaction, and each that changes something takes the next zxid, from 1 on.
+//! `begin_entry(advance_us, wall_ms)` advances the replicated clock and sets the wall clock.
+//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
+//! `check_indexes` verifies its derived data.
 
 use std::time::Duration;
 
@@ -27,11 +33,11 @@ fn a_container_is_reaped_once_it_had_children_and_is_empty() {
     assert!(fixture.ns.has_deadlines());
     fixture.advance(299);
     assert!(fixture.due().is_empty() && !fixture.reap("/c", czxid), "the grace is not over");
-    // Its data does not matter.
+    // A write of its data does not restart the grace period.
     fixture.plain(set("/c", "x", None));
     fixture.advance(1);
     assert_eq!(fixture.due(), [(path("/c"), czxid)]);
-    // It was used again between the proposal and the apply.
+    // The container gets a child again after the leader's proposal, and before that is applied.
     fixture.plain(create("/c/z", "", CreateMode::Persistent));
     assert!(!fixture.reap("/c", czxid));
     fixture.plain(delete("/c/z", None));
@@ -71,11 +77,13 @@ fn a_ttl_counts_from_the_last_change_of_data_on_the_replicated_clock() {
     assert!(fixture.reap("/t", reply.zxid));
     assert!(!fixture.reap("/t", reply.zxid), "a repeat does nothing");
     let names = created(&fixture.plain(create("/t-", "", CreateMode::SequentialTtl(SECOND))));
+    // `/t` has taken the root's sequence number 0.
     assert_eq!(names, "/t-0000000001");
 }
 
-/// A leader waits for the margin under any rules. It can still propose a removal before it has
-/// applied a rewrite, so the rules of 0.6 check the margin again, which members of 0.5 do not.
+/// A leader waits for the margin under any rules. But it can propose a removal before it has
+/// applied a write that restarts the time. The rules of 0.6 therefore check the margin again when
+/// the command is applied, and those of 0.5 do not.
 #[test]
 fn ttl_znodes_and_containers_have_the_margin_of_a_lease() {
     const TICK_US: u64 = 50;
@@ -123,6 +131,7 @@ fn a_new_grace_period_applies_to_a_container_that_is_already_empty() {
 /// Members of earlier releases record no such time, and would have another digest.
 #[test]
 fn a_container_that_keeps_a_child_does_not_record_when_it_lost_another() {
+    // The child is deleted at time 0 or at time 7, and both states end at time 7.
     let digests = [(0, 7), (7, 0)].map(|(before_us, after_us)| {
         let mut fixture = Fixture::with(quick());
         let ops = [create("/c", "", CreateMode::Container), put("/c/x", ""), put("/c/y", "")];
@@ -181,6 +190,7 @@ fn due_nodes_come_in_pages() {
     let all = [(path("/c"), Zxid::new(1)), (path("/a"), Zxid::new(2)), (path("/b"), Zxid::new(3))];
     assert_eq!(fixture.due(), all);
     assert_eq!(fixture.ns.due_nodes(fixture.ns.clock_us(), 2), all[..2]);
+    // At time 1,000, only the first znode was due. No test reaches the limit of 9 results.
     assert_eq!(fixture.ns.due_nodes(1_000, 9), all[..1]);
     check_indexes(&restored(&fixture.ns, 64));
 }
@@ -212,6 +222,9 @@ impl Fixture {
     }
 }
 
+/// The parents that a create makes (`with_parents`) are containers. Under the rules of 0.8 they
+/// are *transient*: the command that deletes the last child removes them too, without a grace
+/// period.
 #[test]
 fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_0_8() {
     use crate::release::Release;
@@ -220,8 +233,8 @@ fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_
     for (release, expected) in [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2)] {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
         fixture.ns.state.release = release;
-        // A grace period that starts at time 0 would read as none, the mark of a transient
-        // container.
+        // The start time 0 marks a transient container, so a grace period must start later than
+        // that.
         fixture.advance(7);
         let holders = ["/a/b/c/x", "/d/e/f/x"];
         for at in holders {
@@ -230,7 +243,7 @@ fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_
         }
         fixture.plain(Txn::all(holders.map(|at| delete(at, None)))).result.unwrap();
         assert_eq!(fixture.ns.znodes().0, expected, "{release:?}");
-        // The remaining containers are reaped.
+        // The remaining containers have started a grace period, and will be reaped.
         assert!(fixture.ns.has_deadlines());
         check_indexes(&restored(&fixture.ns, 50));
     }

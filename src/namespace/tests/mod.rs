@@ -52,6 +52,8 @@ use crate::{
 #[test]
 fn a_node_is_created_read_set_and_deleted() {
     let mut fixture = Fixture::new();
+    // The wall clock shows 77 ms. `pzxid` is the zxid of the last change of a znode's children, and
+    // at first that of its creation.
     fixture.ns.begin_entry(0, 77);
     let reply = fixture.plain(create("/a", "x", CreateMode::Persistent));
     let Ok(Outcome::Created { path: made, stat }) = reply.result else {
@@ -108,6 +110,8 @@ impl Fixture {
     }
 
     fn open_as(&mut self, secret: SecretHash, ttl_us: u64, identities: Identities) -> SessionId {
+        // The origin names the node, the boot and the request from which a command comes. `Fixture`
+        // always uses the same boot of node 1.
         let origin = origin(0);
         let command = Command::OpenSession { origin, secret, ttl_us, identities };
         match self.ns.apply(command) {
@@ -142,7 +146,8 @@ impl Fixture {
     }
 }
 
-/// The sequence number of a session's command, and the last reply that the command acknowledges.
+/// The sequence number of a session's command, and the number up to which the command acknowledges
+/// the replies. A session caches its replies for retries until then.
 #[derive(Clone, Copy)]
 struct Seq {
     seq: u64,

@@ -1,8 +1,15 @@
 //! Tests of `Op::Put`, `Op::DeleteIfPresent` and creates with parents. The permissions of the first
 //! two are tested in `access`.
 //!
-//! Times are microseconds of the replicated clock. `quick`, `advance`, `due` and `reap` are defined
-//! in `lifetime`.
+//! Times are microseconds of the replicated clock, which `advance` moves. With the parameters
+//! `quick`, it can move far in one step, and deadlines have no margin. `due` returns the containers
+//! and TTL znodes whose time is over. `reap(path, czxid)` applies the leader's command to delete
+//! one, and returns whether it did.
+//!
+//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
+//! session, and `txn` applies a transaction under its sequence number `Seq`. `restored(ns, n)`
+//! takes a state through a snapshot in chunks of any size `n`, and `check_indexes` verifies its
+//! derived data.
 
 use std::time::Duration;
 
@@ -49,6 +56,7 @@ fn put_makes_a_container_persistent_even_if_its_removal_is_already_proposed() {
         assert!(!fixture.ns.has_deadlines());
         assert_eq!(fixture.stat("/c").lifetime, Lifetime::Unlimited);
         let (kept, stat) = fixture.ns.view().acl(&path("/c")).unwrap();
+        // The ACL has been set once, by `with_due_container`.
         assert_eq!((kept, stat.czxid, stat.aversion), (acl, czxid, 1));
         let past = fixture.ns.past().at(before).unwrap();
         assert_eq!(past.stat(&path("/c")).unwrap().unwrap().lifetime, Lifetime::Container);
@@ -127,6 +135,8 @@ fn quotas_count_the_missing_parents_and_refuse_the_whole_put() {
 #[test]
 fn missing_parents_count_against_the_limits_of_the_tree_and_the_transaction() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 3, nodes_max: 8, ..quick() });
+    // The puts of one transaction may create three parents together. The tree may have eight
+    // znodes, including the root.
     let subtree = OpError::Limit { limit: LimitName::SubtreeNodes, value: 4, max: 3 };
     assert_eq!(fixture.refused(put("/a/b/c/d/e", "")), subtree);
     let two = Txn::all([put("/a/b/c", ""), put("/x/y/z", "")]);
@@ -146,11 +156,13 @@ fn the_paths_of_missing_parents_are_bounded_per_transaction() {
     let error = fixture.refused(put(&"/a".repeat(Path::BYTES_MAX / 2), ""));
     assert!(is_too_long(&error), "{error}");
 
-    // The deepest path of 4,096 bytes fits, but two of them do not.
+    // The paths of all parents that a transaction creates may total 4 MiB. The deepest path of
+    // 4,096 bytes fits, but two of them do not.
     let [first, second] = ["/a", "/b"].map(|name| put(&name.repeat(2_048), ""));
     let error = fixture.refused(Txn::all([first.clone(), second]));
     assert!(matches!(&error, OpError::InTxn { index: 1, cause } if is_too_long(cause)), "{error}");
     fixture.plain(first).result.unwrap();
+    // The number of znodes includes the root.
     assert_eq!(fixture.ns.znodes().0, 1 + 2_048);
 }
 
@@ -249,7 +261,9 @@ fn the_parents_of_a_create_obey_quotas_acls_and_reserved_paths() {
 
 #[test]
 fn the_creates_of_a_transaction_share_the_bounds_on_parents() {
-    // The paths of 105 levels with these names total over half of the bytes.
+    // The first create fits, and the second exceeds a shared bound. In the first case, each has two
+    // parents, of the three that are allowed. In the second, the paths of 104 parents with these
+    // names total over half of the 4 MiB.
     let names = ["a", "b"].map(|letter| format!("/{}", letter.repeat(400)));
     for (subtree_nodes_max, depth) in [(3, 3), (10_000, 105)] {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max, ..parameters() });

@@ -1,7 +1,11 @@
 //! Random commands against the naive model, and against other replicas.
 //!
-//! `tight` limits make the commands reach every limit often. `length::pick(short, full)` selects
-//! the length of a run.
+//! The *model* is a simple second implementation of the state machine. `Random` generates commands
+//! that are mostly valid in its state, and the `tight` limits make them reach every limit often.
+//! `apply_to_both` compares the replies and the events, `compare` the whole state, and
+//! `compare_past` the views of earlier states. `restored(ns, n)` takes a state through a snapshot
+//! in chunks of `n` bytes. `begin_entry(advance_us, wall_ms)` advances the replicated clock and
+//! sets the wall clock. `length::pick(short, full)` selects the length of a run.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +46,8 @@ fn step_count() -> u64 {
     length::pick(5_000, 250_000)
 }
 
-/// Runs under the rules of either the first release or this one.
+/// Runs under the rules of the first release for an odd `seed`, and under the newest for an even
+/// one.
 fn check_against_model(seed: u64) {
     let parameters = tight();
     let mut model = Model::new(parameters);
@@ -68,6 +73,7 @@ fn check_against_model(seed: u64) {
         if let Applied::Plain { reply, .. } = &applied {
             puts.extend(cases.into_iter().map(|case| (case, reply.result.is_ok())));
         }
+        // Comparing the whole state and restoring a snapshot are slow, and so are done only rarely.
         if step % 1024 == 0 {
             compare(&ns, &model, &mut random);
         }
@@ -81,8 +87,9 @@ fn check_against_model(seed: u64) {
     if !length::is_full() {
         return;
     }
-    // These checks show that the generator still reaches the eight classes of `of_leases`, and that
-    // enough commands succeed, open sessions and trim the history.
+    // These checks show that the generator still reaches the eight classes of `of_leases` and the
+    // three `PutCase`s, and that enough commands succeed, open sessions and trim the history.
+    // `floor` is the latest zxid whose changes have left the history.
     assert_eq!(reached.len(), 8, "{reached:?}");
     assert_eq!(puts.len(), 6, "each case must be both applied and refused: {puts:?}");
     assert!(model.zxid > step_count() / 8, "{}", model.zxid);
@@ -96,6 +103,7 @@ fn replicas_end_with_the_same_bytes() {
     let seeds = length::pick(1, 10);
     for seed in 100..100 + seeds {
         let parameters = tight();
+        // The model only supplies the state for which commands are generated.
         let mut model = Model::new(parameters);
         let mut first = Namespace::new(parameters);
         let mut second = None::<Namespace>;

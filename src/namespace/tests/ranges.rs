@@ -2,6 +2,11 @@
 //!
 //! A put under a lease *moves* a znode that has another owner: it deletes the znode and creates it
 //! again, with a new `czxid`. Sessions last 5 s or less here, but the clock never advances.
+//!
+//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
+//! session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence number
+//! `n`, and releases the cached replies up to `m`. `restored(ns, n)` takes a state through a
+//! snapshot in chunks of any size `n`, and `check_indexes` verifies its derived data.
 
 use super::*;
 use crate::op::{Acl, Check, ChildRange, Grant, Guard, Principal, Quota, Rights};
@@ -35,7 +40,9 @@ fn a_range_is_deleted_in_order_and_each_znode_after_its_descendants() {
 
 #[test]
 fn a_refused_range_reveals_no_name_that_the_caller_could_not_list() {
-    // Each case has a restriction, and the path and permission that the error names.
+    // Each case has a restriction, and the path and permission that the error names. In the last
+    // case, `hidden` refuses the deletion, but the error names its parent, which the caller may not
+    // list.
     let cases = [
         (allow("/", Rights::DELETE), "/", Rights::READ),
         (allow("/", Rights::READ), "/", Rights::DELETE),
@@ -98,7 +105,8 @@ fn a_range_that_is_too_large_is_refused_before_it_is_walked() {
     for top in ["/a", "/"] {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
         let puts = ["/a/0/x", "/a/1", "/a/2", "/a/3", "/a/4"].map(|at| put(at, ""));
-        // A walk would fail at this znode first.
+        // A walk would fail at `/a/0` first, for lack of the permission to delete its child. The
+        // five children of `/a` already exceed the limit.
         let setup = puts.into_iter().chain([allow("/a/0", Rights::READ)]);
         fixture.plain(Txn::all(setup)).result.unwrap();
         let reply = fixture.plain(Op::DeleteRange(ChildRange::of(path(top))));
@@ -112,7 +120,8 @@ fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
     fixture.plain(put("/a/b/c/d", "")).result.unwrap();
     fixture.plain(put("/a/b/c/d/e/f", "")).result.unwrap();
-    // The first step descends through five ancestors, which uses up the allowance of 4 znodes.
+    // The first step descends through five ancestors, which uses up the transaction's allowance of
+    // 4 znodes (`subtree_nodes_max`). It still deletes its one znode, and the second step none.
     let step = Op::DeleteRange(ChildRange::of(Path::root()).limit(1));
     let results = [1, 0].map(|nodes| Outcome::DeletedRange { nodes, more: true }).to_vec();
     let reply = fixture.plain(Txn::all([step.clone(), step]));
@@ -158,6 +167,7 @@ fn a_put_changes_a_lifetime_only_with_the_permission_to_delete() {
     };
     let mut fixture = Fixture::new();
     fixture.plain(Txn::all([expiring(5), allow("/a", Rights::READ)])).result.unwrap();
+    // The same TTL needs no permission on the parent, but another TTL does.
     fixture.plain(expiring(5)).result.unwrap();
     let refused = OpError::NoAuth { path: path("/a"), right: Rights::DELETE };
     assert_eq!(fixture.plain(expiring(1)).result, Err(refused));

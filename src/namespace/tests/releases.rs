@@ -1,5 +1,11 @@
 //! Tests that a rule applies from the release that has introduced it. Members of an earlier release
 //! apply the same log, and must reach the same state.
+//!
+//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
+//! session, and `txn` applies a transaction under its sequence number `Seq`. `restored(ns, n)`
+//! takes a state through a snapshot in chunks of any size `n`. A *fingerprint* is the hash of a
+//! transaction. It is cached with the reply, and tells a retry from another transaction with the
+//! same sequence number.
 
 use super::{tree::created, *};
 use crate::op::{Check, Children, Guard, List, Quota};
@@ -17,7 +23,8 @@ fn skipped_znodes_are_charged_to_a_transaction_of_several_operations_from_0_5_on
     for (release, ops, is_refused) in
         [(Release::V0_4, 2, false), (Release::V0_5, 1, false), (Release::V0_5, 2, true)]
     {
-        // Each list skips 32 znodes, and 16 skipped znodes are charged as one.
+        // Each list skips 32 persistent znodes. 16 skipped znodes are charged as one against
+        // `subtree_nodes_max`, which one list thus exceeds.
         let mut fixture = under(release, Parameters { subtree_nodes_max: 1, ..parameters() });
         fixture.plain(Txn::all((0..32).map(|name| put(&format!("/{name}"), "")))).result.unwrap();
         let result = fixture.plain(Txn::all(vec![list.clone(); ops])).result;
@@ -27,6 +34,8 @@ fn skipped_znodes_are_charged_to_a_transaction_of_several_operations_from_0_5_on
 
 #[test]
 fn only_the_reserved_znodes_of_a_superuser_are_exempt_from_quotas_from_0_3_on() {
+    // `/quorate` is reserved for the members. A sequential create appends a number to that name,
+    // and so makes an ordinary znode.
     for (release, at, mode, is_exempt) in [
         (Release::V0_2, "/quorate", CreateMode::Persistent, false),
         (Release::V0_3, "/quorate", CreateMode::Persistent, true),
@@ -42,6 +51,8 @@ fn only_the_reserved_znodes_of_a_superuser_are_exempt_from_quotas_from_0_3_on() 
     }
 }
 
+/// Every other child advances the sequence number of its parent. In ZooKeeper, `/zookeeper` exists
+/// from the start, and the root's first number is 0. A sequential create makes another name.
 #[test]
 fn the_znode_of_zookeeper_takes_no_sequence_number_from_0_5_on() {
     for (release, mode, next) in [
@@ -64,7 +75,9 @@ fn a_cached_reply_identifies_its_transaction_from_0_8_on() {
         let mut fixture = under(release, parameters());
         let session = fixture.open(secret(1), 10_000_000);
         fixture.txn(session, Seq::new(1), first.clone());
-        // A reply keeps its form when the rules change.
+        // A reply that was cached without a fingerprint gets none when the rules change.
+        // `has_applied_other` is whether sequence number 1 is known to belong to another
+        // transaction.
         fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::V0_8 });
         for ns in [&fixture.ns, &restored(&fixture.ns, 100)] {
             assert!(!ns.has_applied_other(session, 1, &first), "under {release}");
@@ -116,6 +129,8 @@ fn writes_that_differ_in_one_field_have_different_fingerprints() {
             let fingerprint = Fingerprint::of(&txn);
             assert!(!seen.contains(&fingerprint), "{txn:?}");
             seen.push(fingerprint);
+            // This option does not count. A member removes it until the upgrade to 0.6, so a retry
+            // may have it although its original did not.
             assert_eq!(Fingerprint::of(&txn.with_parents(true)), fingerprint);
         }
     }

@@ -4,6 +4,12 @@
 //! member keeps in memory. It keeps at most 1,024, each for 60 s after its last page, within 64 MiB
 //! beyond one copy of the tree. A missing snapshot is rebuilt from the history, so most tests limit
 //! the history to one change: reading "old" then proves that the snapshot was kept.
+//!
+//! A `PageReader` reads one page in *parts*, here of one znode each. If there are too many
+//! snapshots, those of finished scans are dropped first, and then the one whose next page is most
+//! overdue. That page is expected within 2 s of a first page, and within 10 s of a later one.
+//! `Scans::end(zxid)` reports that a scan has stopped before its last page, and `clear` drops all
+//! snapshots.
 
 use std::time::Duration;
 
@@ -21,6 +27,8 @@ struct Member {
 }
 
 impl Member {
+    /// Returns a member whose history holds this many changes. Its three znodes have the data
+    /// "old".
     fn new(history_count_max: u64) -> Self {
         let mut fixture = Fixture::with(Parameters { history_count_max, ..parameters() });
         fixture.plain(Txn::all(["/a", "/b", "/c"].map(|at| put(at, "old"))));
@@ -51,7 +59,7 @@ impl Member {
         Ok(page.decode().unwrap().children[0].data.clone().unwrap())
     }
 
-    /// Examines one znode for a page.
+    /// Examines one znode for a page. Returns the page and its snapshot once it is complete.
     fn read(&mut self, reader: &mut PageReader) -> Result<Option<(ScanPage, Snapshot)>, OpError> {
         self.scans.read(&self.fixture.ns, &Identities::none(), reader, 1, self.now)
     }
@@ -94,6 +102,7 @@ fn the_limit_on_bytes_applies_to_a_whole_page() {
     let mut reader = PageReader::new(List::of(Path::root()).with_data(), None);
     let (page, _) = (0..3).find_map(|_| member.read(&mut reader).unwrap()).unwrap();
     let page = page.decode().unwrap();
+    // With their names and overhead, only two of the three values fit.
     assert_eq!((page.children.len(), page.resume.as_deref()), (2, Some("b")));
 }
 
@@ -123,6 +132,7 @@ fn finished_and_stale_scans_are_evicted_before_a_new_one() {
         member.pass(pause);
         let snapshot = member.begin();
         member.overwrite();
+        // The new snapshot was kept, or it could not be read after the overwrite.
         assert_eq!(member.next(snapshot, "a").unwrap(), "new");
     }
 }
@@ -132,6 +142,7 @@ fn finished_and_stale_scans_are_evicted_before_a_new_one() {
 fn a_slow_scan_is_not_charged_for_values_that_it_never_held() {
     let large = |at: &str| Op::Put { path: path(at), data: vec![0; 1_000_000].into() };
     let mut member = Member::new(1);
+    // These znodes make the tree large, so that a snapshot could be charged up to 30 MB.
     (0..30).for_each(|number| member.write(large(&format!("/z{number}"))));
     let mut slow = Vec::new();
     for _ in 0..6 {
@@ -173,6 +184,7 @@ fn abandoned_scans_are_bounded_in_number_and_do_not_displace_a_running_one() {
         member.overwrite();
         member.begin();
     }
+    // The running scan and the 1,100 others each have a snapshot.
     assert_eq!(member.dropped(), 1_101 - 1_024);
     assert_eq!(member.next(running, "b").unwrap(), "old");
 }
@@ -205,6 +217,7 @@ fn missing_snapshots_are_rebuilt_from_the_history_with_bounded_work_for_each() {
         member.scans.clear();
         assert_eq!(member.next(snapshot, "b").unwrap(), "old");
     }
+    // Each undone change is reported as `UNDONE_BYTES` of work.
     assert_eq!(member.scans.take_read_bytes() / crate::namespace::scans::UNDONE_BYTES, 12_000);
     member.write(Txn::all(vec![put("/c", "new"); 6_000]));
     member.scans.clear();
@@ -227,6 +240,7 @@ fn a_snapshot_is_dropped_when_its_last_scan_ends_early() {
 
 #[test]
 fn scans_that_have_failed_over_keep_their_snapshot_if_one_of_them_ends() {
+    // The history holds one overwrite, so the snapshot can be rebuilt until the two below.
     let mut member = Member::new(3);
     let snapshot = member.begin();
     // This member has never seen the scans' first pages, as after a failover.

@@ -4,6 +4,14 @@
 //! that a retry gets the same one, until the client's *watermark* (`acked`) passes them. An
 //! *attachment* binds the session to a member, and has an *epoch*, which starts at 1. The default
 //! range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum.
+//!
+//! `Fixture::open(secret(n), ttl_us)` opens a session. Its secret identifies it, so the same secret
+//! repeats that opening. `txn` applies a transaction under the sequence number `Seq` and
+//! `fixture.epoch`, and `plain` one outside any session. Each opening, and each transaction that
+//! changes something, takes the next zxid, from 1 on. `origin(n)` is request `n` of the boot 5 of
+//! node 1, from which the fixture's commands come. `begin_entry(advance_us, wall_ms)` advances the
+//! replicated clock and sets the wall clock. A deadline is one tick later than the TTL alone would
+//! make it. The 9 in `due(clock_us, 9)` is a limit on the results that no test reaches.
 
 use super::*;
 use crate::{
@@ -83,13 +91,14 @@ fn the_window_is_bounded_by_bytes() {
 
 #[test]
 fn the_window_must_have_room_for_the_largest_possible_reply() {
-    // This is the room for a reply with the longest path.
+    // A write needs room for a reply, which counts 192 bytes, and 4,096 bytes for a path in it.
     let window_bytes_max = 192 + 4_096;
     let mut fixture = Fixture::with(Parameters { window_bytes_max, ..parameters() });
     let id = fixture.open(secret(1), SECOND);
     fixture.txn(id, Seq::new(1), set("/", "", None)).result.unwrap();
 
-    // The result of a read may be half as large as the window, so a third one may not fit.
+    // The result of a read may be half as large as the window. Beside two cached results of 15,000
+    // bytes, a third read is therefore refused, but a write is not.
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 40_000, ..parameters() });
     let id = fixture.open(secret(1), SECOND);
     fixture.plain(put("/a", &"x".repeat(15_000))).result.unwrap();
@@ -161,6 +170,7 @@ fn an_open_repeated_with_other_identities_is_refused() {
         let mut fixture = Fixture::new();
         let [first, second] = order.map(who);
         let id = fixture.open_as(secret(1), SECOND, first.clone());
+        // The clock advances, so that a renewal would change the deadline, and with it the digest.
         fixture.ns.begin_entry(7, 0);
         let before = fixture.ns.state.digest();
         let open = |fixture: &mut Fixture, origin, identities| {
@@ -175,7 +185,7 @@ fn an_open_repeated_with_other_identities_is_refused() {
         assert_eq!(fixture.ns.state.digest(), before, "it does not even renew");
         assert_eq!(fixture.ns.identities(id, 1), Ok(&first));
         assert_eq!(open(&mut fixture, origin(2), first).0.map(|it| it.epoch), Ok(1));
-        // On another node it creates a new attachment, with its own identities.
+        // From another boot, the opening creates a new attachment, with its own identities.
         let elsewhere = Origin { boot_nonce: 6, ..origin(1) };
         assert_eq!(open(&mut fixture, elsewhere, second.clone()).1, Some(1));
         assert_eq!(fixture.ns.identities(id, 2), Ok(&second));
@@ -258,6 +268,7 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
         fixture.ns.apply(Command::KeepAlives(sessions.map(item).into()));
         (sessions.map(|id| fixture.ns.session_ttl_us(id).unwrap()), fixture.ns.renewal_us())
     };
+    // By default, the leader proposes renewals every 500 ms.
     let regular = ([2 * SECOND, 3 * SECOND], SECOND / 2);
     // Each `AllowShortSessions` comes before the rules of 0.5 apply, and is ignored.
     for (number, release) in [(1, Release::V0_4), (2, Release::V0_5)] {
@@ -268,7 +279,9 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
     let digest = fixture.ns.digest();
     fixture.ns.apply(Command::AllowShortSessions);
     assert_ne!(fixture.ns.digest(), digest);
+    // The shortest TTL is ten ticks, or 500 ms. The interval becomes a tenth of that.
     assert_eq!(ask(&mut fixture, 3), ([SECOND / 2, 3 * SECOND], SECOND / 20));
+    // The earlier deadline stays, and `longest_ttl` still covers it.
     assert_eq!(fixture.deadline(sessions[0]), deadline_us, "its client may rely on it");
     #[cfg(feature = "tcp")]
     {
@@ -277,6 +290,8 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
     }
 }
 
+/// A *short* session has a TTL below the minimum, for which a keep-alive asks in `short_ttl_us`. A
+/// later keep-alive can lower that TTL again, but not raise it.
 #[test]
 fn a_short_session_stays_short_and_speeds_up_renewals_until_it_ends() {
     let mut fixture = Fixture::new();

@@ -6,6 +6,16 @@
 //! every record. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
 //! restrict an edit to records of their kind. 9 and 99 stand for ids, counters and zxids beyond
 //! those of the state.
+//!
+//! The first record is the *head*, which has the counters and the limits. Its `widest` limits are
+//! the most permissive that the cluster has had, and the state is checked against those. The
+//! `history_floor` is the latest zxid whose changes are gone. No counter may reach `COUNTER_MAX`,
+//! which is 2^62.
+//!
+//! `snapshot(ns)` returns the bytes, `restored(ns, n)` decodes them from chunks of `n` bytes, and
+//! `check_indexes` verifies the derived data. `Fixture::plain` applies a transaction outside any
+//! session, and `txn` one in a session that `open` has returned. Session ids and zxids start at 1.
+//! `length::pick(short, full)` selects the length of a run.
 
 use std::time::Duration;
 
@@ -66,6 +76,8 @@ fn a_state_that_is_restored_has_no_session_and_no_past() {
             (kept, sessions) = (kept - stored.owned, sessions + 1);
             session = ns.state.sessions.after(Some(id));
         }
+        // A restore skips `RESTORE_JUMP` zxids and ids, which the old cluster may have used since.
+        // It ends each session, and so deletes the ephemeral znodes.
         let mut again = ns.into_restored(RestoreKind::Backup).unwrap();
         assert_eq!(again.zxid().as_u64(), zxid + RESTORE_JUMP + sessions);
         assert_eq!((again.sessions(), again.state.sessions.next_id()), (0, next + RESTORE_JUMP));
@@ -76,6 +88,8 @@ fn a_state_that_is_restored_has_no_session_and_no_past() {
         check_indexes(&restored(&again, 1000));
     }
     // A restore is refused if its jump would leave too few zxids (below 2^62) or ids (below 2^56).
+    // Twice `CLOCK_JUMP_MAX` zxids must remain: once for the wall clock, which a restored cluster
+    // adds to its zxid, and once for transactions.
     let mut last = Namespace::new(parameters());
     last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP);
     assert!(last.into_restored(RestoreKind::Backup).is_err());
@@ -103,6 +117,8 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
     assert_eq!(ns.ancestry().predecessors[..], newest_first);
     assert_eq!(restored(&ns, 9).ancestry(), ns.ancestry());
 
+    // A restored cluster waits for this many voters before it serves. The count 0 ends that wait
+    // for good.
     let before = ns.digest();
     ns.apply(Command::AwaitVoters { count: 2 });
     assert_ne!(ns.digest(), before);
@@ -218,7 +234,7 @@ fn a_later_version_and_another_cluster_are_named() {
     assert_eq!(error, Err(SnapshotError::Version { version: 3 }));
     let text = SnapshotError::Version { version: 3 }.to_string();
     assert!(text.contains("version 3") && text.contains("later"), "{text}");
-    // Its rules may differ though its format does not.
+    // The rules of a later release may differ although its format does not.
     let release = Release { minor: Release::OWN.minor + 1, ..Release::OWN };
     let error = decode_records(&ns, |_, kind| {
         if let Kind::Head(head) = kind {
@@ -355,7 +371,8 @@ fn a_different_history_has_a_different_digest() {
         (1, "digest", |it| it.data = "3".into()),
         (2, "digest", |it| it.data = "3".into()),
         (2, "digest", |it| it.stat.as_mut().unwrap().children = 7),
-        // The previous change concerns the same znode.
+        // The previous change concerns the same znode and has recorded this counter as 0, so its
+        // record no longer matches.
         (2, "canonical", |it| it.next_sequence = 7),
     ];
     for (of, what, edit) in edits {
@@ -454,7 +471,9 @@ fn a_state_may_reach_each_of_its_limits_and_exceed_none() {
 
 #[test]
 fn an_impossible_head_is_refused() {
-    /// Gives the head its parameters as the widest ones too, and edits both in that order.
+    /// Gives the head its parameters as the widest ones too, and edits both in that order. Equal
+    /// ones are invalid, because the encoder omits them, and so are widest limits below the current
+    /// ones.
     fn both(
         kind: &mut Kind,
         edit: impl FnOnce(&mut proto::ParametersRecord, &mut proto::ParametersRecord),
@@ -473,6 +492,7 @@ fn an_impossible_head_is_refused() {
             ("parameters are not", |kind| both(kind, |_, widest| widest.nodes_max -= 1)),
             ("head's counters", |kind| head(kind, |head| head.zxid = COUNTER_MAX)),
             ("head's counters", |kind| head(kind, |head| head.clock_us = COUNTER_MAX)),
+            // These fields need later rules than those of the first release, which the state has.
             ("release 0.3", |kind| head(kind, |head| head.awaited_voters = Some(0))),
             ("release 0.5", |kind| head(kind, |head| head.allows_short_sessions = true)),
             ("release 0.6", |kind| head(kind, |head| head.anchored = true)),
@@ -551,6 +571,7 @@ fn an_impossible_znode_is_refused() {
 #[test]
 fn the_records_must_be_in_order_and_include_the_root() {
     let ns = at_its_limits();
+    // The changes follow the znodes, which follow the sessions.
     let session_after_znodes = |kind: &mut Kind| {
         if matches!(kind, Kind::Change(_)) {
             *kind = Kind::Session(proto::SessionRecord::default());
@@ -558,6 +579,7 @@ fn the_records_must_be_in_order_and_include_the_root() {
     };
     refuses(&ns, &[("record is out of order", session_after_znodes)]);
 
+    // The last record marks the end, and must not be repeated.
     let mut end = None;
     decode_records(&ns, |_, kind| end = Some(kind.clone())).unwrap();
     let mut two_ends = bytes::BytesMut::from(&snapshot(&ns)[..]);
@@ -572,6 +594,7 @@ fn the_records_must_be_in_order_and_include_the_root() {
 /// A member holds one of these for each znode or session, so their growth should be deliberate.
 #[test]
 fn sizes_of_the_most_numerous_types() {
+    // The bounds are in bytes.
     assert!(size_of::<Znode>() + size_of::<Value>() <= 152, "{}", size_of::<Value>());
     assert!(size_of::<Session>() <= 280, "{}", size_of::<Session>());
 }

@@ -2,6 +2,10 @@
 //!
 //! Zxids start at 1, and the opening of a session takes one too. The history's *floor* is the
 //! latest zxid whose changes are gone.
+//!
+//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), SHORTEST_TTL)`
+//! opens a session, and `txn` applies a transaction under its sequence number `Seq`. `set` and
+//! `delete` end with the expected version, if any.
 
 use super::*;
 use crate::op::{Check, Guard, List};
@@ -40,6 +44,7 @@ fn a_refused_operation_changes_nothing() {
         (delete("/a", None), OpError::NotEmpty { path: path("/a"), children: Some(1) }),
     ] {
         let reply = fixture.plain(op);
+        // The zxid stays that of the last create.
         assert_eq!((reply.zxid, reply.result), (Zxid::new(4), Err(error)));
     }
     assert!(fixture.ns.drain_changes().is_empty());
@@ -54,6 +59,7 @@ fn a_number_can_make_a_path_too_long() {
     let prefix = format!("/s/{}", "x".repeat(Path::BYTES_MAX - 3 - 10));
     let fits = fixture.plain(create(&prefix, "", CreateMode::PersistentSequential));
     assert!(fits.result.is_ok());
+    // The parent's counter is set to the first number with eleven digits.
     fixture.ns.state.tree.change("/s", |znode| znode.listing_mut().next_sequence = 10_000_000_000);
     let refused = fixture.plain(create(&prefix, "", CreateMode::PersistentSequential));
     let limit = OpError::Limit { limit: LimitName::PathBytes, value: 65_536, max: 65_535 };
@@ -92,6 +98,7 @@ fn a_sequence_number_is_never_reused() {
     // A name that was created explicitly is skipped, and does not block the sequence.
     fixture.plain(create("/q/a-0000000006", "", CreateMode::Persistent));
     assert_eq!(next(&mut fixture, "/q/a-"), "/q/a-0000000007");
+    // Each parent has its own counter, and `/q` has taken the root's number 0.
     assert_eq!(next(&mut fixture, "/top-"), "/top-0000000001");
 }
 
@@ -125,6 +132,7 @@ fn guards_are_looked_at_in_order_and_all_must_hold() {
             txn = txn.guard(guard.clone());
         }
         let txn = txn.guard(failing.clone()).guard(failing.clone());
+        // The error names the first guard that fails, after the five that hold.
         let error = OpError::GuardFailed { index: 5, path: failing.path.clone() };
         assert_eq!(fixture.plain(txn).result, Err(error));
     }
@@ -166,6 +174,7 @@ fn children_come_in_byte_order_and_in_pages() {
     assert_eq!(names, ["d", "d!"]);
     let no_node = OpError::NoNode { path: path("/none") };
     assert_eq!(view.list(&List::of(path("/none"))), Err(no_node));
+    // A page has at most `LIMIT_MAX` children, which is 1,024, whatever the request asks for.
     for index in 0..List::LIMIT_MAX {
         fixture.plain(create(&format!("/d/b/{index}"), "", CreateMode::Persistent));
     }
@@ -191,6 +200,7 @@ fn a_payload_is_held_in_an_allocation_of_its_own() {
     let mut fixture = Fixture::new();
     let entry = Bytes::from(vec![7; 1 << 20]);
     fixture.plain(Op::Set { path: Path::root(), data: entry.slice(10..20), version: None });
+    // This fails if the tree still refers to the buffer, which stands for a large log entry.
     assert!(entry.try_into_mut().is_ok(), "the tree keeps the log entry alive");
     assert_eq!(fixture.ns.view().read(&Path::root()).unwrap().0, [7; 10][..]);
 }
@@ -226,9 +236,8 @@ fn the_history_is_trimmed_by_whole_transactions() {
     fixture.plain(set("/", "", None));
     assert_eq!(after(&fixture, 5), Ok(vec![6, 7]));
     assert_eq!(fixture.ns.history_floor(), Zxid::new(5));
-    // The history is also trimmed by size. Live watches still get changes that are too large to
-    // keep.
-    // A single change counts more than 60 bytes.
+    // The history is also trimmed by size, and a single change counts more than 60 bytes. Live
+    // watches still get changes that are too large to keep.
     let mut fixture = Fixture::with(Parameters { history_bytes_max: 60, ..parameters() });
     fixture.plain(set("/", "", None));
     assert_eq!(fixture.ns.drain_changes().len(), 1);

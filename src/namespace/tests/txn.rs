@@ -3,6 +3,12 @@
 //! `Txn::new` has a single operation, and `Txn::all` a list of them. Zxids start at 1, and the
 //! opening of a session takes one too. The results of a transaction may take half of a session's
 //! *window* (`window_bytes_max`), in which replies are cached for retries.
+//!
+//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), SHORTEST_TTL)`
+//! opens a session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence
+//! number `n`, and releases the cached replies up to `m`. `set` and `delete` end with the expected
+//! version, if any. `check_indexes` verifies the derived data of a state. In an outcome, `held` is
+//! whether the guards held.
 
 use std::time::Duration;
 
@@ -48,6 +54,7 @@ fn operations_happen_together_and_see_each_other() {
     assert_eq!(names, ["n-0000000000", "n-0000000001"]);
     assert_eq!(results[8], Outcome::Deleted);
     let changes = fixture.ns.drain_changes();
+    // The three creates, the set and the delete are the changes.
     assert_eq!(changes.len(), 5);
     assert!(changes.iter().all(|event| event.zxid == zxid));
     assert_eq!(fixture.ns.history_after(Zxid::ZERO).unwrap().count(), 5);
@@ -144,6 +151,7 @@ fn operations_before_a_failure_are_rolled_back() {
         .txn(id, Seq::new(3).acked(2), create("/leased", "", CreateMode::Leased(lease)))
         .result
         .unwrap();
+    // Both clocks advance, so that a time that was not rolled back would differ.
     fixture.ns.begin_entry(100, 5);
     fixture.ns.drain_changes();
     // `execute` is called directly, because a session would cache each refusal and so change the
@@ -159,6 +167,8 @@ fn operations_before_a_failure_are_rolled_back() {
         assert!(fixture.ns.digest() == digest && snapshot(&fixture.ns) == before, "after {count}");
         check_indexes(&fixture.ns);
     }
+    // Without the failure, all operations succeed. `keep_changes` moves their changes to the
+    // history, as `apply` would, so that the state can go through a snapshot.
     fixture.ns.execute(&Txn::all(done(lease)), &actor).unwrap();
     fixture.ns.keep_changes();
     check_indexes(&restored(&fixture.ns, 1000));
@@ -206,6 +216,8 @@ fn numbers_and_values_are_compared() {
     let holds = |fixture: &mut Fixture, at: &str, check: Check| {
         fixture.plain(Txn::all([]).guard(guard(at, check))).result.is_ok()
     };
+    // `Cversion` counts the changes of the children, and `Pzxid` is the zxid of the last.
+    // `Aversion` counts the changes of the ACL.
     for (field, value) in [
         (Field::Version, 1_u64),
         (Field::Cversion, 2),
@@ -389,6 +401,7 @@ fn subtrees_of_one_transaction_share_a_bound() {
     }
     let before = snapshot(&fixture.ns);
     let delete = |at: &str| Op::DeleteTree { path: path(at) };
+    // A new quota counts its subtree. Each subtree has three znodes, so any two exceed the bound.
     let count = |at: &str| Op::SetQuota { path: path(at), quota: Some(Quota::default()) };
     let (limit, value, max) = (LimitName::SubtreeNodes, 6, 5);
     let cause = Box::new(OpError::Limit { limit, value, max });
@@ -406,6 +419,7 @@ fn subtrees_of_one_transaction_share_a_bound() {
 
 #[test]
 fn a_new_quota_can_use_up_the_bound_on_subtrees_and_a_changed_one_is_free() {
+    // A new quota counts the two znodes of its subtree, which leaves none for the deletion.
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 2, ..parameters() });
     fixture.plain(Txn::all([put("/a/b", ""), put("/leaf", "")])).result.unwrap();
     let set_quota = Op::SetQuota { path: path("/a"), quota: Some(Quota::default()) };
@@ -420,8 +434,9 @@ fn a_new_quota_can_use_up_the_bound_on_subtrees_and_a_changed_one_is_free() {
 fn results_may_fill_half_of_the_window() {
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 2_000, ..parameters() });
     let get = Op::Get { path: path("/a") };
+    // The results may take 1,000 bytes.
     let too_large = OpError::Limit { limit: LimitName::ResultBytes, value: 1_001, max: 1_000 };
-    // In a list of operations, each result also counts with the size of a reply.
+    // In a list of operations, each result also counts with the fixed size of a reply, 192 bytes.
     for (txn, bytes_max) in [(Txn::new(get.clone()), 1_000), (Txn::all([get]), 1_000 - 192)] {
         fixture.plain(put("/a", &"x".repeat(bytes_max))).result.unwrap();
         fixture.plain(txn.clone()).result.unwrap();

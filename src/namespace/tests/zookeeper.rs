@@ -2,6 +2,10 @@
 //!
 //! ZooKeeper distinguishes *null* data, which is absent, from empty data. Its versions and sequence
 //! numbers are signed 32-bit numbers that wrap, whereas the tree stores 64 bits.
+//!
+//! `Fixture::plain` applies a transaction, and each that changes something takes the next zxid,
+//! from 1 on. `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`.
+//! `tree.change` edits a znode directly, to reach counters that would take billions of writes.
 
 use super::*;
 use crate::op::{Acl, Body, Check, Guard, OpError, Step};
@@ -26,6 +30,7 @@ fn null_data_reads_as_empty_and_stays_null_until_it_is_replaced() {
     fixture.plain(null(create("/b", "", CreateMode::Persistent)));
     fixture.plain(delete("/b", None));
     for ns in [restored(&fixture.ns, 100), fixture.ns] {
+        // Returns the length of the znode's data, and whether it is null, as of that zxid.
         let seen = |zxid, at| {
             let (data, stat) = ns.past().at(Zxid::new(zxid)).unwrap().read(&path(at)).unwrap();
             assert_eq!(stat.data_length, data.len() as u64);
@@ -39,8 +44,8 @@ fn null_data_reads_as_empty_and_stays_null_until_it_is_replaced() {
     }
 }
 
-/// Members that differ only in this must have different digests (docs/design/divergence.md, "The
-/// digest").
+/// Members that differ only in whether data is null or empty must have different digests, which are
+/// the hashes by which they compare their states (docs/design/divergence.md, "The digest").
 #[test]
 fn null_and_empty_data_are_two_states() {
     let digests = [true, false].map(|is_null| {
@@ -48,6 +53,7 @@ fn null_and_empty_data_are_two_states() {
         let op = create("/a", "", CreateMode::Persistent);
         fixture.plain(if is_null { null(op) } else { Txn::new(op) });
         let now = fixture.ns.digest();
+        // After this write, the difference remains only in the history.
         fixture.plain(set("/a", "x", None));
         [now, fixture.ns.digest()]
     });
@@ -87,6 +93,7 @@ fn a_number_wraps_for_zookeeper_alone() {
 #[test]
 fn a_number_that_is_taken_is_refused_to_zookeeper_alone() {
     let mut fixture = Fixture::new();
+    // This create takes the name of the next number, because it also advances the counter to 1.
     fixture.plain(create("/n0000000001", "", CreateMode::Persistent));
     let op = || create("/n", "", CreateMode::PersistentSequential);
     let taken = OpError::NodeExists { path: path("/n0000000001") };
@@ -103,7 +110,8 @@ fn versions_beyond_32_bits_are_compared_as_zookeeper_sees_them() {
     const WIDE: u64 = (1 << 32) + 5;
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "", CreateMode::Persistent));
-    // A znode has a place for its ACL version only once its ACL was set.
+    // A znode has its `special` attributes, which include the ACL version `aversion`, only once its
+    // ACL was set.
     fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::creator(), version: None });
     fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::open(), version: None });
     fixture.ns.state.tree.change("/a", |znode| {
@@ -119,6 +127,8 @@ fn versions_beyond_32_bits_are_compared_as_zookeeper_sees_them() {
     let ops = |low: u64| {
         [check(low), set("/a", "", Some(low)), set_acl(low), delete("/a", Some(low + 1))]
     };
+    // A native client compares all 64 bits, so 5 fails for it. For a ZooKeeper client, 6 fails and
+    // 5 succeeds.
     for op in ops(5) {
         assert!(fixture.plain(Txn::new(op)).result.is_err(), "the crate's handles see all of it");
     }

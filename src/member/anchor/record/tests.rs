@@ -2,6 +2,10 @@
 //!
 //! Most tests add or change one line of `TEXT` and parse the result. If writing that record gives
 //! `TEXT` again, the parser has ignored the line.
+//!
+//! `Record::new` takes the state, the lineages and the zxid. `wait` is the time without a renewal
+//! after which a new cluster may replace the record. `applicants` has the random nonces of the
+//! processes that ask to join. A record must be smaller than `BYTES_MAX`, which is 16 KiB.
 
 use super::*;
 
@@ -29,6 +33,7 @@ fn the_format_is_stable_and_leaves_room_for_further_lines() {
     assert_eq!(Record::parse(&format!("{TEXT}\nlater 1\n"), "orders"), Ok(record));
 }
 
+/// The line `active` has the wall-clock time, in milliseconds, at which jobs could last run.
 #[test]
 fn the_time_of_the_last_activity_is_optional() {
     let with = |word| TEXT.replace("nonce 5", &format!("nonce 5\nactive {word}"));
@@ -38,6 +43,7 @@ fn the_time_of_the_last_activity_is_optional() {
     assert_eq!(Record::parse(&with("soon"), "orders").unwrap().to_text("orders"), TEXT);
 }
 
+/// The line `commit` has the term and the index of the latest known commit of the cluster.
 #[test]
 fn the_last_commit_is_optional() {
     let with = |words| TEXT.replace("nonce 5", &format!("nonce 5\ncommit {words}"));
@@ -56,13 +62,15 @@ fn an_offer_is_open_or_has_a_winner_and_a_damaged_one_counts_as_deleted() {
         assert_eq!(record.offer, Some(Offer { id: OfferId::new(3).unwrap(), winner }));
         assert_eq!(record.to_text("orders"), with(words));
     }
+    // These lack a word, have the invalid id 0, or have a wrong or surplus word.
     for words in ["", "3", "3 ", "0 open", "3 opened", "3 12 open", "x open"] {
         assert_eq!(Record::parse(&with(words), "orders").unwrap().offer, None, "{words:?}");
     }
 }
 
-/// Both lines begin with a time in seconds: the voters' wait of at least 20, and the invitation's
-/// pause of at most 60. Member ids and the nonces of invited processes follow.
+/// The line `voters` has a shorter wait of at least 20 s, and the ids of the voters that may begin
+/// a recovery after it. The line `invited` has a pause of the renewals of at most 60 s, and the
+/// nonces of the processes that may apply during that pause.
 #[test]
 fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing() {
     let with = |line: &str| TEXT.replace("nonce 5", &format!("nonce 5\n{line}"));
@@ -88,6 +96,8 @@ fn the_voters_and_the_invitation_are_optional_and_damaged_ones_count_as_missing(
 fn foreign_and_damaged_records_are_refused() {
     let one = "01010101010101010101010101010101";
     // Each case replaces `old` with `new` in `TEXT`. 65 applicants are one more than `MEMBERS_MAX`.
+    // A zxid may be at most 2^61, a wait must fit into 32 bits, and a lineage of zeros stands for
+    // none. An address must be a host and a port in printable ASCII.
     for (old, new, error) in [
         ("anchor 1", "anchor 2", RecordError::Format("quorate-anchor 2".into())),
         ("orders", "bills", RecordError::OtherCluster("bills".into())),
@@ -120,7 +130,8 @@ fn any_record_is_written_so_that_it_can_be_read() {
     assert_eq!(parsed.applicants, Vec::from_iter(35..99));
     assert!(parsed.members.len() > 40);
 
-    // The last address that is tried ends just below, at and just above the limit of the size.
+    // The last address is lengthened so that the text would end just below, at and just above the
+    // limit of its size.
     record.members = parsed.members;
     let room = BYTES_MAX - record.to_text(&cluster).len();
     let last = record.members.pop().unwrap();
@@ -136,7 +147,9 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
     use Relation::*;
     let rescuing = State::Rescuing { allows_empty: false };
     // The member is in cluster 2, which has succeeded cluster 1. Each case has the lineages in the
-    // record, and the expected relation for each of the four `states` below.
+    // record, and the expected relation for each of the four `states` below. Cluster 3 succeeds
+    // cluster 2 only if the record lists 2 after it. A record is `Outdated` if it is blank, or
+    // describes a predecessor of the member's cluster.
     for (listed, expected) in [
         (&[2, 1][..], [Current, Current, Rescuing, Replaced]),
         (&[3, 2, 1], [Replaced; 4]),
@@ -152,7 +165,9 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
 
 #[test]
 fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missing() {
-    // A position is the Base64 form of an 8-byte key and its data. `?` marks it as in doubt.
+    // The line `idle` says that the last voter has stopped serving, and has a wait in seconds and
+    // that voter's id. A *position* says how far a schedule has run, and is the Base64 form of an
+    // 8-byte key and its data. `?` marks it as inexact: the schedule may have run further.
     let text =
         TEXT.replace("nonce 5", "nonce 5\nidle 3 7") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
     let record = Record::parse(&text, "orders").unwrap();
@@ -166,11 +181,15 @@ fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missin
     }
 }
 
-/// A *place* is the room for the position of one schedule. Its usual size is tried first.
+/// A *position* says how far a schedule has run, and the record has `PLACES` places for them. The
+/// history here is the longest list of predecessors, and a zxid with many digits.
 #[test]
 fn all_places_fit_beside_a_long_history_and_longer_positions_are_left_out() {
     let mut record = Record::new(State::Running, lineages(&[1; 99]), u64::MAX >> 4);
     record.members = vec!["100.100.100.100:7001".to_owned(); 30];
+    // Each case has the size of a position's data, and the number of positions that fit. 65 bytes
+    // are a usual size. 1,000 bytes take 1,346 characters, and nine of those fill the rest of
+    // 16 KiB.
     for (bytes, fit) in [(65, StoredPosition::PLACES), (1_000, 9)] {
         let position = StoredPosition { key: 1, is_exact: false, data: vec![1; bytes].into() };
         record.positions = vec![position; 200];

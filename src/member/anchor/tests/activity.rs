@@ -1,9 +1,10 @@
 //! The time in the record at which jobs could last run (docs/design/schedules.md, "A lost tree").
 //!
-//! All numbers are wall-clock times in seconds, which the tests set independently of the time of
-//! the turns. The time stands still during the *startup* of an instance, in which its schedules may
-//! not have reported the last downtime yet. That ends 15 s after the first schedule has started, or
-//! after five minutes without one.
+//! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds. Other
+//! times are seconds of the wall clock, which the tests set independently. The recorded time stands
+//! still during the *startup* of an instance, in which its schedules may not have reported yet that
+//! no job could run before the cluster's founding. The startup ends 15 s after the first schedule
+//! has started, or after five minutes without one.
 
 use super::*;
 use crate::client::state::services::ScheduleCounts;
@@ -11,10 +12,12 @@ use crate::client::state::services::ScheduleCounts;
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Instance {
-    /// Returns a ready voter whose record has this time.
+    /// Returns a ready follower with one running schedule, whose record has the time `recorded`.
     fn active_at(recorded: u32) -> Self {
         let mut voter = Self::voter_with_leader(Some(2));
         voter.record().active_at = Some(recorded * SECOND);
+        // The voter must read the record before it is ready. Without a recorded time, there would
+        // be no previous cluster, and so no startup.
         voter.run(1);
         let status = &mut voter.member().status;
         status.waiting = None;
@@ -25,7 +28,7 @@ impl Instance {
         voter
     }
 
-    /// Reports the number of running schedules, and the time at which one has last stopped.
+    /// Reports `calls` running schedules, and the time at which a schedule has last stopped.
     fn set_schedules(&mut self, calls: usize, stopped_at: Option<u32>) {
         let stopped_at = stopped_at.map(|time| time * SECOND);
         let counts = ScheduleCounts { calls, stopped_at, ..ScheduleCounts::default() };
@@ -43,9 +46,10 @@ impl Instance {
 
 #[test]
 fn the_time_advances_from_the_end_of_the_startup_to_the_start_of_a_shutdown() {
-    // The second time comes from a clock that was ahead, and must be corrected downwards.
+    // The time 9,000 comes from a clock that was ahead, and must be corrected downwards.
     for recorded in [50, 9_000] {
         let mut voter = Instance::active_at(recorded);
+        // The first 11 s are within the startup, and the next 11 s go beyond it.
         assert_eq!(voter.time_after(100, None), u64::from(recorded));
         assert_eq!(voter.time_after(110, None), 110);
         assert_eq!(voter.time_after(120, Some(113)), 113);
@@ -58,8 +62,10 @@ fn the_time_advances_from_the_end_of_the_startup_to_the_start_of_a_shutdown() {
 #[test]
 fn a_member_without_a_leader_restores_the_time_of_a_deleted_record() {
     let mut voter = Instance::active_at(50);
+    // These two steps pass the startup, so that the record gets the time 110.
     voter.time_after(100, None);
     voter.time_after(110, None);
+    // Without a leader, the member can run no jobs, so its time stays at 110.
     voter.member().status.leader = None;
     voter.record = None;
     assert_eq!(voter.time_after(120, None), 110);

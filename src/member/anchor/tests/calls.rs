@@ -1,8 +1,14 @@
 //! Calls to the anchor that are slow, fail or lose a race.
 //!
 //! Most tests drive a `Register`, which schedules the reads and writes, at explicit times in
-//! seconds. A call times out after 5 s. A write *loses a race* if the record has changed since it
-//! was read, and then gets `Replaced(false)`. `replace` renews the record, and `amend` does not.
+//! seconds. `Register::new` takes the cluster's name and a seed for random values.
+//! `next_call(interval, now)` returns the planned write, or else a read if the last one is
+//! `interval` old. A call times out after 5 s.
+//!
+//! Each read allows one write, which `replace` and `amend` plan. `replace` renews the record, and
+//! `amend` does not. A write *loses a race* if the record has changed since it was read, and then
+//! gets `Replaced(false)`. The *reading* is the latest known content of the anchor, and its
+//! `unrenewed_for` is the time for which the anchor has worked without a renewal.
 
 use super::{
     super::{record::Invitation, register::Register},
@@ -16,6 +22,7 @@ fn at(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
+/// Returns the record of a running cluster. Its lineage `OLD` and its zxid 7 do not matter here.
 fn record() -> Record {
     Record::new(State::Running, vec![OLD], 7)
 }
@@ -52,7 +59,8 @@ fn a_call_that_hangs_is_replaced_after_five_seconds_and_its_reply_is_ignored() {
     let second = register.next_call(INTERVAL, at(5)).unwrap();
     register.receive(first.number, found(), at(6));
     assert_eq!(register.record(), None);
-    // The process may have been paused, so that it took no turn at the deadline.
+    // This reply comes after its deadline at 10 s. It is ignored even without a call of `expire`,
+    // as after a pause of the process.
     register.receive(second.number, found(), at(11));
     assert_eq!(register.record(), None);
 }
@@ -60,6 +68,7 @@ fn a_call_that_hangs_is_replaced_after_five_seconds_and_its_reply_is_ignored() {
 #[test]
 fn the_protocol_reports_an_anchor_that_does_not_answer() {
     let mut protocol = Protocol::new(&settings());
+    // The instance runs no node and hears no peer. Its calls are never answered.
     let mut turn = |now| {
         let standing = Standing::Outside { former: None };
         let address = String::new();
@@ -100,6 +109,7 @@ fn a_lost_race_or_a_request_makes_a_read_due_soon_but_not_at_once() {
 
 #[test]
 fn a_failed_write_is_reported_until_another_is_answered_or_none_is_needed() {
+    // `next` is the reply to the next write, or `None` if the next turn writes nothing.
     for next in [Some(Reply::Replaced(true)), Some(Reply::Replaced(false)), None] {
         let mut register = after_write(Reply::Failed("read\nonly".to_owned()));
         answer(&mut register, found(), at(1));
@@ -122,9 +132,11 @@ fn a_record_does_not_count_as_abandoned_while_the_anchor_may_have_been_down() {
     answer(&mut register, found(), at(0));
     answer(&mut register, found(), at(4));
     assert_eq!(unrenewed_for(&register), at(4));
+    // The anchor may have been down during a gap of more than 5 s between two answers.
     answer(&mut register, found(), at(10));
     assert_eq!(unrenewed_for(&register), at(0), "the reads have paused");
 
+    // A failed write restarts the count at the read before it.
     answer(&mut register, found(), at(14));
     register.amend(record());
     answer(&mut register, Reply::Failed("read only".to_owned()), at(14));
@@ -141,12 +153,16 @@ fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
     assert!(!register.replace(record()));
 }
 
+/// A record with an *invitation* belongs to a cluster that pauses its renewals for the write of a
+/// new instance. Without one, the retries must spread over a read and a write of the cluster, or
+/// they could lose against every renewal.
 #[test]
 fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
     let invitation = Invitation { pause: at(9), nonces: Vec::new() };
     let invited = Record { invitation: Some(invitation), ..record() };
     let [amend, replace] = [Register::amend, Register::replace];
-    // The usual delay is 100 to 800 ms. The read below takes 3 s, so two calls are 6 s.
+    // The delay before the next read is usually 100 to 800 ms. The read below takes 3 s, so two
+    // calls are 6 s.
     for (write, record, longest_ms) in
         [(amend, record(), 6_000), (amend, invited, 800), (replace, record(), 800)]
     {
@@ -169,10 +185,12 @@ fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
 fn the_time_of_a_call_is_the_longest_of_the_last_sixteen_that_were_answered() {
     let mut register = Register::new("a".to_owned(), NONCE);
     // The first call takes 2 s. The second takes 4 s, but fails and so does not count.
+    // `call_time()` serves as the start of each: 0 s, and then 2 s.
     for (reply, end) in [(found(), 2), (Reply::Failed("it is down".to_owned()), 6)] {
         let read = register.next_call(Duration::ZERO, register.call_time()).unwrap();
         register.receive(read.number, reply, at(end));
     }
+    // Sixteen calls that take no time displace the first one.
     for _ in 0..16 {
         assert_eq!(register.call_time(), at(2));
         answer(&mut register, found(), at(6));
@@ -185,6 +203,8 @@ fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
     let mut register = Register::new("a".to_owned(), NONCE);
     answer(&mut register, found(), at(0));
     register.amend(record());
+    // Each call takes 3 s. The two reads end 6 s apart, but the reply to the write between them
+    // shows that the anchor was up.
     for (reply, start) in [(Reply::Replaced(false), 0), (found(), 3)] {
         let call = register.next_call(Duration::ZERO, at(start)).unwrap();
         register.receive(call.number, reply, at(start + 3));
@@ -201,5 +221,6 @@ fn an_anchor_counts_as_working_only_after_a_recent_read_and_long_after_a_failed_
         assert_eq!(register.next_call(INTERVAL, at(time)), None);
         assert_eq!(register.is_working(at(time)), works);
     }
+    // A read counts as recent for 5 s.
     assert!(!register.is_working(at(35)));
 }

@@ -1,9 +1,15 @@
 //! Invitations, with which a cluster pauses its renewals for the write of a new instance
 //! (docs/design/anchor.md, "Invitations").
 //!
-//! An invitation has a pause and the nonces of the processes that may write. Without one, any
-//! process may apply. Nonce 9 is some other process. A leader *under a setting* has automatic
-//! recovery, and serves only on the *permit* that each renewal gives it.
+//! A *newcomer* has no data, and *applies* by writing its random nonce to the record. An invitation
+//! has a pause and the nonces of the processes that may apply. Without one, any process may apply.
+//! `NONCE` is the nonce of the tested instance, and 9 that of some other process.
+//!
+//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
+//! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and
+//! its record has that state and a wait in seconds. `voter_with_leader(Some(1))` is the leader.
+//! `under_setting(1)` is a leader with automatic recovery, which serves only on the permit that
+//! each renewal gives it, and asks its node for a *request* (`Step::RequestPermit`) before each.
 
 use super::{
     super::record::{Invitation, Offer},
@@ -64,6 +70,7 @@ fn a_leader_invites_at_once_and_pauses_until_the_process_has_applied_or_its_time
     // claims.
     for (call_seconds, pause, applies) in [(3, 11, false), (3, 11, true), (3_600, 17, false)] {
         let mut leader = Instance::voter_with_leader(Some(1));
+        // The leader makes its first renewal.
         leader.run(2);
         leader.hear_request(call_seconds);
         leader.run(1);
@@ -71,11 +78,14 @@ fn a_leader_invites_at_once_and_pauses_until_the_process_has_applied_or_its_time
 
         let writes = leader.writes;
         if applies {
+            // The process applies, which uses up its invitation.
             leader.record().applicants = vec![0];
             leader.record().invitation = invitation(pause, &[]);
             leader.run(5);
             assert_eq!(leader.record().invitation, None);
         } else {
+            // The leader writes nothing until the pause is almost over, and renews at its first
+            // read after the pause. It reads every 5 s.
             leader.run(pause as u32 - 2);
             assert_eq!(leader.writes, writes);
             leader.run(7);
@@ -95,7 +105,8 @@ fn a_mark_is_cancelled_despite_an_invitation() {
 
 #[test]
 fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
-    // The last 3 s of a permit are reserved for a handover.
+    // The last 3 s of a permit are reserved for a handover to another voter, so the leader pauses
+    // only if more is left.
     for (permit_seconds, renews) in [(0, true), (3, true), (4, false)] {
         let mut leader = Instance::under_setting(1);
         leader.record().invitation = invitation(60, &[9]);
@@ -106,7 +117,9 @@ fn a_leader_under_a_setting_pauses_only_while_its_permit_lasts() {
 
 #[test]
 fn a_leader_under_a_setting_reserves_the_pause_if_the_rules_allow_that() {
-    // Seven calls of 3 s, 1 s for turns and 3 s for a handover are 25 s. The pause adds 11 s.
+    // Seven calls of 3 s, 1 s for turns and 3 s for a handover are 25 s. The pause adds 11 s. Three
+    // of the calls are for the leader's renewals, and four for that of the next leader. A permit
+    // can include the pause only under the rules of 0.8.
     for (release, permit_seconds) in [(Release::V0_7, 25), (Release::V0_8, 36)] {
         let mut leader = Instance::under_setting(1);
         leader.member().status.release = release;
@@ -121,6 +134,8 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
     let mut leader = Instance::under_setting(1);
     leader.member().status.release = Release::V0_8;
     leader.run(1);
+    // The node's request is for a permit of 10 s. With the process that asks next, 36 s are needed,
+    // as in the previous test, so the leader must ask again instead of writing.
     let request = leader.permit_request();
     leader.protocol.set_permit_request(request);
     leader.hear_request(3);
@@ -130,7 +145,8 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
 
 #[test]
 fn a_newcomer_with_a_slow_call_waits_for_its_name_if_the_cluster_is_known_to_invite() {
-    // A call of more than 500 ms is slow. Only a release that invites writes offers.
+    // A call of more than 500 ms is slow. Invitations and the *offer* for tie-breaks both came with
+    // release 0.8, so an offer in the record shows that the cluster invites.
     for (has_offer, milliseconds, applies) in
         [(true, 500, true), (true, 501, false), (false, 501, true)]
     {

@@ -3,6 +3,16 @@
 //! A member is *isolated* once it has been without a quorum for longer than an election takes. A
 //! record is *unrelated* if it lists neither the member's cluster nor one of its predecessors. Its
 //! `generations` count the lineages whose data a rescue may use.
+//!
+//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
+//! the last `Step` that the protocol has asked for. `voter_with_leader(leader)` is member 1 of the
+//! cluster `OLD`, at the address `own:1`, so it leads if `leader` is `Some(1)`. `OTHER` is the
+//! lineage of another cluster. `hear_leader(lineage)` lets a peer report a leader of that cluster,
+//! and `request_rescue(false)` starts a rescue that allows no empty tree.
+//!
+//! The record's `renewal` changes with each renewal, and its `nonce` with each write.
+//! An *applicant* is a process that has written its own nonce to the record in order to join.
+//! `NONCE` is that of the tested instance. To *retire* is to stop the node and keep its data.
 
 use super::*;
 use crate::{member::introduction::Stage, namespace::RESTORE_JUMP};
@@ -34,6 +44,7 @@ fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
     learner.run(10);
     assert_eq!(learner.writes, 1);
 
+    // An operator marks the record, and the learner cancels that mark.
     learner.record().state = State::Rescuing { allows_empty: false };
     learner.record().renewal = 0;
     learner.run(5);
@@ -42,6 +53,7 @@ fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
 
 #[test]
 fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
+    // Each case has the stage and the cluster that the peer reports, and the remaining applicants.
     for (stage, lineage, remaining) in [
         (Stage::Joining, OLD, &[8, 9][..]),
         (Stage::Member, OTHER, &[8, 9]),
@@ -66,6 +78,8 @@ fn a_member_reads_every_second_only_while_it_has_a_reason() {
         voter.run(5);
         voter.reads
     };
+    // The reasons are a missing leader, a failing anchor on the leader, and a rescue. An unrelated
+    // record is none.
     assert_eq!(reads(None, |_| {}), 5);
     assert_eq!(reads(Some(1), |_| {}), 1);
     assert_eq!(reads(Some(1), |leader| leader.fails_reads = true), 5);
@@ -152,6 +166,7 @@ fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() 
             voter.assert_waits_for("split brain");
             assert_eq!(voter.record().applicants, [NONCE]);
             assert!(voter.record().members.is_empty(), "it has no data of that cluster");
+            // A member of `OTHER` finds the nonce in its own anchor, so the record is no copy.
             voter.protocol.set_proven_cluster(OTHER);
         }
         assert_eq!(voter.run(1), Some(Step::Retire));
@@ -163,6 +178,8 @@ fn the_leader_of_its_own_cluster_does_not_count_for_the_one_in_the_record() {
     let mut voter = Instance::voter_with_leader(Some(2));
     voter.record().lineages = vec![OTHER];
     let outcome = voter.request_rescue(false);
+    // The rescue must see 15 s without a renewal. It then finds no data of `OTHER`, and is not
+    // refused for the leader of `OLD`.
     voter.run(20);
     assert_eq!(outcome.try_recv(), Ok(Err(RescueError::NoSurvivor)));
 }
@@ -172,6 +189,8 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
     for (recorded, own) in [(50, 90), (90, 50)] {
         let mut voter = Instance::voter_with_leader(None);
         voter.member().status.zxid = Zxid::new(own);
+        // The mark has no wait here, so the voter founds the next cluster at once. A founding adds
+        // `RESTORE_JUMP` to the zxid.
         voter.record().state = State::Rescuing { allows_empty: false };
         voter.record().zxid = recorded;
         voter.run(1);
@@ -184,9 +203,11 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
 fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
     let short = Patience::exactly(Duration::from_secs(8));
     let long = Patience::exactly(Duration::from_secs(100));
-    // The default patience is 40 s, or 300 s if there is a successor. The voter waits for half of
-    // the ordinary patience but at most 20 s if there is none, for three quarters of it if one is
-    // waiting to join, and for three quarters of the longest patience if one has joined.
+    // The *patience* is the time that a stop may take. By default, the ordinary one is 40 s, and
+    // the longest, which applies if there is a successor, 300 s. `exactly` sets both. The voter
+    // waits for half of the ordinary patience but at most 20 s if there is no successor, for three
+    // quarters of it if one is waiting to join, and for three quarters of the longest if one has
+    // joined.
     for (patience, successor, wait) in [
         (Patience::DEFAULT, Successor::Missing, 20),
         (Patience::DEFAULT, Successor::Waiting, 30),
@@ -212,11 +233,14 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
 
 #[test]
 fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
+    // `Restarting` is a member of `OLD` whose node has not started yet. A read may be stale, so
+    // only a successful compare-and-set, or a leader, shows that its cluster has not been replaced.
     let restarted =
         || Instance { position: Position::Restarting, ..Instance::new(State::Running, 0) };
     assert_eq!(restarted().run(1), Some(Step::Resume));
 
     let mut replaced = restarted();
+    // The anchor names `OTHER` as the successor of `OLD`, but reads still return the old record.
     replaced.stale_record = replaced.record.clone();
     replaced.record().lineages.insert(0, OTHER);
     assert_eq!(replaced.run(5), None, "the read is stale");
@@ -231,6 +255,8 @@ fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
 
 #[test]
 fn a_voter_leaves_the_renewal_to_another_unless_it_leads_and_has_news() {
+    // The news is an address that the record lacks. `writes` is whether a second write follows the
+    // voter's first renewal.
     for (leader, has_news, writes) in [(1, false, false), (2, true, false), (1, true, true)] {
         let mut voter = Instance::voter_with_leader(Some(leader));
         voter.run(5);

@@ -59,9 +59,10 @@ struct Instance {
     record: Option<Record>,
     /// The result of every read in place of `record`, as from a replica that lags.
     stale_record: Option<Record>,
-    /// The latest introduction of the only peer, or `None` if no peer answers.
+    /// The only peer's description of itself in its latest probe, or `None` if no peer answers.
     peer: Option<Introduction>,
-    /// The lineages of peers that check their stores.
+    /// The lineages of the peers that have restarted with data, and have not started their nodes
+    /// yet.
     restarting: Vec<Lineage>,
     /// Whether a peer answers that has not read its data directory yet.
     has_starting_peer: bool,
@@ -80,7 +81,9 @@ struct Instance {
     warning: Option<String>,
 }
 
-/// The owned form of a [`Standing`].
+/// The state of the instance's node, as the owned form of a [`Standing`]. An instance is `Outside`
+/// if it runs no node, and `former` is then the last cluster that it has belonged to. It is
+/// `Restarting` while it has a member's store whose node has not started.
 enum Position {
     Outside { former: Option<Lineage> },
     Restarting,
@@ -98,8 +101,8 @@ struct Member {
 }
 
 impl Instance {
-    /// Returns an instance without a node, whose anchor describes the cluster `OLD` in this `state`
-    /// and with a `wait` in seconds.
+    /// Returns an instance without a node, whose anchor describes the cluster `OLD` in this
+    /// `state`. `wait` is the record's wait in seconds.
     fn new(state: State, wait: u64) -> Self {
         let wait = Some(Duration::from_secs(wait));
         Self {
@@ -128,6 +131,7 @@ impl Instance {
         let id = NodeId::new(1).unwrap();
         let config = Config::joining(ClusterId::named("a"), id).build().unwrap();
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
+        // An empty node only supplies a `Status`, whose relevant fields are then set.
         let mut status = Node::open(config, restored).unwrap().status();
         status.lineage = OLD;
         status.zxid = Zxid::new(7);
@@ -152,7 +156,8 @@ impl Instance {
         self.record.as_mut().expect("the anchor has a record")
     }
 
-    /// Gives the instance the data of the cluster `OLD`, which has ended in this `state`.
+    /// Gives the instance kept data of the cluster `OLD`. `state` is `Closed` if the instance was
+    /// its last member, and otherwise `Running`.
     fn keep_data(&mut self, state: State) {
         let kept = KeptData { record: Record::new(state, vec![OLD], 7), log_end: LOG_END };
         self.protocol.set_anchor_files(Some(kept), None);
@@ -164,14 +169,14 @@ impl Instance {
         self.peer = Some(Introduction { lineage: Some(OLD), anchored, ..Introduction::default() });
     }
 
-    /// Lets a peer report that the cluster `lineage` has a leader.
+    /// Lets a peer report that member 2 leads the cluster `lineage`.
     fn hear_leader(&mut self, lineage: Lineage) {
         let anchored = Some(Anchored { leader: NodeId::new(2), ..Anchored::default() });
         let lineage = Some(lineage);
         self.peer = Some(Introduction { lineage, anchored, ..Introduction::default() });
     }
 
-    /// Takes turns for this time, and returns the last step.
+    /// Takes turns for this time, and returns the last step that the protocol has asked for.
     fn run(&mut self, seconds: u32) -> Option<Step> {
         let mut last = None;
         for _ in 0..seconds * 10 {
@@ -265,7 +270,8 @@ fn settings() -> Settings {
 
 #[test]
 fn a_survivor_lists_itself_and_waits_only_for_better_data() {
-    // The peer's log is shorter than the survivor's, as long, or longer.
+    // The peer's log is shorter than the survivor's, as long, or longer. 35 s cover the record's
+    // wait of 30 s and the margin.
     for (index, founds) in [(8, true), (9, true), (10, false)] {
         let mut survivor = Instance::new(State::Rescuing { allows_empty: false }, 30);
         survivor.keep_data(State::Running);
@@ -282,11 +288,13 @@ fn the_wait_for_leases_counts_from_the_last_sign_of_a_leader() {
     instance.hear(Anchored { leader: NodeId::new(1), ..Anchored::default() });
     assert!(!instance.founds_within(60));
     instance.peer = None;
+    // The margin is 2 % and 1 s, so the wait of 30 s takes 31.6 s.
     assert!(!instance.founds_within(31));
     assert!(instance.founds_within(3));
 }
 
-/// The wait of a blank record is 15 s, in which a running cluster could write it again.
+/// An instance writes a blank record in place of a deleted one. Its wait is 15 s, or 16.3 s with
+/// the margin, in which a running cluster could write its own record again.
 #[test]
 fn a_blank_record_keeps_the_zxid_and_its_wait_restarts_after_an_outage() {
     let mut instance = Instance::new(State::Running, 0);
@@ -318,6 +326,7 @@ fn an_instance_does_not_stop_while_its_founding_may_take_effect() {
 #[test]
 fn only_an_equal_request_shares_the_outcome_of_a_rescue() {
     let mut instance = Instance::new(State::Running, 0);
+    // The second request equals the first, and the third differs by allowing an empty tree.
     let outcomes = [false, false, true].map(|allows_empty| {
         let (requester, outcome) = crossbeam_channel::bounded(1);
         instance.protocol.request_rescue(allows_empty, requester, Duration::ZERO);

@@ -7,6 +7,12 @@
 //!
 //! A test plays the node's part in a renewal: it answers `Step::RequestPermit` by passing
 //! `permit_request()` to the protocol, whose permit lasts 10 s.
+//!
+//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
+//! `n` seconds, and both return the last `Step` that the protocol has asked for.
+//! `under_setting(leader)` is voter 1 of the cluster `OLD`, with a `recover_after` of 20 s
+//! (`RecoveryWait::MIN`). It leads if `leader` is 1, and has no leader if that is 0. `permits`
+//! counts the permits that it has granted to its node.
 
 use super::*;
 use crate::{
@@ -36,7 +42,9 @@ impl Instance {
     }
 
     /// Returns the second in which the instance marks the record. Its node makes promises until the
-    /// second `promises_until`, and reports its status until `reports_until`.
+    /// second `promises_until`, and reports its status until `reports_until`. The voter counts as
+    /// silent only the time until the last status (`as_of`), because the node may have made a
+    /// promise since.
     fn second_of_mark(&mut self, promises_until: u64, reports_until: u64) -> u64 {
         while !self.record().is_automatic_mark() {
             let now = self.now;
@@ -66,6 +74,8 @@ fn only_a_listed_voter_marks_early_and_only_after_its_node_has_reported_no_promi
     }
 }
 
+/// The time of day is the end of the wait, plus a margin of 2 % and 1 s. Only an instance that has
+/// the long wait recommends a rescue, which would be faster.
 #[test]
 fn a_waiting_instance_names_its_own_wait_and_one_time_of_day() {
     for (ids, wait, time, names_rescue) in
@@ -87,7 +97,9 @@ fn a_waiting_instance_names_its_own_wait_and_one_time_of_day() {
 
 #[test]
 fn a_leader_of_an_earlier_term_does_not_renew_and_one_with_an_old_zxid_lists_nobody() {
-    // The leader is in term 2, at zxid 7.
+    // The leader is in term 2, at zxid 7. A higher term in the record shows that it has been
+    // deposed. A higher zxid shows that it may have been, so it must not list voters, which would
+    // shorten their wait.
     for (recorded_term, recorded_zxid, permits, is_listed) in
         [(2, 7, 1, true), (3, 7, 0, false), (2, 8, 1, false)]
     {
@@ -110,6 +122,7 @@ fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_rep
     for (extended_until, since) in [(None, 7), (Some(seconds(30)), 27)] {
         let mut leader = Instance::under_setting(1);
         let request = leader.permit_request();
+        // The node's request reaches the protocol 4 s late.
         leader.run(4);
         leader.protocol.set_permit_request(request);
         leader.run(1);
@@ -128,8 +141,11 @@ fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_rep
 fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_confirmed_it() {
     let mut leader = Instance::under_setting(1);
     leader.member().status.term = 2;
+    // The record has no commit, as if a later leader on release 0.7 had written it. Its wait may
+    // then be shortened only once a quorum has confirmed this leader after the read.
     leader.record().wait = Some(seconds(90));
     for (is_confirmed, wait) in [(false, 90), (false, 90), (true, 20)] {
+        // This runs until the protocol asks for the node's request.
         while leader.turn().is_none() {}
         let mut request = leader.permit_request();
         request.listed = Some(ListedVoters { wait: RecoveryWait::MIN, ids: Vec::new() });
@@ -146,7 +162,8 @@ fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_conf
 
 #[test]
 fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
-    // Leader 0 is none. A wait of 5 s identifies an automatic mark, and 30 s an operator's.
+    // The follower cancels a mark by writing a running record with an endless wait (`None`). A wait
+    // of 5 s identifies an automatic mark, and 30 s an operator's.
     for (leader, wait, cancels) in [(2, 30, true), (0, 30, false), (2, 5, false)] {
         let mut follower = Instance::under_setting(leader);
         follower.record().state = State::Rescuing { allows_empty: true };
@@ -159,10 +176,11 @@ fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
 
 #[test]
 fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_listed() {
-    // The only voter is 1. The handover is due 3 s before the end of the permit: at 10 s for the
-    // renewal, or at 30 s with the extension.
+    // The only voter is 1, and the record lists the voter `listed`. The permit of the renewal ends
+    // at 10 s, and its extension at 30 s. The handover is due 3 s before the end that counts.
     for (listed, fails_reads, since) in [(1, true, 27), (2, true, 7), (2, false, 27)] {
         let mut leader = Instance::under_setting(1);
+        // After a record without a commit, the leader would list no voters.
         leader.record().commit = Commit { term: 0, index: 1 };
         let mut request = leader.permit_request();
         let ids = vec![NodeId::new(listed).unwrap()];
@@ -174,6 +192,7 @@ fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_
         (leader.fails_reads, leader.fails_writes) = (fails_reads, true);
         leader.report_permit().until = Some(seconds(30));
         leader.run(1);
+        // The next renewal fails.
         leader.protocol.set_permit_request(request);
         leader.turn();
         assert_eq!(leader.protocol.handover_due_since(seconds(60)), Some(seconds(since)));
@@ -182,9 +201,11 @@ fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_
 
 #[test]
 fn a_permit_covers_the_calls_that_have_been_slow_twice_and_a_successor_if_there_is_one() {
-    // A permit needs three calls and 1 s, and for a successor another four calls and 3 s. A single
-    // slow call counts as 0 s.
+    // A permit needs three calls and 1 s, and another four calls and 3 s if there is a peer that
+    // could take over. The calls take 3 s here, but a single slow one is ignored, and they then
+    // count as 0 s.
     for (slow_calls, has_peer, permit) in [(1, true, 4), (2, true, 25), (2, false, 10)] {
+        // The instance makes its slow calls as a follower, and only then becomes the leader.
         let mut leader = Instance::under_setting(2);
         leader.call_time = seconds(3);
         while leader.reads < slow_calls {

@@ -1,8 +1,21 @@
 //! The decisions of an instance that is not a member: to join a cluster, or to found one.
 //!
-//! `set_proven_cluster` reports that a member has found the newcomer's nonce in its own anchor,
-//! which proves that both use the same one. The second argument of `set_anchor_files` is an intent
-//! that the instance has saved before a restart.
+//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
+//! `n` seconds, and both return the last `Step` that the protocol has asked for.
+//! `Instance::new(state, wait)` has the address `own:1` and no node. Its record names the cluster
+//! `OLD` in that state, with the seconds to wait before a new cluster may replace it. `OTHER` is
+//! another lineage, and succeeds `OLD` if the record lists it first. `hear_leader(lineage)` lets a
+//! peer report a leader of that cluster. If `stale_record` is set, reads return that in place of
+//! the record.
+//!
+//! A *newcomer* has no data, and *applies* by writing its nonce, `NONCE`, to the record.
+//! `set_proven_cluster` reports that a member has found that nonce in its own anchor, which proves
+//! that both use the same one.
+//!
+//! A member *retires* by stopping its node, and keeps its data. `keep_data(state)` gives the
+//! instance such data of `OLD`. The state is `Closed` if it was the last member. A founder saves
+//! its new lineage as its *intent* before it writes the record. `set_anchor_files(None, Some(OLD))`
+//! stands for a restart with the intent `OLD`.
 
 use super::*;
 
@@ -37,6 +50,7 @@ fn a_former_member_needs_no_proof_but_joins_no_cluster_that_has_ended() {
     let mut former = Instance::new(State::Running, 0);
     former.position = Position::Outside { former: Some(OLD) };
     former.hear_leader(OLD);
+    // In its first turn, the instance has not read the record yet.
     assert_eq!(former.turn(), None, "the anchor may name a successor");
 }
 
@@ -84,6 +98,7 @@ fn a_founder_starts_its_node_only_after_a_write_of_its_own() {
         let mut founder = Instance::new(State::Founding, 0);
         founder.protocol.set_anchor_files(None, Some(OLD));
         if is_stale {
+            // Another cluster has replaced the founding since, which only the failed write shows.
             founder.stale_record = founder.record.clone();
             founder.record().lineages.insert(0, OTHER);
         }
@@ -114,6 +129,8 @@ fn the_intent_is_saved_with_the_first_write_and_not_before() {
     assert_eq!(founder.writes, 1);
 }
 
+/// If the founder stopped while the record names its founding, later instances would need a rescue.
+/// `Patience` is the time that a stop may take.
 #[test]
 fn a_founder_that_leaves_stops_only_if_no_later_instance_would_wait_for_it() {
     for (state, stops) in [(State::Founding, false), (State::Running, true)] {
@@ -124,6 +141,8 @@ fn a_founder_that_leaves_stops_only_if_no_later_instance_would_wait_for_it() {
     }
 }
 
+/// `generations` counts the lineages in the record whose data a rescue may use. `None` means that
+/// the instance founds no cluster.
 #[test]
 fn only_a_founding_from_data_continues_the_generations() {
     for (has_data, allows_empty, generations) in
@@ -182,6 +201,7 @@ fn the_last_member_records_the_closing_before_it_discards_its_data() {
 
 #[test]
 fn kept_data_is_discarded_only_if_its_cluster_or_the_successor_has_closed() {
+    // Each case has the state of the kept cluster `OLD`, and that of its successor in the record.
     for (own, successor, step) in [
         (State::Running, State::Running, None),
         (State::Running, State::Closed, Some(Step::DiscardData)),

@@ -3,6 +3,11 @@
 //! The *cluster wait* is the replicated `recover_after`, here 20 s. The leader serves only on a
 //! *permit*, which a renewal gives it for half of that time. Without renewals, any instance marks
 //! the record after about 16 s. That *automatic mark* has a wait of 5 s.
+//!
+//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
+//! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and
+//! its record names the cluster `OLD` in that state, with a wait in seconds. `OTHER` is the lineage
+//! of an unrelated cluster. To *retire* is to stop the node and keep its data.
 
 use super::*;
 use crate::{
@@ -22,7 +27,9 @@ impl Instance {
         voter
     }
 
-    /// Returns the request that the node of this leader would issue now.
+    /// Returns the request that the node of this leader would issue now, in answer to
+    /// `Step::RequestPermit`. It says what the next renewal must write, and asks for a permit of
+    /// 10 s.
     pub(super) fn permit_request(&mut self) -> PermitRequest {
         let Status { term, commit, recovery, zxid, .. } = self.member().status;
         let until = self.now + RecoveryWait::MIN / 2;
@@ -50,6 +57,7 @@ fn only_a_write_that_has_succeeded_grants_a_permit() {
         let mut leader = Instance::under_setting(1);
         leader.fails_writes = fails;
         if loses {
+            // Reads return another text than the anchor holds, so the compare-and-set loses.
             leader.stale_record = Some(Record { nonce: 9, ..leader.record().clone() });
         }
         assert!(matches!(leader.run(1), Some(Step::RequestPermit(_))));
@@ -74,6 +82,7 @@ fn no_empty_tree_starts_while_a_peer_has_data_or_checks_its_store() {
     for is_restarting in [false, true] {
         let mut empty = Instance::new(State::Rescuing { allows_empty: true }, 5);
         if is_restarting {
+            // The peer has a store of `OLD`, and has not started its node yet.
             empty.restarting = vec![OLD];
         } else {
             empty.hear(Anchored { data: Some((OLD, LOG_END)), ..Anchored::default() });
@@ -81,13 +90,15 @@ fn no_empty_tree_starts_while_a_peer_has_data_or_checks_its_store() {
         assert!(!empty.founds_within(60));
         empty.restarting.clear();
         empty.peer = None;
+        // The peer's data counts for the mark's wait and a margin, 6.1 s, after it was last heard.
         assert!(empty.founds_within(9));
     }
 }
 
 #[test]
 fn a_member_retires_beside_an_unrelated_record_only_if_that_is_newer() {
-    // The member's own zxid is 7, and every founding raises it.
+    // The member's own zxid is 7. Every founding raises the zxid, so a record with a higher one
+    // belongs to a later cluster.
     for (zxid, step) in [(7, None), (8, Some(Step::Retire))] {
         let mut member = Instance::under_setting(2);
         member.record = Some(Record::new(State::Running, vec![OTHER], zxid));

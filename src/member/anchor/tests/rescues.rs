@@ -3,6 +3,13 @@
 //! A rescue ignores renewals in its first 5 s and reports of a leader in its first 10 s, because
 //! both can outlast a cluster. It marks a record that has not been renewed for 15 s, and the mark
 //! waits 30 s for the old leases. It times out after 40 s without a mark, or 120 s in all.
+//!
+//! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds.
+//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` in that state,
+//! with a wait in seconds. `OTHER` is another lineage, and succeeds `OLD` if the record lists it
+//! first. `Record::new` takes the state, the lineages and the zxid, which starts at 7 and grows by
+//! 2^40 with a founding. `keep_data` gives the instance the data of `OLD`, and `hear_leader` lets a
+//! peer report that member 2 leads. A record is *vacant* if it is marked, blank or closed.
 
 use crossbeam_channel::Receiver;
 
@@ -50,6 +57,7 @@ fn a_rescue_marks_an_abandoned_record_and_ends_when_the_next_cluster_runs() {
     assert_eq!(survivor.record().state, RESCUING);
     survivor.assert_waits_for("for the leases");
 
+    // The wait of 30 s takes 31.6 s with the margin for clock drift.
     assert!(!survivor.founds_within(29));
     assert!(survivor.founds_within(4));
     assert!(outcome.is_empty());
@@ -81,6 +89,7 @@ fn a_renewal_refuses_a_rescue_unless_it_comes_in_the_first_seconds() {
         let outcome = instance.request_rescue(true);
         instance.run(seconds);
         instance.record().renewal += 1;
+        // A renewal that is ignored still restarts the 15 s.
         instance.run(14);
         assert_eq!(instance.record().state, State::Running);
         instance.run(4);
@@ -91,6 +100,8 @@ fn a_renewal_refuses_a_rescue_unless_it_comes_in_the_first_seconds() {
 
 #[test]
 fn survivors_have_some_seconds_to_answer_and_a_mark_is_only_ever_widened() {
+    // Each case has the existing mark, whether a survivor answers after 4 s, whether the request
+    // allows an empty tree, and the resulting mark or error. To *widen* a mark is to allow that.
     for (mark, has_survivor, allows_empty, expected) in [
         (RESCUING, true, false, Ok(RESCUING)),
         (RESCUING, true, true, Ok(RESCUING_OR_EMPTY)),
@@ -114,6 +125,8 @@ fn survivors_have_some_seconds_to_answer_and_a_mark_is_only_ever_widened() {
     }
 }
 
+/// A closed record is one whose last member has stopped in an orderly way. Instances found an empty
+/// cluster in its place by themselves, unless the option `never_found` forbids that.
 #[test]
 fn a_closed_cluster_needs_a_rescue_only_under_never_found() {
     let mut instance = Instance::new(State::Closed, 30);
@@ -148,6 +161,7 @@ fn a_rescue_times_out_if_the_anchor_does_not_work() {
     assert_unfinished(&outcome, "it is down");
 
     let outcome = instance.request_rescue(true);
+    // The anchor returns after 30 s, too late for 15 s without a renewal before the timeout.
     instance.run(30);
     instance.fails_reads = false;
     instance.run(11);
@@ -162,6 +176,7 @@ fn a_rescue_that_has_begun_waits_two_minutes_for_the_new_cluster() {
         instance.hear_survivor();
         let outcome = instance.request_rescue(false);
         instance.run(1);
+        // Another instance has marked the record, or has begun a founding that never completes.
         instance.record = Some(record);
         instance.run(118);
         assert!(outcome.is_empty());
@@ -177,8 +192,8 @@ fn a_rescue_is_not_refused_because_its_survivor_has_just_founded() {
         instance.hear(Anchored { data: Some((OLD, LOG_END)), ..Anchored::default() });
         let outcome = instance.request_rescue(false);
         instance.run(10);
-        // A survivor that has founded stops offering its data, possibly before the record shows
-        // why.
+        // A survivor that has founded stops offering its data, possibly before the record shows the
+        // new cluster. Its data therefore counts for another 5 s.
         instance.peer = None;
         instance.run(1);
         if has_founded {

@@ -3,10 +3,21 @@
 //!
 //! The last voter waits for a *successor* to take its tree, within the *patience* of its stop.
 //! Meanwhile it *idles*: its node is suspended, and the record has a short idle wait after which
-//! another instance may found without a mark. A successor that gets a vote is its *partner*.
+//! another instance may found without a mark. A successor that gets a vote is its *partner*. The
+//! patience is the time that a stop may take: 40 s by default, or 300 s for a successor that has
+//! joined. If none comes, the voter *retires*, which stops its node, and *closes* the record. A
+//! partner can go on alone by claiming the record's *offer* for a tie-break. Idling needs the rules
+//! of release 0.8.
 //!
 //! A *position* says how far a schedule has run, and comes from a *survey* of the tree. It is
 //! *exact* only if the schedule cannot have run since, and otherwise *in doubt*.
+//!
+//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
+//! `n` seconds, and both return the last `Step` that the protocol has asked for.
+//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` at zxid 7, with
+//! that state and a wait in seconds. `voter_with_leader(leader)` is member 1 of `OLD`, and `OTHER`
+//! is another lineage. `set_suspended(ttl)` is the node's confirmation of `Step::Suspend`, with the
+//! longest TTL of its leases. `is_awaited` is whether a successor needs the process to stay.
 
 use super::*;
 use crate::{
@@ -20,7 +31,7 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// Returns the position of one schedule, which `key` identifies.
+/// Returns a list with the position of one schedule, which `key` identifies.
 fn positions(key: u64, is_exact: bool) -> Vec<StoredPosition> {
     vec![StoredPosition { key, is_exact, data: "x".into() }]
 }
@@ -63,7 +74,7 @@ impl Instance {
         instance
     }
 
-    /// Gives the instance a new protocol, with `recover_after` in its own options.
+    /// Gives the instance a new protocol, with a `recover_after` of 20 s in its own options.
     fn recovering(mut self, waits_for_successor: bool) -> Self {
         let anchor = Some(crate::member::AnchorSettings {
             ip: [10, 0, 0, 1].into(),
@@ -98,6 +109,7 @@ fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewal
 
 #[test]
 fn only_the_last_voter_with_an_anchor_and_without_a_successor_idles() {
+    // The last change lets a read fail before the member becomes the last voter.
     let changes: [fn(&mut Instance); 4] = [
         |voter| voter.member().is_last_voter = false,
         |voter| voter.member().successor = Successor::CaughtUp,
@@ -129,7 +141,8 @@ fn an_idle_node_serves_again_only_after_it_has_replaced_the_idle_record() {
     assert!(voter.record().idle.is_some(), "the successor could not break a tie yet");
     voter.member().status.partner_can_claim = true;
     voter.fails_writes = true;
-    // A write of this member may still be on its way, whatever a read shows.
+    // An earlier write with the idle wait may still take effect, so a read without that wait proves
+    // nothing.
     voter.stale_record = Some(Record { idle: None, ..voter.record().clone() });
     assert_eq!(voter.run(5), None);
     voter.fails_writes = false;
@@ -138,6 +151,8 @@ fn an_idle_node_serves_again_only_after_it_has_replaced_the_idle_record() {
     assert_eq!(voter.record().idle, None);
     assert_eq!(voter.record().positions, positions(1, false));
 
+    // This successor catches up before the node has confirmed its suspension, so no idle record has
+    // been written.
     let mut early = Instance::leaving_alone();
     early.run(1);
     early.member().successor = Successor::CaughtUp;
@@ -154,6 +169,7 @@ fn a_voter_that_may_have_a_partner_never_writes_the_idle_line_anew() {
         voter.record().idle = idle_voter.map(|_| seconds(2));
         voter.record().idle_voter = idle_voter;
         voter.record().positions = positions(2, false);
+        // The partner has served, so its positions are newer than this voter's survey.
         voter.record().zxid += 100;
         assert_eq!(voter.run(3), Some(Step::Unsuspend));
         assert_eq!(voter.record().idle, None);
@@ -163,7 +179,8 @@ fn a_voter_that_may_have_a_partner_never_writes_the_idle_line_anew() {
 
 #[test]
 fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answers() {
-    // The idle wait is 2 s, and an instance without data gives survivors a head start of 2 s.
+    // The idle wait is 2 s, or about 3 s with the margin for clock drift. An instance without data
+    // also gives survivors a head start of 2 s.
     let mut empty = Instance::beside_idle_record();
     assert!(!empty.founds_within(2));
     empty.assert_waits_for("is stopping");
@@ -173,6 +190,7 @@ fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answe
     assert_eq!(empty.record().positions, positions(1, true));
     assert_eq!(empty.record().idle, None);
 
+    // It does not found at all while a peer reports data of the cluster.
     let data = Some((OLD, LOG_END));
     for leader in [None, NodeId::new(2)] {
         let mut empty = Instance::beside_idle_record();
@@ -182,10 +200,12 @@ fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answe
         assert!(empty.founds_within(3));
     }
 
+    // A node that waits to be added stops after the idle wait, so that its instance can found.
     let mut applicant = Instance { position: Position::Joining, ..Instance::beside_idle_record() };
     assert_eq!(applicant.run(3), None);
     assert_eq!(applicant.run(2), Some(Step::Retire));
 
+    // A member without a leader has data, and so founds right after the idle wait.
     let record = Instance::beside_idle_record().record;
     let mut learner = Instance { record, ..Instance::voter_with_leader(None) };
     assert_eq!(learner.run(3), None);
@@ -212,6 +232,8 @@ fn a_restarted_member_ends_only_its_own_idleness_before_it_resumes() {
 fn a_mark_puts_the_positions_of_a_founding_in_doubt() {
     let mut empty = Instance::new(State::Founding, 20);
     empty.record().positions = positions(1, true);
+    // The founder never renews the record. The automatic mark is due 5 s before the end of its
+    // wait.
     empty.run(18);
     assert!(empty.record().is_automatic_mark());
     assert_eq!(empty.record().positions, positions(1, false));
@@ -231,12 +253,14 @@ fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
         assert_eq!(voter.protocol.recorded_schedules(), [key].into());
     }
 
+    // A deleted record is restored with the surveyed positions.
     let mut voter = Instance::voter_with_leader(Some(1));
     voter.set_survey(7, 2);
     voter.record = None;
     voter.run(1);
     assert_eq!(voter.record().positions, positions(2, false));
     assert_eq!(voter.protocol.unrecorded_schedules_warning(OLD), None);
+    // The record has no room for three of the schedules.
     voter.protocol.set_survey(OLD, Survey { without_place: 3, ..Survey::default() });
     assert!(voter.protocol.unrecorded_schedules_warning(OLD).unwrap().contains("another 3"));
     assert_eq!(voter.protocol.unrecorded_schedules_warning(OTHER), None);
@@ -244,6 +268,8 @@ fn a_member_writes_its_own_positions_unless_those_of_the_record_are_newer() {
 
 #[test]
 fn a_founder_that_answers_is_neither_marked_nor_replaced() {
+    // A peer is founding `OTHER`, whose record may have been marked since. With two `generations`,
+    // the survivor's data of `OLD` would count in a recovery.
     for (state, wait) in [(State::Founding, 20), (State::Rescuing { allows_empty: true }, 5)] {
         let mut survivor = Instance::new(state, wait);
         survivor.keep_data(State::Running);
@@ -263,6 +289,7 @@ fn a_founder_that_answers_is_neither_marked_nor_replaced() {
 fn a_founder_says_that_it_is_at_work_only_while_it_can_go_on() {
     let mut founder = Instance::voter_with_leader(None);
     founder.record = Instance::new(State::Founding, 20).record;
+    // The instance has saved `OLD` as the lineage that it founds, and its node has no leader yet.
     founder.protocol.set_anchor_files(None, Some(OLD));
     founder.run(60);
     assert_eq!((founder.record().state, founder.protocol.founding()), (State::Founding, Some(OLD)));
@@ -277,6 +304,7 @@ fn a_founder_says_that_it_is_at_work_only_while_it_can_go_on() {
 
 #[test]
 fn no_empty_tree_starts_while_a_process_in_the_record_is_still_starting() {
+    // A wait of 5 s identifies an automatic mark, and 30 s an operator's.
     for wait in [5, 30] {
         let mut empty = Instance::new(State::Rescuing { allows_empty: true }, wait);
         empty.has_starting_peer = true;
@@ -297,6 +325,7 @@ fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
         (data(9), false, false),
         (data(10), false, false),
     ] {
+        // The long wait keeps a recovery from beginning during the test.
         let mut survivor = Instance::new(State::Running, 600).recovering(true);
         survivor.keep_data(State::Running);
         survivor.hear(Anchored { data: peer_data, ..Anchored::default() });
@@ -304,6 +333,7 @@ fn a_survivor_stays_only_for_an_instance_that_needs_its_data() {
         survivor.peer.as_mut().unwrap().location = location;
         survivor.run(1);
         survivor.protocol.leave(Patience::DEFAULT, survivor.now);
+        // A survivor that is not awaited asks to stop.
         assert_eq!(survivor.run(60).is_none(), is_awaited, "{peer_data:?}, {peer_leaves}");
         assert_eq!(survivor.protocol.is_awaited(survivor.now), is_awaited);
 
@@ -342,6 +372,8 @@ fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_ca
     assert_eq!(voter.run(240), None);
     assert!(!voter.protocol.is_awaited(voter.now));
 
+    // The successor must not renew the idle record, whether or not it has a vote yet. That would
+    // remove the idle wait.
     for is_promoted in [false, true] {
         let record = voter.record.clone();
         let mut successor = Instance { record, ..Instance::voter_with_leader(Some(2)) };
@@ -353,6 +385,8 @@ fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_ca
     }
 }
 
+/// With `waits_for_successor` off, the voter waits only for its node's suspension, which shows that
+/// the node has applied its log, so that the closed record can have exact positions.
 #[test]
 fn without_the_wait_the_last_voter_closes_once_its_node_has_applied_its_log() {
     let mut voter = Instance::voter_with_leader(Some(1)).recovering(false);

@@ -4,6 +4,11 @@
 //! open *offer* in the record. A voter in a tie *claims* the offer that its node has confirmed,
 //! `status.tie`, by writing its boot nonce as the winner, and then goes on alone. An offer with a
 //! winner is *spent*. Tie-breaks need the rules of release 0.8.
+//!
+//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
+//! `n` seconds, and both return the last `Step` that the protocol has asked for. The instance is
+//! voter 1 of the cluster `OLD`, so it leads if its `leader` is `Some(1)`. `OTHER` is another
+//! lineage, and `OfferId::MAX` the id of another offer.
 
 use super::*;
 use crate::{
@@ -17,7 +22,9 @@ const ID: OfferId = OfferId::new(7).unwrap();
 const OPEN: Offer = Offer { id: ID, winner: None };
 /// An offer that this instance has won, whose boot nonce is 0.
 const WON: Offer = Offer { id: ID, winner: Some(0) };
+/// An offer that the partner has won.
 const LOST: Offer = Offer { id: ID, winner: Some(5) };
+/// The step that tells the node of its win.
 const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
 
 impl Instance {
@@ -42,6 +49,8 @@ impl Instance {
 fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_offer() {
     let unchanged: fn(&mut Status) = |_| {};
     for offer in [None, Some(OPEN), Some(LOST)] {
+        // Only the first case may offer. In the others, the voter follows, cannot commit, is in a
+        // tie, has not committed in its term yet, or is under older rules.
         for (change, may_offer) in [
             (unchanged, true),
             (|status| status.leader = NodeId::new(2), false),
@@ -91,6 +100,7 @@ fn a_claim_needs_the_confirmed_offer_in_a_running_record_without_another_winner(
     ] {
         let mut voter = Instance::in_tie(offer);
         voter.record().state = state;
+        // The endless wait keeps the voter from founding a cluster in place of a marked record.
         voter.record().wait = None;
         assert_eq!(voter.run(3), step, "{offer:?} in {state:?}");
         assert_eq!(voter.record().offer, if step.is_some() { Some(WON) } else { offer });
@@ -100,6 +110,7 @@ fn a_claim_needs_the_confirmed_offer_in_a_running_record_without_another_winner(
     }
 }
 
+/// A read may be stale, so only the voter's own write shows that no mark has followed its claim.
 #[test]
 fn a_read_does_not_prove_a_win() {
     let mut voter = Instance::in_tie(Some(WON));
@@ -107,12 +118,15 @@ fn a_read_does_not_prove_a_win() {
     assert_eq!(voter.run(10), None);
     voter.assert_waits_for("the anchor, which cannot be used");
     assert!(voter.warning.take().unwrap().contains("cannot go on without the other voter"));
+    // While the anchor fails, the voter reads only about once per second.
     assert!(voter.reads <= 12, "{} reads", voter.reads);
 }
 
 #[test]
 fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full() {
     let fit: fn(&mut Instance) = |_| {};
+    // The voter is unfit if it leaves, if its shutdown has begun (the second argument of
+    // `set_wall`), or if its disk is full.
     for (change, waits) in [
         (fit, false),
         (|voter| voter.protocol.leave(Patience::DEFAULT, voter.now), true),
@@ -149,6 +163,7 @@ fn ties_can_be_broken_only_with_an_open_offer_and_a_working_anchor() {
             !voter.protocol.can_break_ties(&Status { release: Release::V0_7, ..status.clone() })
         );
         voter.fails_reads = true;
+        // The next read is due within 5 s.
         voter.run(6);
         assert!(!voter.protocol.can_break_ties(&status));
     }
@@ -162,6 +177,7 @@ fn the_recorded_commit_never_falls_and_outlasts_a_deletion() {
     voter.run(6);
     assert_eq!(voter.record().commit, Commit { term: 2, index: 9 });
 
+    // Another member records a later commit, and the record is then deleted.
     let later = Commit { term: 3, index: 5 };
     voter.record().commit = later;
     voter.run(6);
@@ -197,19 +213,24 @@ fn a_win_is_passed_on_again_if_the_tie_returns() {
     assert_eq!(voter.run(1), BREAK_TIE);
 }
 
+/// A closed record would make the loser delete its tree, which may be the only other copy. The
+/// winner therefore ends its cluster with a mark instead, unless another member has the tree.
 #[test]
 fn a_winner_closes_the_record_only_if_another_member_has_caught_up_since() {
     let partner = NodeId::new(2).unwrap();
     for has_caught_up in [false, true] {
-        // The partner still counts as synced for a moment after its connection has closed.
+        // `synced` has the peers that keep up with the leader. The partner still counts as synced
+        // for a moment after its connection has closed, which must not count as catching up.
         let mut winner = Instance::in_tie(Some(OPEN));
         winner.member().status.synced = [partner].into();
         assert_eq!(winner.run(1), BREAK_TIE);
+        // The winner elects itself in the next term.
         let status = &mut winner.member().status;
         (status.term, status.leader, status.tie) = (1, Some(status.id), None);
         status.synced.retain(|_| has_caught_up);
         winner.run(1);
 
+        // It then stops its node as the last member, and has yet to record that in the anchor.
         winner.position = Position::Outside { former: Some(OLD) };
         winner.keep_data(State::Closed);
         assert_eq!(winner.run(3), Some(Step::DiscardData));

@@ -3,6 +3,14 @@
 //! An instance *claims* a founder address if a probe of it has reached the instance itself, which
 //! is the *proof*. It learns its IP addresses from the field `seen` of responses, and from the
 //! local end of its probes, which is always 10.0.0.9 here.
+//!
+//! `controller()` is that of the running member 1, with the founders `a:1` and `b:1` and the
+//! port 1. `empty(settings)` has no store. `hear`, `hear_itself` and `miss` end a probe of an
+//! address with a peer's response, with the instance's own, or with a failure. `call` delivers a
+//! peer's probe. `member(n, lineage)` is what member `n` at `b:1` says of itself, and `entry(n,
+//! address)` what a peer says of that member. `OWN` is the lineage of the instance's cluster, and
+//! `at(n)` is second `n`. `node_started` takes the member id, the boot counter, the purpose and the
+//! time.
 
 use std::net::SocketAddr;
 
@@ -32,6 +40,7 @@ fn a_claim_outlasts_ten_seconds_of_failed_probes_but_not_another_responder() {
 
 #[test]
 fn of_two_names_an_instance_claims_that_of_its_id_or_else_keeps_its_claim() {
+    // A founder's member id is derived from its address. The id 1 belongs to neither address.
     for (own_id, expected) in [(id(1), "b:1"), (settings().founder_id("a:1"), "a:1")] {
         let mut controller = Controller::new(settings());
         controller.node_started(own_id, 1, NodeStart::Bootstrap, at(0));
@@ -50,7 +59,8 @@ fn a_restarted_founder_keeps_its_claim_for_a_minute_without_proof() {
         controller.node_started(id(1), 2, NodeStart::Resume, at(0));
         controller
     };
-    // It has moved to the IP address to which the other founder's name still leads.
+    // The instance has moved to the IP address to which `b:1` still leads. While it has no proof
+    // for its claim, it announces only its IP address.
     let mut controller = restarted();
     hear(&mut controller, "a:1", &member(2, OWN), at(1));
     hear_itself(&mut controller, "b:1", at(1));
@@ -65,6 +75,7 @@ fn a_restarted_founder_keeps_its_claim_for_a_minute_without_proof() {
     assert_eq!(controller.location().address, "a:1", "the proof has arrived");
 
     let mut controller = restarted();
+    // The instance gives up its store.
     controller.store_absent(true, at(1));
     assert_eq!(claim(&mut controller, at(1)), None, "the claim was that of the old store");
 }
@@ -78,6 +89,8 @@ fn an_instance_announces_its_ip_addresses_once_it_knows_that_it_is_no_founder() 
         let response = Introduction { seen: format!("10.0.1.{number}"), ..member(number, OWN) };
         hear(controller, address, &response, at(1));
     };
+    // The instance announces nothing until it has probed both founders. It then lists the address
+    // on which it listens first, and the learned ones as alternates.
     respond(&mut controller, "a:1", 2);
     assert_eq!(controller.location().address, "");
     respond(&mut controller, "b:1", 3);
@@ -88,6 +101,7 @@ fn an_instance_announces_its_ip_addresses_once_it_knows_that_it_is_no_founder() 
     assert_eq!(controller.location().alternates.len(), 3);
 }
 
+/// The *path* is the own IP addresses that the instance has learned from its probes of that peer.
 #[test]
 fn the_path_to_a_silent_peer_is_forgotten_only_while_another_answers() {
     let mut controller = controller();
@@ -105,6 +119,7 @@ fn the_path_to_a_silent_peer_is_forgotten_only_while_another_answers() {
 
 #[test]
 fn a_bare_port_is_completed_with_the_source_address_if_the_connection_has_one() {
+    // The caller does not know its IP address, and announces only the port 5.
     for (source, expected) in [([10, 0, 0, 7], Some("10.0.0.7:5")), ([0, 0, 0, 0], None)] {
         let mut controller = controller();
         let caller = Introduction { location: Location::at(":5"), ..member(2, OWN) };
@@ -125,6 +140,8 @@ fn a_member_of_the_first_release_is_located_by_its_refusal_of_a_probe() {
 #[test]
 fn a_response_from_where_the_name_no_longer_leads_is_ignored_and_the_probe_repeated() {
     let mut controller = controller();
+    // This turn sends the probe. The response then comes from `socket`, which is not among the
+    // `sockets` to which the name resolves by then.
     controller.turn(None, Links::default(), at(0));
     let outcome = ProbeOutcome {
         sockets: vec![SocketAddr::from(([10, 0, 0, 2], 1))],
@@ -139,6 +156,8 @@ fn a_response_from_where_the_name_no_longer_leads_is_ignored_and_the_probe_repea
 
 #[test]
 fn a_second_hand_address_counts_only_from_a_member_and_without_a_first_hand_one() {
+    // A first-hand address is one that member 3 reports itself. It counts only if it is not empty,
+    // and comes from this cluster. `stage` is that of member 2, which reports another address.
     let own_report =
         |lineage, address| Introduction { location: Location::at(address), ..member(3, lineage) };
     for (stage, first_hand, expected) in [
@@ -165,6 +184,8 @@ fn a_second_hand_address_counts_only_from_a_member_and_without_a_first_hand_one(
 #[test]
 fn a_member_passes_on_only_members_and_only_the_leader_calls_them_unreachable() {
     for leads in [false, true] {
+        // These are the addresses of the members 1 to 3, which all vote. Member 9 is a former
+        // member whose address is still known.
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1"], 3);
         if leads {
             cluster = cluster.leading();
@@ -189,6 +210,7 @@ fn an_instance_with_only_seeds_adopts_the_founders_that_a_member_lists() {
     assert_eq!(*controller.founders(), founders);
 }
 
+/// `belongs` is whether the node has the state of a cluster.
 #[test]
 fn a_member_saves_its_lineage_only_once_it_belongs_to_a_cluster_that_has_one() {
     for (belongs, lineage, saved) in

@@ -2,6 +2,14 @@
 //!
 //! The anchor's *record* replaces the founders. A newcomer *applies* by writing its nonce there,
 //! and a member that finds it answers with `lists_caller`. The leader keeps three voters.
+//!
+//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::anchored(addresses,
+//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
+//! Member 2 leads, unless `leading` makes member 1 the leader. `run(n)` takes turns for `n` seconds
+//! and returns the actions, and `next_change(n)` returns the first membership change within that
+//! time. `call` delivers a peer's probe, and `member(n, lineage)` is what member `n` says of itself
+//! in one. `OWN` is the lineage of the cluster, and `at(n)` is `n` seconds. A member is *synced* if
+//! it responds to the leader and has caught up. `Patience` is the time that a stop may take.
 
 use super::{harness::anchored_settings, *};
 use crate::member::{
@@ -36,6 +44,7 @@ fn a_newcomer_joins_only_after_a_member_has_found_it_in_the_anchor() {
     let mut cluster = newcomer();
     let actions = cluster.run(2);
     assert!(!joins(&actions));
+    // Only an instance with founders saves the fact that it has met a cluster.
     assert!(!actions.contains(&Action::RememberCluster));
     assert!(harness::probes(&actions)["b:1"].has_applied());
     cluster.peer("b:1").anchored.as_mut().unwrap().lists_caller = true;
@@ -47,7 +56,7 @@ fn a_former_member_waits_before_it_rejoins_but_not_before_it_leaves() {
     let former_member = || {
         let mut cluster = newcomer();
         cluster.controller.directory().set_lineage(OWN);
-        // The instance may look for its cluster from second 3 on.
+        // The instance has given up its store, and may look for its cluster from second 3 on.
         cluster.controller.store_absent(true, at(3));
         assert!(!joins(&cluster.run(2)));
         cluster
@@ -80,6 +89,7 @@ fn the_leader_looks_for_an_applicant_at_once_but_only_once() {
             caller.nonce = nonce;
             call(&mut cluster.controller, &caller, cluster.now).anchored.unwrap().lists_caller
         };
+        // The caller applies. A follower sees that only at its next regular read, after up to 5 s.
         cluster.record = Some(Record { applicants: vec![9], ..record(&cluster) }.to_text("a"));
         assert!(!lists(&mut cluster, 9));
         cluster.run(1);
@@ -110,6 +120,7 @@ fn only_an_applicant_that_names_this_cluster_is_added() {
 #[test]
 fn the_record_lists_the_voters_first_and_its_renewal_wakes_an_idle_controller() {
     let mut cluster = Harness::anchored(&MEMBERS, 4);
+    // Member 3, at `c:1`, becomes a learner.
     cluster.status.members.insert(id(3), MemberEntry::new(false, None));
     cluster.run(1);
     assert_eq!(record(&cluster).members, ["10.0.0.1:1", "b:1", "x:1", "c:1"]);
@@ -121,9 +132,10 @@ fn the_record_lists_the_voters_first_and_its_renewal_wakes_an_idle_controller() 
 fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
     let mut cluster = Harness::anchored(&MEMBERS, 3).leading();
     cluster.status.synced.remove(&id(4));
-    // A learner that is gone is removed after 30 s, and an absent voter is demoted after 5 s.
+    // A learner that is gone is removed after 30 s, but this one still responds.
     assert_eq!(cluster.next_change(35), None);
 
+    // Voter 3 falls behind, and is demoted after 5 s although it responds too.
     cluster.status.synced = [id(2), id(4)].into();
     assert_eq!(cluster.next_change(5), None);
     cluster.turn();
@@ -143,6 +155,7 @@ fn a_new_learner_awaits_its_promotion_while_fewer_than_three_voters_are_alive() 
     // The leader reports the dead voter 4 as synced, or the living voter 3.
     for (synced, awaits) in [(4, false), (3, true)] {
         let mut cluster = Harness::anchored(&MEMBERS, 4);
+        // Member 1 is the learner.
         cluster.status.members.insert(id(1), MemberEntry::new(false, None));
         cluster.kill("x:1");
         cluster.peer("b:1").peers.push(PeerEntry { is_synced: true, ..entry(synced, "") });
@@ -156,6 +169,8 @@ fn a_peer_that_claims_to_be_the_successor_is_ignored() {
     let mut cluster = Harness::anchored(&MEMBERS, 3);
     cluster.status.leader = None;
     cluster.status.waiting = Some(Waiting::Voters(vec![id(2), id(3)]));
+    // The peer claims that its cluster has replaced this one. Without an anchor, the member would
+    // give way after 10 s without a quorum.
     cluster.peer("b:1").lineage = Some(OTHER);
     cluster.peer("b:1").succeeded.insert(OWN);
     assert!(!cluster.run(12).contains(&Action::StopNode(id(1))));
@@ -173,7 +188,7 @@ fn a_former_member_is_dialed_only_while_it_answers_probes() {
     assert!(cluster.run(1).contains(&disconnect));
     assert!(!cluster.controller.dialed.contains_key(&id(4)));
 
-    // It has to learn of its removal.
+    // The former member returns, and must be dialed in order to learn of its removal.
     cluster.peers.insert("x:1", former);
     cluster.run(3);
     assert!(cluster.controller.dialed.contains_key(&id(4)));
@@ -201,6 +216,7 @@ fn a_newcomer_starts_no_empty_tree_beside_a_process_that_is_still_starting() {
     let state = State::Rescuing { allows_empty: true };
     // A wait of 5 s identifies the mark of an automatic recovery.
     cluster.record = Some(Record { state, wait: Some(at(5)), ..record(&cluster) }.to_text("a"));
+    // The process at the address in the record has not read its directory yet, and may have data.
     cluster.starting = Some("b:1");
     cluster.run(30);
     assert_eq!(record(&cluster).state, state);
@@ -215,6 +231,8 @@ fn a_restarted_leader_does_not_resume_on_the_word_of_a_peer_that_still_follows_i
         let mut cluster = newcomer();
         cluster.controller = Controller::new(anchored_settings());
         cluster.controller.directory().set(id(2), Location::at("b:1"));
+        // Member 1 restarts with its store. The record is unusable, so only a peer's report of a
+        // leader can show that the cluster still exists.
         cluster.controller.store_found(id(1), OWN, at(0));
         cluster.record = Some("no record that it can use".to_owned());
         cluster.peer("b:1").anchored.as_mut().unwrap().leader = Some(id(leader));

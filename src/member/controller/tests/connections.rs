@@ -5,6 +5,15 @@
 //!
 //! A healthy member is probed every 10 s. An address without one is probed every 1.5 s, or every
 //! 300 ms if it is a founder's, where an empty instance might otherwise bootstrap.
+//!
+//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
+//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
+//! The founders are `a:1`, `b:1` and `c:1`. Member 2 leads, unless `leading` makes member 1 the
+//! leader. `turn()` takes 100 ms and `run(n)` takes `n` seconds, and both return the actions.
+//! `hear` and `miss` end a probe with a response or a failure, and `call` and `call_from` deliver a
+//! peer's probe. `member(n, OWN)` is what member `n` of this cluster says of itself, and `entry(n,
+//! address)` what a peer says of that member. A member is *synced* if it responds to the leader and
+//! has caught up.
 
 use super::{harness::probes, *};
 use crate::{
@@ -65,6 +74,8 @@ fn a_follower_probes_rarely_unless_a_member_is_not_connected() {
 #[test]
 fn a_leader_keeps_probing_the_founder_addresses_and_the_members_that_lag() {
     let leader = || Harness::new(&MEMBERS, 3).leading();
+    // A founder's name can move to an empty instance while the connection still leads to the old
+    // process, so the leader probes it more often than other addresses of healthy members.
     assert_eq!(interval(leader(), "b:1"), 1_500);
     assert_eq!(interval(leader(), "x:1"), 10_000);
     let mut cluster = leader();
@@ -87,6 +98,8 @@ fn an_instance_that_is_not_a_member_probes_founders_more_often_than_seeds() {
     assert_eq!(interval_of(&with_anchor, "s:1"), of_seeds);
 }
 
+/// The `vacancy` of a probe is the probed address if that is a founder address without a running
+/// member, which invites an empty instance there to join. It is otherwise empty.
 #[test]
 fn a_probe_offers_only_a_founder_address_that_no_running_member_holds() {
     let mut cluster = Harness::new(&MEMBERS, 3);
@@ -100,6 +113,8 @@ fn a_probe_offers_only_a_founder_address_that_no_running_member_holds() {
 
 #[test]
 fn a_learner_dials_a_parked_peer_when_either_may_need_the_other() {
+    // The learner's state has diverged, it runs a rescue, the parked peer does not serve, the
+    // leader cannot reach that peer, or there has been no leader for 2 s.
     let reasons: [fn(&mut Harness); 5] = [
         |cluster| cluster.status.waiting = Some(Waiting::GoodState),
         |cluster| {
@@ -143,9 +158,11 @@ fn a_peer_stays_parked_after_a_short_election_and_after_reports_that_need_no_act
 
 #[test]
 fn only_a_member_in_the_own_log_can_move_a_parked_peer() {
+    // Member 2 is in this instance's log, and member 9 is not.
     for (sender, expected) in [(2, "moved:1"), (9, "x:1")] {
         let mut cluster = learner();
         let mut moved = entry(4, "moved:1");
+        // Of two locations of a member, that with the higher boot counter is newer.
         moved.location.boot = 9;
         let caller = Introduction { peers: vec![moved], ..member(sender, OWN) };
         call(&mut cluster.controller, &caller, cluster.now);
@@ -168,6 +185,7 @@ fn a_removed_member_is_dialed_for_another_minute() {
 #[test]
 fn a_new_node_dials_all_members_again_and_tells_them_at_once() {
     let mut cluster = idle();
+    // The instance starts a new node as member 1, with the boot counter 1.
     cluster.controller.node_started(id(1), 1, NodeStart::Resume, cluster.now);
     let actions = cluster.turn();
     assert!(actions.contains(&dial(2, "b:1")));
@@ -185,6 +203,7 @@ fn the_leader_announces_a_new_member_at_once_and_any_member_a_rescue() {
         cluster.status.members.insert(id(5), MemberEntry::new(false, None));
         assert_eq!(probes(&cluster.turn()).contains_key("x:1"), leads);
 
+        // This cluster has replaced the cluster `OTHER` in a rescue. Only the first report is news.
         cluster.controller.set_succeeded([OTHER].into());
         assert_eq!(probes(&cluster.turn())["x:1"].succeeded, [OTHER].into());
         cluster.controller.set_succeeded([OTHER].into());
@@ -225,6 +244,9 @@ fn a_probe_in_either_direction_wakes_an_idle_controller() {
 
 #[test]
 fn a_controller_does_not_sleep_while_it_has_work() {
+    // The node waits, the connections change, the instance leaves, a member is down, a newcomer
+    // asks to join, a peer with a damaged store asks for proof of a quorum (`challenge`), or the
+    // node leads members that are not synced.
     let causes: [fn(&mut Harness); 7] = [
         |cluster| cluster.status.waiting = Some(Waiting::CatchUp),
         |cluster| cluster.connected.extend([id(9)]),

@@ -1,4 +1,10 @@
 //! A controller among scripted peers, which answer its probes at once.
+//!
+//! An `Introduction` is what a process says of itself in a probe. The helpers of the parent module
+//! are used here: `hear` and `miss` end a probe with a response or a failure, `call` delivers a
+//! peer's probe, and `member(n, OWN)` is the introduction of member `n` of this cluster. `id(n)` is
+//! a member id, and `at(n)` is second `n`. A member is *synced* if it responds to the leader and
+//! has caught up.
 
 use super::*;
 use crate::{
@@ -37,11 +43,12 @@ impl Harness {
         Self::with_settings(Settings { founders, ..settings() }, addresses, voters)
     }
 
-    /// Like [`new`](Self::new), for a cluster with an anchor.
+    /// Like [`new`](Self::new), for a cluster with an anchor and without founders.
     pub(super) fn anchored(addresses: &[&'static str], voters: usize) -> Self {
         Self::with_settings(anchored_settings(), addresses, voters)
     }
 
+    /// Like `new`, with these settings.
     pub(super) fn with_settings(
         settings: Settings,
         addresses: &[&'static str],
@@ -62,6 +69,7 @@ impl Harness {
             starting: None,
             now: at(0),
         };
+        // The node has restarted with its store, whose boot counter is 1.
         harness.controller.node_started(id(1), 1, NodeStart::Resume, at(0));
         for (number, &address) in (1..).zip(addresses) {
             let is_voter = harness.status.members.len() < voters;
@@ -74,6 +82,8 @@ impl Harness {
                 ..member(number, OWN)
             };
             harness.peers.insert(address, introduction);
+            // Member 1 is among the peers only so that it answers its own probes. The controller
+            // learns its address from those, and needs no connection to it.
             if number != 1 {
                 harness.controller.directory().set(id(number), Location::at(address));
                 harness.connected.insert(id(number));
@@ -107,7 +117,8 @@ impl Harness {
         call(&mut self.controller, &self.peers[address], self.now)
     }
 
-    /// Takes one turn after 100 ms.
+    /// Takes one turn after 100 ms, answers its probes and its call to the anchor, and returns all
+    /// its actions.
     pub(super) fn turn(&mut self) -> Vec<Action> {
         self.now += Duration::from_millis(100);
         let links = Links { connected: self.connected.clone(), ..Links::default() };
@@ -162,7 +173,8 @@ pub(super) fn probes(actions: &[Action]) -> BTreeMap<&str, Introduction> {
     probes
 }
 
-/// Answers the call to the anchor among `actions`, if there is one.
+/// Answers the call to the anchor among `actions`, if there is one. A write is a compare-and-set on
+/// `record`.
 fn answer_anchor(
     controller: &mut Controller,
     actions: &[Action],

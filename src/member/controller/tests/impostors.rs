@@ -3,6 +3,13 @@
 //! A restarted member first *checks* its store: it probes its own former addresses for an original.
 //! A peer that is called under a known id from a new address treats the caller as a *suspect*. It
 //! is a copy if the old address still answers afterwards, and has moved if that is silent.
+//!
+//! The controller is that of member 1, whose process has the nonce 1, and the founders include
+//! `a:1` and `b:1`. `hear` and `miss` end a probe of an address with a response or a failure, and
+//! `call` delivers a peer's probe from 10.0.0.7. `member(n, lineage)` is what member `n` at `b:1`
+//! says of itself in a probe. `OWN` is the lineage of the instance's cluster, and `at(n)` is second
+//! `n`. `store_found` returns whether the node must wait for the check. A `Harness` answers the
+//! probes by itself, and its `run(n)` takes `n` seconds.
 
 use std::net::SocketAddr;
 
@@ -21,13 +28,15 @@ fn resumes(controller: &mut Controller, now: Duration) -> bool {
     controller.turn(None, Links::default(), now).contains(&Action::Resume)
 }
 
-/// Returns the introduction of another process with the id of member `number`.
+/// Returns the introduction of another process with the id of member `number`. Its boot counter is
+/// higher than the member's, so its address would count as the newer one.
 fn impostor(number: u64, nonce: u64) -> Introduction {
     let location = Location { boot: 9, ..Location::at("elsewhere:1") };
     Introduction { nonce, location, ..member(number, OWN) }
 }
 
-/// Lets `caller` call until its original has answered again. Returns the reported original.
+/// Lets `caller` call twice, a second apart, so that its original can answer a probe in between.
+/// Returns the address of the original in the response to a third call.
 fn call_twice(cluster: &mut Harness, caller: &Introduction) -> Option<String> {
     for _ in 0..2 {
         call(&mut cluster.controller, caller, cluster.now);
@@ -47,6 +56,8 @@ fn settled_cluster() -> Harness {
 
 #[test]
 fn a_store_is_a_copy_only_if_its_own_member_answers_at_a_recorded_address() {
+    // Each case has the probed address, the lineage that the instance has saved, and the responder.
+    // The responder in the last case has the same id, but belongs to another cluster.
     for (address, saved_lineage, peer, is_copy) in [
         ("old:1", None, impostor(1, 7), true),
         ("a:1", Some(OWN), impostor(1, 7), true),
@@ -64,6 +75,8 @@ fn a_store_is_a_copy_only_if_its_own_member_answers_at_a_recorded_address() {
     }
 }
 
+/// The original's cluster must learn nothing from the probes of a copy. But a copy that starts at
+/// the same time must recognize this instance as its original.
 #[test]
 fn a_store_under_check_names_its_member_only_in_responses() {
     let mut controller = verifying(settings());
@@ -92,6 +105,8 @@ fn the_check_of_a_store_ends_with_its_probes_or_after_three_seconds() {
 
 #[test]
 fn the_check_waits_only_briefly_for_the_other_sockets_of_a_name_that_leads_here() {
+    // `a:1` has two socket addresses, and only the first has answered. If that was the instance
+    // itself, the check waits 250 ms for the second, and otherwise the whole 3 s.
     for (nonce, is_own) in [(1, true), (2, false)] {
         let mut controller = verifying(settings());
         miss(&mut controller, "old:1", at(0));
@@ -109,6 +124,8 @@ fn the_check_waits_only_briefly_for_the_other_sockets_of_a_name_that_leads_here(
     }
 }
 
+/// No original can run at an address that the instance itself listens on. With an anchor, the node
+/// must still wait until the record shows that its cluster has not been replaced.
 #[test]
 fn a_restart_in_place_waits_only_for_an_anchor() {
     let in_process = Settings { is_in_process: true, ..settings() };
@@ -145,6 +162,8 @@ fn neither_a_member_of_another_cluster_nor_an_instance_itself_is_taken_for_a_cop
     assert_eq!(call_twice(&mut cluster, &foreign), None);
     assert!(warns(&cluster.controller, "belongs to another cluster"));
 
+    // The instance receives its own probe, and then that of another process with its id. Neither
+    // changes what it knows.
     cluster.call_from("a:1");
     assert!(cluster.controller.peers.introductions().all(|peer| peer.nonce != 1));
     call(&mut cluster.controller, &impostor(1, 8), cluster.now);
@@ -160,7 +179,8 @@ fn a_caller_is_not_followed_before_the_known_address_has_been_probed() {
     call(&mut controller, &impostor(2, 7), at(0));
     assert_eq!(address_of(&controller, 2), Some("b:1"));
 
-    // The connection may be the caller's own, because no other process has used the id.
+    // The known address fails. The connection does not show that an original runs, because no other
+    // process has introduced itself under this id, so it may be the caller's own.
     miss(&mut controller, "b:1", at(0));
     call(&mut controller, &impostor(2, 7), at(0));
     assert_eq!(address_of(&controller, 2), Some("elsewhere:1"));
@@ -177,6 +197,7 @@ fn a_suspect_causes_a_probe_at_once_but_no_warning() {
 
 #[test]
 fn the_last_call_of_a_suspect_is_not_accepted_if_it_is_old_or_came_from_a_copy() {
+    // Returns the address of member 2 after these `calls`, once its process at `b:1` has stopped.
     let address_after = |calls: fn(&mut Harness)| {
         let mut cluster = settled_cluster();
         calls(&mut cluster);
@@ -199,6 +220,7 @@ fn the_last_call_of_a_suspect_is_not_accepted_if_it_is_old_or_came_from_a_copy()
 
     let before_a_restart = |cluster: &mut Harness| {
         call_once(cluster);
+        // The member reports a boot counter as high as the suspect's, so the call is outdated.
         cluster.peer("b:1").location.boot = 9;
         cluster.turn();
     };
@@ -214,6 +236,7 @@ fn the_warning_of_a_copy_ends_when_that_has_replaced_its_stopped_original() {
     cluster.run(1);
     call(&mut cluster.controller, &impostor(2, 7), cluster.now);
     cluster.turn();
+    // A warning names a member by its address, which is now `elsewhere:1` for member 2.
     assert!(!warns(&cluster.controller, "copy of the directory of elsewhere:1"));
     assert!(warns(&cluster.controller, "copy of the directory of c:1"));
 }
@@ -231,11 +254,12 @@ fn the_number_of_suspects_is_bounded() {
 
 #[test]
 fn a_member_stops_as_a_copy_only_if_it_lacks_a_quorum_and_the_report_is_recent() {
-    // A report counts for less than 5 s.
+    // A peer reports that this instance's original runs at `a:1`. That counts for less than 5 s.
     for (is_isolated, seconds, stops) in [(true, 4, true), (true, 5, false), (false, 1, false)] {
         let mut controller = controller();
         let response = Introduction { original: Some("a:1".into()), ..member(2, OWN) };
         hear(&mut controller, "b:1", &response, at(0));
+        // Three of the five voters do not respond.
         let waiting = is_isolated.then(|| Waiting::Voters([3, 4, 5].map(id).into()));
         let actions =
             controller.turn(Some(Status { waiting, ..status() }), Links::default(), at(seconds));

@@ -4,6 +4,16 @@
 //! has belonged to. Once it has *met* any cluster, it saves that fact and never bootstraps. A
 //! member without a lineage runs an old release. Empty founders listen for 3 s before they
 //! bootstrap.
+//!
+//! `empty(settings())` is the controller of such an instance, with the founders `a:1` and `b:1`,
+//! and `controller()` that of the running member 1. `hear` and `hear_itself` end a probe of an
+//! address with a peer's response or with the instance's own, and `call` delivers a peer's probe.
+//! `member(n, lineage)` is what member `n` at `b:1` says of itself, and `entry(n, address)` what a
+//! peer says of that member. `OWN` and `OTHER` are lineages, and `at(n)` is second `n`.
+//! `hear_empty_founders` lets both founders answer as empty, with `a:1` as the instance itself, and
+//! `bootstraps` also takes a turn. `store_absent` takes whether the instance has met a cluster, and
+//! the time from which it may look for one. `node_started` takes the member id, the boot counter,
+//! the purpose and the time.
 
 use super::*;
 use crate::member::anchor::Patience;
@@ -32,6 +42,8 @@ fn an_instance_does_not_respond_before_it_has_read_its_directory() {
 
 #[test]
 fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
+    // A peer in the stage `Joining` keeps the founders from bootstrapping. `never_found` therefore
+    // counts only on a founder, or any other instance could prevent their first start.
     for (never_found, is_founder, has_met_cluster, stage) in [
         (false, true, false, Stage::Empty),
         (false, true, true, Stage::Joining),
@@ -61,6 +73,7 @@ fn a_cluster_is_recorded_once_and_only_if_it_has_been_met() {
     assert!(!remembers(&mut controller));
     assert!(!controller.report.for_node.suspends_bootstrap, "there is no node");
 
+    // This is a running member of three voters.
     let mut member = Harness::new(&["a:1", "b:1", "c:1"], 3);
     assert!(!member.run(1).contains(&Action::RememberCluster), "its store is the record");
     assert!(!member.controller.report.for_node.suspends_bootstrap);
@@ -80,6 +93,7 @@ fn a_cluster_at_an_address_that_is_not_configured_is_not_joined() {
 
 #[test]
 fn a_former_member_joins_a_caller_of_its_own_cluster_or_of_the_successor() {
+    // `succeeded` has the clusters that the caller's cluster has replaced in a rescue.
     let successor = Introduction { succeeded: [OWN].into(), ..member(2, OTHER) };
     for (caller, joined) in [
         (member(2, OWN), Some(Some(OWN))),
@@ -87,6 +101,7 @@ fn a_former_member_joins_a_caller_of_its_own_cluster_or_of_the_successor() {
         (member(2, OTHER), None),
     ] {
         let mut controller = empty(settings());
+        // The instance has belonged to `OWN` before it lost its store.
         controller.directory().set_lineage(OWN);
         call(&mut controller, &caller, at(0));
         assert_eq!(joins(&mut controller, at(0)), joined);
@@ -96,6 +111,8 @@ fn a_former_member_joins_a_caller_of_its_own_cluster_or_of_the_successor() {
 
 #[test]
 fn a_caller_is_trusted_if_a_configured_member_without_a_lineage_lists_it() {
+    // Each case has the stage and the lineage of the peer at the founder address, and the member
+    // that this peer lists. The caller is member 9, whose address is learned only if it is trusted.
     for (stage, lineage, listed, is_trusted) in [
         (Stage::Member, None, 9, true),
         (Stage::Member, None, 8, false),
@@ -124,6 +141,8 @@ fn a_joining_node_follows_the_members_of_its_cluster_and_passes_their_addresses_
 #[test]
 fn the_number_of_clusters_that_an_instance_remembers_is_bounded() {
     let mut controller = empty(settings());
+    // Each response comes from another cluster. The instance accepts 64 (`MEMBERS_MAX`), and
+    // ignores the last.
     for number in 1..=65 {
         let peer = member(u64::from(number) + 1, Lineage::from_bytes([number; 16]));
         hear(&mut controller, "b:1", &peer, at(0));
@@ -145,7 +164,9 @@ fn an_anchor_is_named_as_the_obstacle_only_if_a_member_has_one() {
     }
 }
 
-/// A rescue replaces a cluster for certain. A restore only names it as a predecessor.
+/// A rescue replaces a cluster for certain. A restore may be a mistake, so it replaces its
+/// predecessor only once it serves, or once a majority of the founders lack the old data. An
+/// instance that still sees two clusters joins neither.
 #[test]
 fn a_replaced_cluster_is_ignored_unless_it_still_serves() {
     let rescued = Introduction { succeeded: [OWN].into(), ..member(3, OTHER) };
@@ -182,6 +203,7 @@ fn an_instance_that_has_set_its_store_aside_rejoins_only_after_the_delay() {
 
 #[test]
 fn a_bootstrap_is_given_up_for_a_cluster_that_does_not_list_the_node() {
+    // Each case has the lineage of a peer with data, and the member that it lists. The node is 1.
     for (lineage, listed, gives_up) in
         [(Some(OWN), 2, true), (Some(OWN), 1, false), (None, 2, false)]
     {
@@ -194,6 +216,8 @@ fn a_bootstrap_is_given_up_for_a_cluster_that_does_not_list_the_node() {
     }
 }
 
+/// The *holder* of a name is the process that claims that founder address. Another process has
+/// answered at `b:1` before.
 #[test]
 fn founders_do_not_bootstrap_beside_other_founders_or_a_second_holder_of_a_name() {
     let caller = Introduction { nonce: 9, ..Introduction::default() };
@@ -223,6 +247,7 @@ fn a_connection_for_another_member_delays_only_a_sole_founder_without_a_node() {
         controller.turn(None, misdirected(), at(5));
         assert_eq!(bootstraps(&mut controller, at(6)), is_permitted);
 
+        // The delay ends by itself. Once the node runs, such a connection no longer counts.
         assert!(bootstraps(&mut controller, at(20)));
         controller.node_started(id(1), 1, NodeStart::Bootstrap, at(20));
         controller.turn(None, misdirected(), at(20));
@@ -233,6 +258,7 @@ fn a_connection_for_another_member_delays_only_a_sole_founder_without_a_node() {
 #[test]
 fn an_instance_without_a_node_has_left_at_once_and_a_member_asks_to_be_removed() {
     let mut controller = empty(settings());
+    // The patience is the time that the stop may take, which does not matter here.
     controller.leave_within(Patience::exactly(at(9)), at(0));
     assert_eq!(controller.has_left(), Some(true));
 

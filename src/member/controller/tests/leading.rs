@@ -1,8 +1,16 @@
 //! The membership changes that a leader requests, and a learner's expectation of them.
 //!
-//! Votes belong to the members at the founder addresses. A *stand-in* is a voter at another
-//! address, such as `x:1`. `Harness::new` takes the addresses of the members from id 1 on and the
-//! number of voters, and `next_change` the seconds to wait.
+//! Votes belong to the members at the founder addresses, here `a:1`, `b:1` and `c:1`. A *stand-in*
+//! is a voter at another address, such as `x:1`. A member is *synced* if it responds to the leader
+//! and has caught up.
+//!
+//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
+//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
+//! Member 2 leads, unless `leading` makes member 1 the leader. `run(n)` takes `n` seconds, and
+//! `next_change(n)` returns the first change within that time. `change_finished` reports whether
+//! that change has succeeded. `call` delivers a peer's probe, and `hear` a response. `OWN` is the
+//! lineage of the cluster, and `at(n)` is `n` seconds. `MemberEntry::new(false, None)` is a
+//! learner.
 
 use super::*;
 use crate::{driver::probes::stopping::Remainder, release::Release};
@@ -43,6 +51,7 @@ fn a_change_needs_a_new_status_with_the_whole_log_and_no_rescue_in_progress() {
     assert_eq!(cluster.next_change(1), Some(Change::Add(id(9))));
 
     cluster.controller.change_finished(true, cluster.now);
+    // This turn has no new status, so it could overlook the change that has just been made.
     let actions = cluster.controller.turn(None, Links::default(), cluster.now);
     assert!(!actions.iter().any(|action| matches!(action, Action::Change(_))));
 
@@ -59,6 +68,7 @@ fn a_refused_change_or_a_transfer_is_repeated_after_a_second() {
     // Member 1 has no founder address, so it must be demoted by another leader.
     let mut transferring = Harness::new(&["x:1", "a:1", "b:1", "c:1"], 4).leading();
     assert_eq!(transferring.next_change(3), Some(Change::HandOver(id(2))));
+    // A transfer is reported as done when it has only begun, so it is delayed like a refusal.
     transferring.controller.change_finished(true, transferring.now);
 
     for mut cluster in [refused, transferring] {
@@ -75,7 +85,10 @@ fn a_surplus_voter_is_demoted_only_if_no_voter_lists_other_founders() {
     for (founders, change) in [(&[][..], Some(Change::Demote(id(4)))), (&["x:1".to_owned()], None)]
     {
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1", "x:1"], 4).leading();
+        // This is the first release whose rules allow a demotion.
         cluster.status.release = Release::V0_3;
+        // A voter that lists no founders has only seeds. Leaders with different lists would undo
+        // each other's demotions.
         cluster.peer("x:1").founders = founders.iter().cloned().collect();
         assert_eq!(cluster.next_change(2), change);
     }
@@ -90,6 +103,7 @@ fn the_silence_of_a_member_counts_from_its_last_probe_and_from_the_start_of_the_
     assert_eq!(cluster.next_change(31), None);
     cluster.kill("x:1");
     assert_eq!(cluster.next_change(5), None);
+    // Member 1 has lost the leadership, and has won it again.
     cluster.status.term += 2;
     assert_eq!(cluster.next_change(29), None);
     assert_eq!(cluster.next_change(2), Some(Change::Remove(id(3))));
@@ -97,6 +111,7 @@ fn the_silence_of_a_member_counts_from_its_last_probe_and_from_the_start_of_the_
 
 #[test]
 fn any_learner_gets_the_vote_of_a_removed_stand_in_but_not_that_of_a_founder() {
+    // The voter with this id and address is removed. Member 4, at `y:1`, is the only learner.
     for (number, address, change) in [(3, "x:1", Some(Change::Promote(id(4)))), (2, "b:1", None)] {
         let mut cluster = Harness::new(&["a:1", "b:1", "x:1", "y:1"], 3).leading();
         cluster.run(1);
@@ -115,7 +130,8 @@ fn a_learner_awaits_its_promotion_if_it_holds_the_address_of_a_missing_founder()
         assert_eq!(cluster.controller.awaits_promotion(&cluster.status), awaits);
     }
 
-    // Beside a sole voter, new voters come in pairs, and the other learner is not a founder.
+    // Member 2 is the sole voter. New voters are then promoted only in pairs, and the other
+    // learner, at `x:1`, is not a founder.
     let mut cluster = Harness::new(&["a:1", "b:1", "x:1"], 2);
     cluster.status.members.insert(id(1), MemberEntry::new(false, None));
     cluster.run(1);
@@ -130,20 +146,24 @@ fn a_new_founder_that_is_not_needed_does_not_wait_for_the_probes_of_the_others()
     let mut status = Status { leader: Some(id(2)), ..status() };
     status.members =
         [(id(1), MemberEntry::new(false, None)), (id(2), MemberEntry::new(true, None))].into();
-    // The leader still has the same founder address.
+    // The leader still claims `a:1`, which has also led to this instance. `b:1` has not been
+    // probed.
     controller.directory().set(id(2), Location::at("a:1"));
     hear_itself(&mut controller, "a:1", at(0));
     controller.turn(Some(status.clone()), Links::default(), at(0));
     assert!(!controller.awaits_promotion(&status));
 }
 
+/// One voter at a time holds the permission to stop, and a voter whose disk hangs cannot ask for
+/// it. `remainder` says whether the other voters are a quorum, by the reports and probes since the
+/// two given times.
 #[test]
 fn a_voter_whose_disk_hangs_does_not_count_on_the_holder_of_the_permission_to_stop() {
     for (holder, may_stop) in [(None, true), (Some(id(3)), false)] {
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1"], 3);
         cluster.status.waiting = Some(Waiting::Disk);
         cluster.peer("b:1").peers.push(PeerEntry { is_synced: true, ..entry(3, "c:1") });
-        // The leader reports voter 3 as synced, but that may be about to stop.
+        // The leader reports voter 3 as synced, but that voter may hold the permission.
         cluster.peer("b:1").stopping = holder;
         cluster.run(1);
         let remainder = cluster.controller.remainder(at(0), at(0));

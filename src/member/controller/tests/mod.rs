@@ -13,6 +13,12 @@
 //! - A *successor* is the cluster that has replaced another in a rescue.
 //! - A *copy* runs on a copy of the directory of a member, its *original*. Of two locations of one
 //!   member, that with the higher `boot` is newer.
+//!
+//! `turn(status, links, now)` takes a new status of the node, if there is one, and the state of the
+//! connections. `node_started` takes the member id, the boot counter, the purpose and the time.
+//! `store_absent` takes whether the instance has met a cluster, and the time from which it may look
+//! for one. `Waiting::Voters` names the voters whose absence prevents a quorum, and `succeeded` has
+//! the clusters that the sender's cluster has replaced in a rescue.
 
 mod addresses;
 mod anchors;
@@ -173,6 +179,8 @@ fn a_member_moves_to_a_successor_only_after_it_has_been_without_a_quorum() {
 #[test]
 fn a_member_that_cannot_vote_moves_to_a_successor_unless_it_has_a_leader() {
     let successor = Introduction { succeeded: [OWN].into(), ..member(9, OTHER) };
+    // The member has lost the tail of its log, or its state has diverged. It then reports that in
+    // place of missing voters, so 10 s without a leader count as being without a quorum.
     for waiting in [Waiting::CutTail, Waiting::GoodState] {
         let mut controller = controller();
         let mut status = status();
@@ -191,6 +199,7 @@ fn neither_a_cluster_itself_nor_an_unrelated_one_is_its_successor() {
     let mut controller = controller();
     let mut isolated = status();
     isolated.waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
+    // The peer claims to have replaced this cluster, but has the same lineage or none.
     for (lineage, now) in [(Some(OWN), 0), (Some(OWN), 20), (None, 40)] {
         let peer = Introduction { succeeded: [OWN].into(), lineage, ..member(2, OWN) };
         assert!(!stops(&mut controller, &isolated, &peer, at(now)));
@@ -244,6 +253,8 @@ fn the_address_of_a_sidecar_is_not_announced_first() {
 fn a_leader_is_reported_as_unreachable_only_if_the_next_status_still_names_it() {
     let mut controller = controller();
     let status = Status { leader: Some(id(2)), ..status() };
+    // One turn without a connection is not enough, because the status may be older than the loss of
+    // the connection.
     let mut waiting = |connected: &[NodeId]| {
         let links = Links { connected: connected.iter().copied().collect(), ..Links::default() };
         controller.turn(Some(status.clone()), links, at(1));
@@ -291,6 +302,7 @@ fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
     let mut controller = Controller::new(Settings { seeds: ["c:1".into()].into(), ..settings() });
     controller.store_absent(false, at(0));
     for seconds in 0..20 {
+        // A process answers with no bytes until it has read its directory.
         let result = Ok(Answer { bytes: Vec::new(), local_ip: None });
         let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
         controller.probe_finished("c:1", outcome, at(seconds));
@@ -306,6 +318,7 @@ fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
 fn a_learner_that_restarts_does_not_wait_for_the_probe_of_a_silent_founder() {
     let mut status = Status { leader: Some(id(2)), ..status() };
     status.members.insert(id(1), MemberEntry::new(false, None));
+    // No founder has been probed. After a restart, the saved addresses tell that member 1 is none.
     assert!(!controller().awaits_promotion(&status));
     let mut newcomer = Controller::new(settings());
     newcomer.node_started(id(1), 1, NodeStart::Join(None), at(0));
@@ -314,6 +327,8 @@ fn a_learner_that_restarts_does_not_wait_for_the_probe_of_a_silent_founder() {
 
 #[test]
 fn an_instance_on_all_interfaces_is_bound_only_to_loopback_addresses() {
+    // The instance listens on `0.0.0.0:1`. `is_bound_to` is whether an address is known to lead to
+    // it without a probe.
     let cases = [("127.0.0.1:1", true), ("0.0.0.0:1", true), ("127.0.0.1:2", false)];
     for (address, is_own) in cases.into_iter().chain([("10.0.0.5:1", false), ("a:1", false)]) {
         assert_eq!(settings().is_bound_to(address), is_own, "{address}");
@@ -347,6 +362,8 @@ fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
     assert!(!application.may_share(Some(OTHER)));
 }
 
+/// The first cluster may have added that id already. The node is stopped, so that the next one gets
+/// another id.
 #[test]
 fn a_newcomer_does_not_apply_to_a_second_cluster_under_the_same_id() {
     let mut newcomer = Controller::new(settings());
@@ -357,6 +374,8 @@ fn a_newcomer_does_not_apply_to_a_second_cluster_under_the_same_id() {
     assert_eq!(newcomer.introduction().id, None);
 }
 
+/// The newcomer joins a cluster of release 0.2, which names no lineage. Both clusters would add an
+/// applicant without one.
 #[test]
 fn a_newcomer_that_names_no_lineage_withdraws_when_it_finds_a_second_cluster() {
     let mut newcomer = Controller::new(settings());
@@ -379,6 +398,7 @@ fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     };
     let mut newcomer = Controller::new(settings());
     newcomer.store_absent(false, at(0));
+    // This member's node has not reported its first status, so it names no lineage and no members.
     let starting = Introduction { nonce: 2, ..controller().introduction() };
     assert_eq!(starting.stage, Stage::Member);
     hear(&mut newcomer, "a:1", &starting, at(60));
@@ -434,6 +454,7 @@ fn a_late_answer_of_a_stopped_member_does_not_make_its_successor_a_copy() {
     hear(&mut controller, "b:1", &member(2, OWN), at(5));
     assert_eq!(call(&mut controller, &moved, at(5)).original, None);
 
+    // This turn sends a new probe, whose answer shows that both processes run.
     controller.turn(None, Links::default(), at(5));
     hear(&mut controller, "b:1", &member(2, OWN), at(6));
     assert_eq!(call(&mut controller, &moved, at(6)).original.as_deref(), Some("b:1"));
@@ -451,7 +472,7 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
         let actions =
             controller.turn(Some(Status { waiting, ..status() }), Links::default(), at(2));
         assert_eq!(actions.contains(&Action::RejectCopy("a:1".into())), !has_had_leader);
-        // The warning ends by itself once the other instance has stopped.
+        // The warning ends 15 s after the last report, and so once the other instance has stopped.
         assert_eq!(controller.copy_warnings(at(3)).len(), 1);
         assert_eq!(controller.copy_warnings(at(60)).len(), 0);
     }

@@ -5,6 +5,12 @@
 //!
 //! A *rescue* starts a new cluster from a survivor's data. It first probes the members for 5 s, and
 //! then waits for the longest TTL so that the old leases expire.
+//!
+//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
+//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
+//! Member 2 leads at first. `run(n)` takes turns for `n` seconds and returns the actions, and
+//! `call_from` delivers a peer's probe and returns the response. `OWN` is the lineage of the
+//! cluster, `OTHER` that of another, and `at(n)` is `n` seconds.
 
 use crossbeam_channel::Receiver;
 
@@ -43,10 +49,12 @@ fn a_challenge_is_returned_only_after_a_read_and_only_by_a_member_in_service() {
         cluster.peer("c:1").challenge = Some(7);
         assert_eq!(cluster.call_from("c:1").confirmed, None);
         assert_eq!(cluster.turn().contains(&Action::ConfirmQuorum), serves);
+        // The read that `ConfirmQuorum` has asked for succeeds.
         cluster.controller.read_finished(true, cluster.now);
         assert_eq!(cluster.call_from("c:1").confirmed, serves.then_some(7));
 
-        // A confirmation is returned for 4 s.
+        // A confirmation is returned for 4 s. After that, the controller has no work left
+        // (`is_settled`) unless its node waits.
         cluster.run(5);
         assert_eq!(cluster.controller.is_settled(cluster.now), cluster.status.waiting.is_none());
     }
@@ -74,6 +82,7 @@ fn a_store_can_be_repaired_only_if_another_voter_may_exist() {
 
     // Without a node, the configuration and the saved addresses decide.
     let sole = Settings { founders: ["a:1".to_owned()].into(), ..settings() };
+    // A founder's member id is derived from its address, so `a:1` is known to be this instance.
     let own = sole.founder_id("a:1");
     let mut controller = Controller::new(sole.clone());
     controller.directory().set(own, Location::at("10.0.0.1:1"));
@@ -86,7 +95,9 @@ fn a_store_can_be_repaired_only_if_another_voter_may_exist() {
 
 #[test]
 fn a_rescue_waits_for_the_longest_known_ttl_and_at_least_for_the_configured_one() {
-    // The configured TTL is 10 s, unless the limit is lower.
+    // Each case has the longest TTL that the node knows of, the cluster's limit, and the TTL to
+    // wait for, in seconds. The instance's own TTL of 10 s is assumed for unknown sessions, within
+    // the limit.
     for (known, limit, expected) in [(20, 60, 20), (0, 60, 10), (0, 7, 7)] {
         let mut cluster = survivor();
         cluster.status.limits.session_ttl_max = at(limit);
@@ -96,6 +107,8 @@ fn a_rescue_waits_for_the_longest_known_ttl_and_at_least_for_the_configured_one(
         assert!(cluster.run(2).contains(&Action::MeasureLeases));
         cluster.controller.set_longest_ttl(at(known));
 
+        // 6 s have passed since the request. The node is stopped for the rescue after the TTL and a
+        // margin of 2 % and 1 s.
         let stop = Action::StopNode(id(1));
         assert!(!cluster.run(expected - 5).contains(&stop), "{known}, {limit}");
         assert!(cluster.run(1).contains(&stop), "{known}, {limit}");
@@ -128,6 +141,7 @@ fn a_needless_rescue_does_not_make_a_healthy_member_unready() {
 fn a_rescue_gets_an_outcome_when_the_instance_stops_or_has_stopped() {
     for mut cluster in [survivor(), Harness::anchored(&["a:1"], 1)] {
         let before = request_rescue(&mut cluster, &[]);
+        // `false` means that the instance has not left its cluster.
         cluster.controller.stopped("a reason".to_owned(), false);
         let after = request_rescue(&mut cluster, &[]);
         for outcome in [before, after] {
@@ -140,6 +154,7 @@ fn a_rescue_gets_an_outcome_when_the_instance_stops_or_has_stopped() {
 #[test]
 fn a_member_that_retires_no_longer_speaks_for_its_cluster() {
     let mut cluster = survivor();
+    // The survivor's cluster has replaced a third one earlier, which it announces in `succeeded`.
     cluster.controller.set_succeeded([Lineage::from_bytes([3; 16])].into());
     cluster.peers.insert("b:1", Introduction { succeeded: [OWN].into(), ..member(9, OTHER) });
     // After 10 s without a quorum, the survivor gives way to the successor at `b:1`.

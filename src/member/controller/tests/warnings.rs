@@ -1,9 +1,16 @@
 //! The warnings about other clusters and about the founders.
 //!
 //! A member of an old release names no lineage, and one with only seeds names no founders.
+//!
+//! A `Harness` runs the controller of member 1 among scripted peers, and `run(n)` takes `n`
+//! seconds. Its constructors take the addresses of the members from id 1 on, and how many of the
+//! first are voters. `hear` delivers the response to a probe of an address, and `call` a peer's own
+//! probe. `member(n, lineage)` is what member `n` says of itself in either. `OWN` is the lineage of
+//! the cluster, and `OTHER` that of another.
 
 use super::*;
 
+/// Returns three healthy voters at the three founder addresses.
 fn cluster() -> Harness {
     Harness::new(&["a:1", "b:1", "c:1"], 3)
 }
@@ -29,6 +36,7 @@ fn a_member_with_other_founders_is_reported() {
 #[test]
 fn a_founder_address_that_leads_to_several_members_is_reported() {
     let mut cluster = cluster();
+    // A restart also changes the responder, so only the return to an earlier one shows several.
     for number in [2, 3, 2] {
         hear(&mut cluster.controller, "b:1", &member(number, OWN), at(0));
     }
@@ -54,6 +62,7 @@ fn a_survivor_of_a_predecessor_is_a_split_brain_only_while_it_serves() {
 
 #[test]
 fn a_sole_voter_is_reported_only_if_others_depend_on_it() {
+    // The cluster has one member, one voter with a learner, or two voters.
     for (addresses, voters, is_reported) in
         [(&["a:1"][..], 1, false), (&["a:1", "x:1"], 1, true), (&["a:1", "x:1"], 2, false)]
     {

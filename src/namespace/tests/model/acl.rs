@@ -2,6 +2,10 @@
 //!
 //! `who` is the caller's identities, and `done` collects the changes of the current transaction.
 //! `before(path)` is the parent of a path.
+//!
+//! The model is a naive second implementation of the state machine, against which the real one is
+//! tested. An empty ACL is the open one, which allows everything. `nodes_left` is the number of
+//! znodes that the transaction may still delete recursively or count.
 
 use super::{Change, Model, before};
 use crate::{
@@ -42,7 +46,7 @@ impl Model {
     }
 
     /// Returns the longest prefix of a path, not above `top`, whose ancestors the caller may all
-    /// read.
+    /// read. An error names that prefix, so that it reveals no name that the caller could not list.
     pub(super) fn known(&self, top: &str, path: &str, who: &Identities) -> String {
         let mut parts = vec![path.to_string()];
         while parts[0].len() > top.len() {
@@ -62,11 +66,13 @@ impl Model {
     ) -> Result<Outcome, OpError> {
         self.right(path.as_str(), who, Rights::ADMIN)?;
         let actual = self.nodes[path.as_str()].stat.aversion;
+        // `same` compares only the low 32 bits for a ZooKeeper client.
         if let Some(expected) = version.filter(|&version| !self.same(version, actual)) {
             let actual = self.if_readable(path.as_str(), who, actual);
             return Err(OpError::BadVersion { path: path.clone(), expected, actual });
         }
         let acl = resolved(path, acl, who)?;
+        // A change records the znode's data, stat and ACL from before it.
         let image = self.image(path.as_str());
         let node = self.nodes.get_mut(path.as_str()).unwrap();
         node.acl = acl;
@@ -95,7 +101,8 @@ impl Model {
         let known = self.nodes[path.as_str()].quota.is_some();
         let count = self.subtree(path.as_str()).len() as u64;
         let max = self.parameters.subtree_nodes_max;
-        // A new quota counts its subtree, which is charged to the transaction.
+        // A new quota counts its subtree, which is charged to the transaction. The real state
+        // machine stops counting at the limit, so the error has the limit plus one.
         if quota.is_some() && !known {
             if count > self.nodes_left {
                 let (limit, value) = (LimitName::SubtreeNodes, max + 1);
@@ -105,6 +112,7 @@ impl Model {
         }
         self.nodes.get_mut(path.as_str()).unwrap().quota = quota;
         let (zxid, path) = (self.zxid + 1, path.clone());
+        // The change of a quota has no kind, because it is no event for watches.
         done.push(Change { zxid, kind: None, path, before: None, after: None });
         Ok(Outcome::QuotaSet)
     }
@@ -116,6 +124,7 @@ impl Model {
         (nodes, bytes): (u64, u64),
         who: &Identities,
     ) -> Result<(), OpError> {
+        // `quotas_only_warn` is a flag. If it is set, no quota is enforced.
         let mut at = (self.parameters.quotas_only_warn == 0).then_some(path);
         while let Some(top) = at {
             if let Some(quota) = self.nodes[top].quota {
@@ -124,6 +133,7 @@ impl Model {
                     (LimitName::QuotaNodes, quota.nodes_hard, usage.nodes + nodes, nodes),
                     (LimitName::QuotaBytes, quota.bytes_hard, usage.bytes + bytes, bytes),
                 ] {
+                    // A write that adds nothing is allowed even above the quota.
                     if let Some(max) = max.filter(|max| value > *max && more > 0) {
                         let (path, shown) =
                             (top.parse().unwrap(), self.if_readable(top, who, value));
@@ -147,7 +157,8 @@ impl Model {
     }
 }
 
-/// Returns the stored entries of an ACL, which are empty for the open ACL.
+/// Returns the stored entries of an ACL, which are empty for the open ACL. `Principal::Auth` stands
+/// for the caller's own users, and is invalid if the caller has none.
 pub(super) fn resolved(path: &Path, acl: &Acl, who: &Identities) -> Result<Vec<Grant>, OpError> {
     let mut grants = Vec::new();
     for Grant { principal, rights } in acl.grants() {

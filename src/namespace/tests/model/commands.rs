@@ -2,6 +2,10 @@
 //!
 //! The weights are arbitrary, except that they keep most commands valid and still reach each error.
 //! The file ends with the shorthands for operations that all tests of the namespace use.
+//!
+//! The *model* is a naive second implementation of the state machine, and its `granted` has the
+//! leases that sessions have opened besides their own. An `Origin` names the node, the boot and the
+//! request from which a command comes.
 
 use std::time::Duration;
 
@@ -41,7 +45,7 @@ impl Random {
         self.input.is_empty()
     }
 
-    /// SplitMix64.
+    /// Returns the next number of the SplitMix64 generator. This never uses the input.
     pub(in crate::namespace) fn next(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.seed;
@@ -81,6 +85,7 @@ impl Random {
             len if self.one_in(50) => SessionId::new(1 + self.below(len * 9)).unwrap(),
             len => ids[self.below(len) as usize],
         };
+        // The model calls its record of a session a `Lease`.
         let lease = model.sessions.get(&session);
         let mut epoch = lease.map_or(1, |it| it.epoch);
         if self.one_in(20) {
@@ -93,6 +98,7 @@ impl Random {
             1 | 2 => last_seq.saturating_sub(self.below(6)),
             _ => last_seq + 1,
         };
+        // The command acknowledges some recent replies, rarely more than exist, or none.
         let acked = match self.below(3) {
             0 => last_seq.saturating_sub(self.below(4)),
             1 if self.one_in(20) => u64::MAX,
@@ -152,6 +158,8 @@ impl Random {
             let session = ids.get(self.below(6) as usize).copied().unwrap_or(session);
             let leases = model.leases(session);
             let lease = leases.get(self.below(4) as usize).copied();
+            // This is the number of the lease's latest keep-alive. For a session, `own` serves as a
+            // guess.
             let heard = lease.map_or(own, |it| model.granted[&it].heard.1);
             KeepAlive {
                 session,
@@ -187,7 +195,8 @@ impl Random {
         (0..self.below(5)).map(|_| self.step(model, session, 6)).collect()
     }
 
-    /// Returns a step whose data is shorter than `bytes`, which is at most 18.
+    /// Returns a step, which is an operation and whether its empty data counts as ZooKeeper's null.
+    /// The data is shorter than `bytes`, which is at most 18.
     fn step(&mut self, model: &Model, session: SessionId, bytes: u64) -> Step {
         let op = self.op(model, session, bytes);
         let empty =
@@ -248,6 +257,7 @@ impl Random {
                 let name = NAMES[self.below(NAMES.len() as u64) as usize];
                 let at = if self.one_in(4) { self.descendant(&at) } else { at };
                 let at = format!("{}/{name}", at.trim_end_matches('/'));
+                // The tree stays shallow: a deeper create is replaced by a harmless write.
                 if at.matches('/').count() > 4 {
                     return set("/", &data, None);
                 }
@@ -265,7 +275,8 @@ impl Random {
         }
     }
 
-    /// Returns `at`, or sometimes a path below it, occasionally deep enough to exceed a limit.
+    /// Returns `at`, or sometimes a path below it, occasionally deep enough to exceed a limit. Ten
+    /// levels exceed the `subtree_nodes_max` of `tight`.
     fn descendant(&mut self, at: &str) -> String {
         let levels = match self.below(24) {
             0 => 10,
@@ -304,7 +315,7 @@ impl Random {
                 };
                 Op::SetQuota { path, quota: (!self.one_in(3)).then_some(quota) }
             }
-            // Keep the root accessible.
+            // The root keeps its open ACL, or most later commands could be refused.
             _ if at == "/" => Op::GetAcl { path },
             _ => Op::SetAcl { path, acl: self.acl(), version: some(self, 3) },
         }
@@ -447,7 +458,8 @@ pub(in crate::namespace) fn tight() -> Parameters {
     }
 }
 
-/// Includes bytes that sort before `/`, and a name that collides with sequential names.
+/// The names of new znodes. They include bytes that sort before `/`, where the order of paths
+/// differs from that of a traversal, and a name that collides with sequential names.
 const NAMES: [&str; 6] = ["a", "b", "a-", "a b", "b.x", "a-0000000003"];
 
 /// Returns the origin of request number `counter` of node 1, always in the same boot.

@@ -1,7 +1,10 @@
 //! Compares all observable state of the state machine with the model.
 //!
-//! It also has the helpers that take a state through a snapshot. In the model, `sessions` holds
-//! each session as a `Lease`, and `granted` holds the additional leases.
+//! The file also has the helpers that take a state through a snapshot. The *model* is a naive
+//! second implementation of the state machine. Its `sessions` holds each session as a `Lease`, and
+//! `granted` holds the leases that sessions have opened besides their own. Its `floor` is the
+//! latest zxid whose changes have left the history. `random` chooses the requests, such as the size
+//! of a page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,6 +47,7 @@ fn compare_tree(view: &View, model: &Model, random: &mut Random) {
             list = list.after(resume);
         }
         assert_eq!(names, model.children(text));
+        // The subtree includes the znode itself. The `false` means that the count is complete.
         let below = model.subtree(text).len() as u64 - 1;
         assert_eq!(view.descendants(&path, u64::MAX), Ok((below, false)));
         let list = random.list(text);
@@ -162,6 +166,7 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
         }
     }
     compare_leases(ns, model);
+    // A container or a TTL znode is due one tick after the end of its grace period or TTL.
     let deadline = |path: &String| Some((model.lifetime_end(path)?, path.clone()));
     let mut due: Vec<_> = model.nodes.keys().filter_map(deadline).collect();
     assert_eq!(ns.has_deadlines(), !model.sessions.is_empty() || !due.is_empty());
@@ -204,9 +209,11 @@ fn compare_leases(ns: &Namespace, model: &Model) {
     for (at, id) in all.iter().enumerate() {
         assert!(page(Some(*id)).eq(all[at + 1..].iter().copied()));
     }
+    // Only a superuser may list the leases.
     let others = ns.view().seen_by(Identities::none()).leases(None);
     assert!(matches!(others, Err(OpError::NoAuth { .. })));
-    // Of the first two due leases, the second is left out if together they own too many znodes.
+    // `due` is asked for two leases below. The second is left out if together they own more znodes
+    // than one session may. The id of a session is also that of its own lease.
     due.truncate(2);
     let owned = |id: LeaseId| match SessionId::new(id.as_u64()) {
         Some(session) if model.sessions.contains_key(&session) => model.owned(session).len(),
@@ -294,6 +301,7 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
         usages.insert(path.to_string(), Usage { nodes: 1, bytes: root.data().len() as u64 });
     }
     let root = state.tree.get("/").unwrap();
+    // The tree's `weight` counts the bytes of all paths and data. The root's path has one byte.
     let mut bytes = (1 + root.data().len()) as u64;
     let mut walk = Walk::below(root);
     while let Some(znode) = walk.next(&state.tree) {
@@ -318,6 +326,7 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
     assert_eq!((state.tree.len(), state.tree.weight.bytes), (count, bytes));
     assert_eq!(state.tree.weight.owned, owned.len() as u64);
     for (path, usage) in usages {
+        // `metered` returns the quota of a znode, with its usage.
         assert_eq!(state.tree.metered(&path).unwrap().usage, usage, "{path}");
     }
 }

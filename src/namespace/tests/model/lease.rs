@@ -2,6 +2,9 @@
 //!
 //! `actor` is the session that runs the transaction, and `done` collects its changes. `granted`
 //! holds the additional leases, which are those other than a session's own.
+//!
+//! The model is a naive second implementation of the state machine, against which the real one is
+//! tested. `unlink` removes a znode, and returns that change.
 
 use std::time::Duration;
 
@@ -40,7 +43,8 @@ impl Model {
         if !self.leases(actor).contains(&lease) {
             return Err(OpError::NoLease { lease });
         }
-        // A revocation takes a zxid even if the lease owns no znode.
+        // A revocation takes a zxid even if the lease owns no znode. `quiet` marks a transaction
+        // that has changed something other than a znode.
         self.quiet = true;
         let changes = self.end_lease(lease);
         let nodes = changes.len() as u64;
@@ -69,18 +73,20 @@ impl Model {
         self.next_session += 1;
         // Every deadline has a margin of one tick.
         let deadline_us = self.clock_us + self.parameters.tick_us + ttl_us;
+        // This is the epoch and the number of the lease's latest keep-alive. There has been none.
         let heard = (self.sessions[&session].epoch, 0);
         self.granted.insert(lease, Granted { session, ttl_us, deadline_us, heard });
         Ok(Outcome::Granted { lease, ttl: Duration::from_micros(ttl_us) })
     }
 
-    /// Leases of a session.
+    /// Returns the additional leases of a session.
     pub(in crate::namespace) fn leases(&self, session: SessionId) -> Vec<LeaseId> {
         let of = self.granted.iter().filter(|it| it.1.session == session);
         of.map(|it| *it.0).collect()
     }
 
-    /// Ephemeral nodes of a session and its leases.
+    /// Returns the paths of the ephemeral znodes of a session and of its additional leases, in
+    /// order.
     pub(in crate::namespace) fn owned(&self, session: SessionId) -> Vec<String> {
         let mut all = self.ephemerals(session.lease());
         all.extend(self.leases(session).into_iter().flat_map(|it| self.ephemerals(it)));

@@ -4,6 +4,10 @@
 //! commands for both, and `compare` checks that they agree, down to which of several errors is
 //! reported. Sizes that the replicated limits count are repeated here as literals, so that a change
 //! of the real ones fails a test.
+//!
+//! An *additional* lease is one that a session has opened besides its own. A *transient* container
+//! is removed together with its last child, without a grace period. To *reap* a container or a TTL
+//! znode is to delete it once its time is over.
 
 mod acl;
 pub(in crate::namespace) mod commands;
@@ -52,6 +56,7 @@ pub(crate) fn run(input: &[u8]) {
         }
         let command = random.command(&model);
         apply_to_both(&mut ns, &mut model, command);
+        // The state sometimes goes through a snapshot, in chunks of a random size.
         if random.below(100) == 0 {
             ns = restored(&ns, 1 + random.below(200) as usize);
             check_indexes(&ns);
@@ -75,9 +80,10 @@ pub(in crate::namespace) struct Model {
     pub(in crate::namespace) sessions: BTreeMap<SessionId, Lease>,
     /// The additional leases of all sessions.
     pub(in crate::namespace) granted: BTreeMap<LeaseId, Granted>,
-    /// Whether the current transaction changed state other than a znode.
+    /// Whether the current transaction has changed state other than a znode, such as a lease. It
+    /// then takes a zxid although it has no event.
     pub(in crate::namespace) quiet: bool,
-    /// Whether the current transaction uses 32-bit counters.
+    /// Whether the current transaction is that of a ZooKeeper client, which has 32-bit counters.
     zookeeper: bool,
     /// Whether the creates of the current transaction also create their parents.
     creates_parents: bool,
@@ -109,13 +115,14 @@ pub(in crate::namespace) struct Change {
 #[derive(Clone, Default)]
 pub(in crate::namespace) struct Node {
     pub(in crate::namespace) data: Vec<u8>,
-    /// Without `data_length` and `children`.
+    /// The stat without `data_length` and `children`, which `Model::stat` computes.
     stat: Stat,
     /// The number that its next sequential child gets.
     sequence: u64,
     /// The replicated clock when the data was replaced.
     touched_us: u64,
-    /// The replicated clock when the last child was deleted.
+    /// The start of the grace period: the replicated clock when the last child was deleted. It
+    /// stays 0 while a container is transient.
     emptied_us: u64,
     /// The ACL entries. Empty means the open ACL.
     acl: Vec<Grant>,
@@ -129,7 +136,8 @@ pub(in crate::namespace) struct Lease {
     pub(in crate::namespace) ttl_us: u64,
     pub(in crate::namespace) deadline_us: u64,
     pub(in crate::namespace) epoch: u64,
-    /// The node and the boot that opened the session. `None` after an `AttachSession`.
+    /// The node and the boot that opened the session, by which a repeated opening is recognized as
+    /// a retry. `None` after an `AttachSession`.
     opener: Option<(NodeId, u64)>,
     pub(in crate::namespace) last_seq: u64,
     /// The sequence number up to which the client has acknowledged its replies.
@@ -137,6 +145,7 @@ pub(in crate::namespace) struct Lease {
     /// The number of the newest keep-alive of the current attachment.
     pub(in crate::namespace) keep_alive: u64,
     identities: Identities,
+    /// The replies that are cached for retries, by sequence number.
     pub(in crate::namespace) replies: BTreeMap<u64, Reply>,
 }
 
@@ -146,7 +155,7 @@ pub(in crate::namespace) struct Granted {
     pub(in crate::namespace) session: SessionId,
     pub(in crate::namespace) ttl_us: u64,
     pub(in crate::namespace) deadline_us: u64,
-    /// The attachment and the number of the newest keep-alive.
+    /// The epoch and the number of the newest keep-alive.
     pub(in crate::namespace) heard: (u64, u64),
 }
 
@@ -174,6 +183,7 @@ impl Model {
         }
     }
 
+    /// Advances the replicated clock and sets the wall clock, as the start of a log entry does.
     pub(in crate::namespace) fn begin_entry(&mut self, advance_us: u64, wall_ms: u64) {
         self.clock_us += advance_us.min(self.parameters.advance_us_max);
         // Under the rules of the first release, the wall clock never goes back.
@@ -185,6 +195,7 @@ impl Model {
     pub(in crate::namespace) fn apply(&mut self, command: Command) -> Applied {
         match command {
             Command::SessionTxn { session, epoch, seq, acked, txn } => {
+                // `admit` returns a reply if the command is refused, or is a retry.
                 let reply = match self.admit(session, epoch, seq, Some((acked, &txn))) {
                     Err(reply) => reply,
                     Ok(()) => {
@@ -219,6 +230,7 @@ impl Model {
                 Applied::Session { origin, zxid: Zxid::new(self.zxid), result, moved_from }
             }
             Command::AttachSession { origin, session, secret, epoch, identities } => {
+                // This is the epoch of the attachment that the command replaces.
                 let moved_from = self.sessions.get(&session).map(|it| it.epoch);
                 let result = self.attach(session, secret, epoch, identities);
                 Applied::Session {
@@ -234,10 +246,13 @@ impl Model {
             }
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { path, czxid } => self.reap(path, czxid),
+            // The generator makes neither these commands nor the last two, so the model ignores
+            // them.
             Command::AwaitVoters { .. } | Command::AllowShortSessions | Command::SetRecovery(_) => {
                 Applied::Nothing
             }
             Command::SetLimits { origin, limits } => {
+                // The intervals of a cluster, such as its tick, never change.
                 self.parameters = limits.with_intervals_of(&self.parameters);
                 Applied::Administered { origin }
             }
@@ -335,6 +350,7 @@ impl Model {
 
     fn reap(&mut self, path: Path, czxid: Zxid) -> Applied {
         let same = self.stat(path.as_str()).is_some_and(|stat| stat.czxid == czxid);
+        // From the rules of 0.6 on, the deadline has a margin of one tick, as that of a lease does.
         let margin_us = if self.release >= Release::V0_6 { self.parameters.tick_us } else { 0 };
         let is_over = |end_us| end_us + margin_us <= self.clock_us;
         let due = same && self.lifetime_end(path.as_str()).is_some_and(is_over);
@@ -352,7 +368,8 @@ impl Model {
         self.zxid += 1;
         self.changes.extend(changes.iter().filter_map(Change::event));
         self.history.extend(changes);
-        // 192 and 128 are `CHANGE_BYTES` and `VALUE_BYTES` of the real history.
+        // A change counts with its path, and so does the old value that it keeps. 192 and 128 are
+        // their fixed costs, `CHANGE_BYTES` and `VALUE_BYTES` of the real history.
         let bytes = |history: &[Change]| -> u64 {
             let before = |(content, acl): &(Content, Option<Acl>)| {
                 128 + content.data.len() + acl.as_ref().map_or(0, Acl::bytes)
@@ -410,8 +427,8 @@ fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap()
 }
 
-/// Returns the accounted size of a cached reply. The formula is replicated, so it must never
-/// change.
+/// Returns the accounted size of a cached reply: a fixed 192 bytes, and its contents. The formula
+/// is replicated, so it must never change.
 fn reply_bytes(reply: &Reply) -> u64 {
     192 + match &reply.result {
         Ok(outcome) => outcome_bytes(outcome),

@@ -3,6 +3,12 @@
 //! A put *moves* a znode if it gives the znode another owner: it deletes the znode and creates it
 //! again. `actor` is the caller's session, `who` its identities, and `done` collects the changes of
 //! the transaction. `before(path)` is the parent of a path.
+//!
+//! The model is a naive second implementation of the state machine, and makes its checks in the
+//! same order. `step` runs one operation, `right` checks a permission, and `quotas` checks a growth
+//! by some znodes and bytes. `image` returns the state of a znode that a change records.
+//! `nodes_left` is the number of znodes that the transaction may still delete recursively, count or
+//! create as parents.
 
 use std::time::Duration;
 
@@ -56,6 +62,8 @@ impl Model {
         if path.is_root() {
             return Err(OpError::Root);
         }
+        // A missing znode is created, and an ephemeral one is moved. Any other gets the TTL in
+        // place.
         let Some(old) = self.stat(path.as_str()).filter(|stat| stat.owner.is_none()) else {
             return self.put_or_move((path, data, CreateMode::Ttl(ttl)), None, who, done);
         };
@@ -65,6 +73,7 @@ impl Model {
         }
         self.overwrite(path, data, who, done)?;
         self.nodes.get_mut(path.as_str()).unwrap().stat.lifetime = Lifetime::Ttl(ttl);
+        // The recorded change must show the new lifetime too.
         done.last_mut().unwrap().after = self.image(path.as_str());
         Ok(Outcome::Set { stat: self.stat(path.as_str()).unwrap() })
     }
@@ -102,7 +111,7 @@ impl Model {
         let stat = self.stat(path.as_str()).unwrap();
         let created = Outcome::Created { path: path.clone(), stat };
         if old.quota.is_some() {
-            // Keeping the quota is free.
+            // Keeping the quota is free, but `set_quota` charges for the one znode that it counts.
             self.nodes_left += 1;
             self.set_quota(path, old.quota, &Identities::superuser(), done)?;
         }
@@ -124,6 +133,7 @@ impl Model {
         }
         let base = before(missing[0]);
         let count = missing.len() as u64;
+        // Only the parents are charged, and not the znode itself.
         if count - 1 > self.nodes_left {
             let max = self.parameters.subtree_nodes_max;
             return Err(OpError::Limit { limit: LimitName::SubtreeNodes, value: max + 1, max });
@@ -146,6 +156,7 @@ impl Model {
         }
         let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl: None };
         let created = self.step(&create.into(), actor, who, done);
+        // Only the checks of the owner, such as its limit on ephemeral znodes, have not been made.
         assert!(created.is_ok() || mode.is_ephemeral(), "only a limit of the owner is left");
         created
     }
@@ -180,6 +191,7 @@ impl Model {
             let delete = Op::Delete { path: path.clone(), version: None };
             return self.step(&delete.into(), None, who, done);
         }
+        // The permission is needed even if there is nothing to delete.
         self.right(before(path.as_str()), who, Rights::DELETE)?;
         Ok(Outcome::Absent)
     }

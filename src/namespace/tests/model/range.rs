@@ -3,6 +3,10 @@
 //! `top` is the znode whose children are listed or deleted, and `who` is the caller's identities. A
 //! transaction's *allowance*, `nodes_left`, is the number of znodes that it may still delete
 //! recursively or count.
+//!
+//! The model is a naive second implementation of the state machine, and must report the same
+//! errors. `right` checks a permission, and `before(path)` is the parent of a path. `done` collects
+//! the changes of the transaction, and `unlink` removes a znode and returns that change.
 
 use bytes::Bytes;
 
@@ -23,6 +27,7 @@ impl Model {
         };
         let is_later =
             |name: &&String| list.after.as_ref().is_none_or(|at| split(name) > split(at));
+        // The count is that of the direct children after the position, even in a recursive list.
         let count = list.with_count.then(|| selected.iter().filter(is_later).count() as u64);
         let mut names = selected;
         if list.is_recursive {
@@ -33,6 +38,8 @@ impl Model {
         let mut last = None;
         for name in names.iter().filter(is_later) {
             if page.children.len() == list.limit as usize {
+                // The next page starts after the last name that was examined, even if the filter
+                // has left that out.
                 page.resume = last;
                 break;
             }
@@ -96,7 +103,8 @@ impl Model {
         let more = paths.len() as u64 > max;
         paths.truncate(max as usize);
         for path in &paths {
-            // The topmost parent that refuses is found first.
+            // The deletion needs the permission on every ancestor below `top`, and the topmost one
+            // that refuses is reported. `known` shortens its path to what the caller could list.
             let inner = path.match_indices('/').map(|(end, _)| &path[..end]);
             let mut inner = inner.filter(|parent| parent.len() > top.len()).chain([before(path)]);
             if let Some(parent) = inner.find(|at| self.right(at, who, Rights::DELETE).is_err()) {
@@ -107,7 +115,9 @@ impl Model {
         let nodes = paths.len() as u64;
         self.spend(nodes)?;
         if let Some(last) = paths.last() {
-            // The descent to the last deleted znode is charged too, but cannot fail the operation.
+            // The ancestors of the last deleted znode below `top` were visited, and are charged
+            // too. That cannot fail the operation, so that a deletion in steps always makes
+            // progress.
             let ancestors = last[join(top, "").len()..].matches('/').count();
             self.nodes_left = self.nodes_left.saturating_sub(ancestors as u64);
         }
@@ -115,7 +125,9 @@ impl Model {
         Ok(Outcome::DeletedRange { nodes, more })
     }
 
-    /// Counts `names` and, in pre-order, the children of each znode until one protects them.
+    /// Counts `names` and, in pre-order, the children of each znode, up to the first znode that
+    /// does not let `who` delete its children. A range is refused for its size if it exceeds the
+    /// allowance before that point, and otherwise for the permission.
     fn count_until_refused(&self, top: &str, names: &[String], who: &Identities) -> u64 {
         let mut found = names.len();
         let mut rest: Vec<_> = names.iter().rev().map(|name| join(top, name)).collect();
@@ -155,6 +167,7 @@ impl Model {
     /// Takes `nodes` from the transaction's allowance.
     pub(super) fn spend(&mut self, nodes: u64) -> Result<(), OpError> {
         let max = self.parameters.subtree_nodes_max;
+        // The real state machine stops counting at the limit, so the error has the limit plus one.
         let excess = OpError::Limit { limit: LimitName::SubtreeNodes, value: max + 1, max };
         self.nodes_left = self.nodes_left.checked_sub(nodes).ok_or(excess)?;
         Ok(())

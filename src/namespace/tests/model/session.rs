@@ -3,6 +3,10 @@
 //! A `Lease` is the model's record of a session, and `granted` holds the additional leases. A
 //! session's *window* is its cached replies, which answer retries until the client acknowledges
 //! them. Every deadline has a margin of one tick (`base_us`).
+//!
+//! The model is a naive second implementation of the state machine. The `opener` of a session is
+//! the node and the boot that have opened it. `commit` ends a transaction with these changes, and
+//! `unlink` removes a znode and returns that change.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +69,9 @@ impl Model {
         let Some((_, txn)) = keeps else {
             return Ok(());
         };
-        // The window must have room for the largest reply that the transaction can have: 192 bytes,
-        // and its results or a path, for which at least 4,096 bytes are reserved.
+        // The window must have room for the largest reply that the transaction can have. Each reply
+        // counts a fixed 192 bytes. The results of reads or of several operations may add half of
+        // the window, and a path at least 4,096 bytes.
         let results = match txn.may_have_large_result() {
             true => self.parameters.window_bytes_max / 2,
             false => 0,
@@ -99,8 +104,9 @@ impl Model {
         let Some((&id, lease)) = known else {
             return (self.open_new(opener, (secret, identities), ttl_us), None);
         };
-        // A repeat from the same boot is a retry. One from elsewhere takes the session over, but
-        // only from its first attachment. Any other is a late duplicate.
+        // A repeat from the opener's boot is a retry, and must have the same identities. One from
+        // elsewhere takes the session over with the epoch 2, but only if the session still has its
+        // first attachment. Any other is a late duplicate.
         let moved_from = match (lease.opener, lease.epoch) {
             (same, _) if same == opener && lease.identities != identities => {
                 return (Err(OpError::OtherIdentities { session: id }), None);
@@ -178,6 +184,8 @@ impl Model {
     }
 
     pub(super) fn expire(&mut self, id: LeaseId) -> Applied {
+        // Sessions and additional leases take their ids from one sequence, so `id` names at most
+        // one.
         let session = SessionId::new(id.as_u64()).unwrap();
         match (self.sessions.get(&session), self.granted.get(&id)) {
             (Some(lease), _) if lease.deadline_us <= self.clock_us => {
@@ -201,6 +209,8 @@ impl Model {
         if let Some(id) = item.lease {
             let session = self.sessions.get(&item.session);
             let attached = session.is_some_and(|it| it.epoch == item.epoch);
+            // `heard` is the epoch and the number of the lease's latest keep-alive. Only a newer
+            // one from the current attachment of the lease's own session renews it.
             return match self.granted.get_mut(&id) {
                 Some(change)
                     if attached
@@ -236,6 +246,8 @@ impl Model {
 }
 
 impl Lease {
+    /// Drops the cached replies up to `acked`. A client cannot acknowledge a command that has not
+    /// been applied, or take an acknowledgement back.
     fn acknowledge(&mut self, acked: u64) {
         self.acked = self.acked.max(acked.min(self.last_seq));
         self.replies.retain(|seq, _| *seq > self.acked);

@@ -4,6 +4,11 @@
 //! command that deletes its last child removes it too, without a grace period. One with data is a
 //! semaphore, whose one or two children, its *parts*, are removed only together.
 //! `namespace::transient` has the reasons.
+//!
+//! The model is a naive second implementation of the state machine. `before(path)` is the parent of
+//! a path, `who` the caller's identities, and `done` collects the changes of the transaction.
+//! `unlink` removes a znode, and returns that change. `emptied_us` is the start of a container's
+//! grace period, or 0 if none has started.
 
 use super::{Change, Model, Node, before};
 use crate::{
@@ -13,8 +18,9 @@ use crate::{
 };
 
 impl Model {
-    /// Creates the missing ancestors of `prefix` as containers. Creates none if they exceed the
-    /// transaction's allowance of znodes, so that the create itself then fails with `NoNode`.
+    /// Creates the missing ancestors of `prefix`, the path of a create without any sequence number,
+    /// as containers. Creates none if they exceed `nodes_left`, the transaction's allowance of
+    /// znodes, so that the create itself then fails with `NoNode`.
     pub(super) fn create_containers_above(
         &mut self,
         prefix: &str,
@@ -27,11 +33,13 @@ impl Model {
             missing.insert(0, parent);
             parent = before(parent);
         }
+        // A sequential prefix that ends with a slash is no path, and gets no parents either.
         if Path::new(prefix).is_err() || missing.len() as u64 > self.nodes_left {
             return Ok(());
         }
         for parent in missing {
             self.nodes_left -= 1;
+            // A ZooKeeper client may use the parent again without checking that it exists.
             let is_transient = self.release >= Release::V0_8 && !self.zookeeper;
             let stat = Stat { is_transient, ..Stat::default() };
             self.create((parent, CreateMode::Container, &[]), stat, None, who, done)?;
@@ -41,6 +49,8 @@ impl Model {
 
     /// Appends the removals of the containers that `changes` have left unused.
     pub(super) fn remove_unused_containers(&mut self, changes: &mut Vec<Change>) {
+        // A command removes about `subtree_nodes_max` containers at most. Each removal appends a
+        // change, so the loop also visits the parent of that container.
         let limit = changes.len() + self.parameters.subtree_nodes_max as usize;
         let mut next = 0;
         while next < changes.len() {
@@ -49,6 +59,7 @@ impl Model {
                 Some(EventKind::Deleted) => before(path).to_owned(),
                 // A quota has changed, which may have been all that kept the container.
                 None => path.to_owned(),
+                // No znode has the empty path, so this change is skipped.
                 Some(_) => String::new(),
             };
             next += 1;
@@ -84,6 +95,7 @@ impl Model {
     /// Returns whether `path` is an empty transient container that no client has modified.
     fn is_unused(&self, path: &str) -> bool {
         let node = &self.nodes[path];
+        // `version` counts the writes of the data, and `aversion` those of the ACL.
         let is_as_created = (node.stat.version, node.stat.aversion, node.quota) == (0, 0, None);
         node.skips_grace() && is_as_created && self.children(path).is_empty()
     }

@@ -3,6 +3,14 @@
 //! `actor` is the caller's session, if any, and `who` its identities. `done` collects the changes
 //! of the transaction, and `before(path)` is the parent of a path. The order of the checks is that
 //! of the real state machine, because it decides which error is reported.
+//!
+//! The model is a naive second implementation of the state machine. `right` checks a permission,
+//! `quotas` checks a growth by some znodes and bytes, and `image` returns the state of a znode that
+//! a change records. `nodes_left` is the number of znodes that the transaction may still delete
+//! recursively or count, and `spend` takes from it. `quiet` is set if the transaction has changed
+//! something other than a znode. `zookeeper` is set for a ZooKeeper client, and a step's `null`
+//! marks its empty data as ZooKeeper's null. A *transient* container is removed together with its
+//! last child.
 
 use bytes::Bytes;
 
@@ -37,7 +45,9 @@ impl Model {
             index: index as u64,
             path: txn.guards()[index].path.clone(),
         });
-        // Any other single operation validates before it changes anything, so it needs no copy.
+        // The state is copied if the transaction can fail after a change: a list of operations, a
+        // put that may delete the znode to give it another owner, or a create with parents. Any
+        // other single operation validates before it changes anything.
         let may_fail_midway = matches!(
             txn.body(),
             Body::Many { .. }
@@ -97,6 +107,8 @@ impl Model {
         Ok(Outcome::Txn { held, results })
     }
 
+    /// Fails if the results of reads or of several operations exceed half of a session's window of
+    /// cached replies. The window has separate room for the result of a single write.
     fn check_results(&self, txn: &Txn, outcome: Outcome) -> Result<Outcome, OpError> {
         let (value, max) = (outcome_bytes(&outcome), self.parameters.window_bytes_max / 2);
         if txn.may_have_large_result() && value > max {
@@ -132,6 +144,8 @@ impl Model {
             }
             | Op::PutWithTtl { ttl, .. } = op
             {
+                // A TTL has 1 to 2^40 - 1 ms. The generator never exceeds that, so only 0 is
+                // checked.
                 if ttl.is_zero() {
                     let (limit, max) = (LimitName::NodeTtl, (1 << 40) - 1);
                     return Err(OpError::Limit { limit, value: 0, max });
@@ -139,12 +153,13 @@ impl Model {
             }
             sum += bytes;
             if let Op::Create { acl: Some(acl), .. } = op {
-                // A single operation has its own limit.
+                // The ACL of a create counts only towards the total of the transaction.
                 sum += acl.bytes();
             }
         }
         sum += txn.guards().iter().map(value_bytes).sum::<usize>();
         match txn.body() {
+            // A single operation without guards has only its own limit, which was checked above.
             Body::One(_) if txn.guards().is_empty() => Ok(()),
             _ => check(LimitName::TxnBytes, sum, payload_max),
         }
@@ -171,6 +186,9 @@ impl Model {
                 }
                 let owner = actor.filter(|_| mode.is_ephemeral());
                 let owner = owner.map(|it| self.check_owner(it, mode.lease())).transpose()?;
+                // A container that is created with its parents is transient like them. A ZooKeeper
+                // client gets ordinary ones, because it may use a container again without checking
+                // that it exists.
                 let is_transient = self.creates_parents
                     && !self.zookeeper
                     && *mode == CreateMode::Container
@@ -265,6 +283,8 @@ impl Model {
             Op::GetAcl { path } => {
                 let stat = self.existing(path)?;
                 let admin = self.right(path.as_str(), who, Rights::ADMIN).is_ok();
+                // Either permission suffices, but only an administrator sees the hashes of
+                // passwords.
                 if !admin {
                     self.right(path.as_str(), who, Rights::READ)?;
                 }
@@ -289,6 +309,7 @@ impl Model {
         mode: CreateMode,
         mut sequence: u64,
     ) -> (String, u64) {
+        // As in ZooKeeper, every child advances the counter.
         if !mode.is_sequential() {
             return (prefix.to_string(), sequence + 1);
         }
@@ -298,6 +319,7 @@ impl Model {
             let number = if number < 1 << 31 { number } else { number - (1 << 32) };
             return (format!("{prefix}{number:010}"), sequence + 1);
         }
+        // Names that were created explicitly are skipped.
         while self.nodes.contains_key(&format!("{prefix}{sequence:010}")) {
             sequence += 1;
         }
@@ -385,6 +407,7 @@ impl Model {
         let max = self.parameters.subtree_nodes_max;
         for (count, path) in paths.iter().enumerate() {
             if self.right(before(path), who, Rights::DELETE).is_err() {
+                // The error reveals no name that the caller could not list.
                 let known = self.known(&paths[0], before(path), who);
                 let (path, right) = (known.parse().unwrap(), Rights::DELETE);
                 return Err(OpError::NoAuth { path, right });
@@ -398,7 +421,8 @@ impl Model {
         self.nodes_left -= nodes;
         let images: Vec<_> = paths.iter().map(|path| self.image(path)).collect();
         for (path, before) in paths.into_iter().zip(images).rev() {
-            // Each as it was before the operation.
+            // Children are deleted before their parents, but each change records its znode as it
+            // was before the whole operation.
             done.push(Change { before, ..self.unlink(&path) });
         }
         Ok(Outcome::DeletedTree { nodes })
@@ -465,7 +489,7 @@ impl Model {
         }
     }
 
-    /// Returns whether two counters are equal at the caller's counter width.
+    /// Returns whether two counters are equal. A ZooKeeper client sees only their low 32 bits.
     pub(super) fn same(&self, one: u64, other: u64) -> bool {
         let seen = |counter: u64| if self.zookeeper { counter % (1 << 32) } else { counter };
         seen(one) == seen(other)
@@ -490,6 +514,7 @@ impl Model {
     }
 }
 
+/// Returns the size of the value with which a guard compares, which counts as payload.
 fn value_bytes(guard: &Guard) -> usize {
     match guard.check.if_present() {
         Check::Value { to, .. } => to.len(),

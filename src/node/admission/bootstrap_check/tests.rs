@@ -4,6 +4,11 @@
 //! at `b`. The listening period is 3 s, and times are given in whole seconds. A process *answers*
 //! when it is asked, *contacts* this one by itself, or *claims* to hold a name. Any report other
 //! than `Empty` is an *objection*. A *seed* is a further address at which to look for a cluster.
+//!
+//! The check gives a *permit* once each founder's name has recently led to a different empty
+//! process, and nothing has objected for the listening period. `found_at_once` skips the listening,
+//! but not the wait after an objection. The *holder* of a name is the process that has last
+//! answered at it or claimed it, and a name that alternates between holders is *shared*.
 
 use super::*;
 use crate::invariant::assert_detected;
@@ -63,6 +68,8 @@ fn a_seed_is_waited_for_until_it_has_one_result() {
 #[test]
 fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
     let other = name("other");
+    // The objector has a cluster's data, waits for an existing cluster, has an unknown state, or
+    // lists the founder `c`.
     for (report, wait) in [
         (Report::Data, Wait::HasMet(Some(other.clone()))),
         (Report::OnlyJoins, Wait::OnlyJoins(other.clone())),
@@ -71,6 +78,7 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
     ] {
         for found_at_once in [false, true] {
             let mut check = check(CheckOptions { found_at_once, ..OPTIONS });
+            // This starts the listening period, which ends long before the objection.
             drop(decide(&mut check, 0));
             check.contacted(&other, report.clone(), seconds(10));
             assert_eq!(decide(&mut check, 12), Err(wait.clone()));
@@ -107,6 +115,7 @@ fn a_founder_that_restarts_is_not_taken_for_a_shared_name() {
     // Process 9 holds the name first, and process 2 replaces it. The name is shared only if the
     // earlier process shows up again.
     check.answered(&name("b"), ProcessId(9), Report::Empty, seconds(0));
+    // The change of the holder restarts the period.
     assert_eq!(decide(&mut check, 4), Err(Wait::Listening(OPTIONS.period)));
     decide(&mut check, 7).unwrap();
     check.claimed(&name("b"), ProcessId(9), seconds(8));
@@ -132,6 +141,7 @@ fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
 fn never_found_outranks_found_at_once_but_not_a_restore() {
     let options = CheckOptions { never_found: true, found_at_once: true, ..OPTIONS };
     assert_eq!(decide(&mut check(options), 0), Err(Wait::Forbidden));
+    // A restore is an operator's decision, so the data of a cluster only delays it for a period.
     let mut restore = check(CheckOptions { is_restore: true, ..options });
     restore.contacted(&name("survivor"), Report::Data, seconds(0));
     assert_eq!(decide(&mut restore, 2), Err(Wait::Contacted(name("survivor"))));
@@ -202,6 +212,7 @@ fn a_repeated_objection_stands_for_another_period() {
 fn the_wait_names_a_second_objector_only_if_the_first_has_fallen_silent() {
     let mut check = check(OPTIONS);
     check.contacted(&name("first"), Report::Unknown, seconds(10));
+    // The first objector is named for half a period, 1.5 s, so that the message does not alternate.
     for (second, named) in [(11, "first"), (12, "second")] {
         check.contacted(&name("second"), Report::Unknown, seconds(second));
         assert_eq!(decide(&mut check, second), Err(Wait::Contacted(name(named))));
@@ -216,6 +227,7 @@ fn a_bounded_number_of_the_latest_holders_of_a_name_is_remembered() {
     }
     assert_eq!(check.shared_names(seconds(0), RECENT).count(), 0);
 
+    // Both are among the latest 256 holders (`HOLDERS_MAX`), so their return is recognized.
     for process in [900, 999, 900, 999] {
         check.claimed(&name("b"), ProcessId(process), seconds(0));
     }

@@ -1,10 +1,26 @@
 //! The transitions of a founder, from an empty store to a cluster or to waiting for one.
 //!
-//! Founders bootstrap once each has durably pinned all stores, and has confirmed that to the others
-//! (`agrees`). A founder agrees only with a *permit*, which it gets after listening for an existing
-//! cluster for 3 s, or 5 s if it is the only founder. `Waiting::Calls` means that it is merely
-//! listening. A *survivor* is a member of the cluster that a restore replaces. The parent module
-//! explains the numbers in the frames.
+//! A member *pins* the store and the boot of a peer by writing them to its *local record*, which
+//! `persist` makes durable. Founders bootstrap once each has durably pinned all stores, and has
+//! confirmed that to the others (`agrees`). A founder agrees only with a *permit*, which it gets
+//! after listening for an existing cluster for 3 s, or 5 s if it is the only founder.
+//! `Waiting::Calls` means that it is merely listening. A founder that has *met* a cluster, that is,
+//! a process with data, *only joins* from then on. A *survivor* is a member of the cluster that a
+//! restore replaces. The *owner* of a node is the `Member` that runs it.
+//!
+//! The `Fixture` is member 1. `Fixture::founder()` is an empty founder of the members 1 to 3, and
+//! `restorer()` a sole founder with a backup of `OTHER_LINEAGE`. `open(config, record)` starts a
+//! boot from that local record. `numbered` makes it a server that *heals*, for which ids that are
+//! equal modulo 100 are one server. `dial(n)` gives it an address for member `n`, and `LONG`
+//! outlasts any listening.
+//!
+//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
+//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
+//! counter, and `probing(from, probe)` comes from the first boot of the original store. Member 8 is
+//! unknown. `member_hello(store)` is from a member whose log records that store for member 1.
+//! A *probe* carries its sender's lineage, and `probe(lineage)` is that of a cluster with a leader.
+//! `rejection(reason, of, known)` rejects the boot `of`, and names the boot that the sender knows.
+//! A row of `check` has a name, the frames, and the verdict and the actions for the last frame.
 
 use slog::Level;
 use testkit::log::LogCapture;
@@ -63,6 +79,7 @@ fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_m
     assert!(!first_boot.admission.takes_part_in_raft() && first_boot.record.is_some());
 
     let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.record);
+    // Only the first call takes effect, so this fails if the first boot has recorded a time.
     second_boot.admission.identity.set_member_since_ms(9_000);
     assert_eq!(second_boot.admission.member_since_ms(), 9_000);
 }
@@ -99,6 +116,7 @@ fn a_founder_without_a_permit_still_adopts_a_completed_bootstrap() {
     assert!(!fixture.admission.takes_part_in_raft());
     assert!(fixture.only_joins());
 
+    // Founder 2 reports that it has completed a bootstrap with these stores.
     fixture.greeted_by(2, Hello { founded: true, ..hello_with_all_pins() });
     assert!(fixture.admission.takes_part_in_raft());
 }
@@ -146,6 +164,7 @@ fn a_silent_founder_can_replace_its_store_but_not_return_to_the_old_one() {
     let mut fixture = Fixture::founder();
     let hello_of = |store| frame(2, boot(store, 1), Body::Hello(founder_hello()));
     fixture.greeted_by(2, founder_hello());
+    // The first store keeps the id until it has been silent for an election timeout.
     fixture.pass_elections(1);
     assert_eq!(fixture.receive(&hello_of(9)).0, Ok(Verdict::Accept { has_restarted: true }));
 
@@ -188,7 +207,7 @@ fn a_founder_that_founds_at_once_probes_only_a_founder_that_disagrees() {
     fixture.dial(5);
     assert_eq!(describe(&fixture.tick()), "greet 2");
 
-    // The founder may belong to a cluster that this one must join.
+    // Founder 2 does not list this one. It may belong to a cluster that this one must join.
     fixture.receive_all(&[frame(2, boot(2, 1), rejection(Refusal::NotAMember, boot(1, 1), None))]);
     fixture.tick();
     assert_eq!(describe(&fixture.tick()), "probe 2, greet 2");
@@ -208,6 +227,7 @@ fn a_founder_does_not_agree_unless_every_founder_has_answered_as_an_empty_one() 
         fixture.greeted_by(2, hello_with_all_pins());
         fixture.persist();
 
+        // The response to this greeting shows whether the founder agrees.
         let asks = Hello { reply: true, ..hello_with_all_pins() };
         let actions = fixture.receive_all(&[greeting(2, 2, 1, asks)]);
         let Some(Action::Send(_, Body::Hello(answer))) = actions.last() else {
@@ -250,6 +270,7 @@ fn a_frame_for_another_id_of_the_server_delays_a_bootstrap_but_not_a_restore() {
         (Fixture::restorer(), Waiting::Calls),
     ] {
         let mut fixture = numbered(fixture);
+        // Only an existing cluster could know 201, another id of server 1.
         fixture.receive_all(&[Frame { to: id(201), ..plain(2, 2, 1) }]);
         assert_eq!(fixture.admission.waits_for_permit(), Some(wait));
         fixture.pass(LONG);
@@ -274,6 +295,8 @@ fn only_a_cluster_with_a_leader_delays_a_restore() {
 
 #[test]
 fn a_restore_yields_only_to_a_cluster_that_has_shown_its_leader() {
+    // To *yield* is to stop. The `claim` says that member 1 has another store in the sender's
+    // cluster.
     let founder = || greeting(2, 2, 1, founder_hello());
     let claim = || greeting(8, 8, 1, member_hello(9));
     check(
@@ -369,14 +392,16 @@ fn a_member_with_data_does_not_record_that_it_has_met_a_cluster() {
     }
 }
 
-/// A late founder reopens its store as a joiner, so no cluster may have been bootstrapped with it.
+/// A *late* founder is one whose peers already have a cluster. It reopens its store as a joiner, so
+/// no cluster may have been bootstrapped with that store.
 #[test]
 fn a_founder_is_late_only_if_a_cluster_exists_that_cannot_include_it() {
     let member = |from| probing(from, probe(OWN_LINEAGE));
     let founder = |from: u8| greeting(from.into(), from, 1, founder_hello());
     let unlisted = || frame(2, boot(2, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
     let other_checksum = greeting(3, 3, 1, Hello { bootstrap: CHECKSUM + 1, ..founder_hello() });
-    // The member ids 202 and 204 are replacements, of which only the first is dialed.
+    // 202 and 204 are new ids of the servers 2 and 4, of which only the first is dialed. `CHECKSUM`
+    // is that of the founders' initial state, and differs with the configuration.
     for (name, heals, frames, is_late) in [
         ("other founders with data", false, vec![member(2), unlisted()], true),
         ("another configuration", false, vec![member(2), other_checksum], true),

@@ -1,9 +1,22 @@
 //! The clusters that an empty server may join (docs/design/identity.md, "Callers").
 //!
-//! A *caller* sends frames that the server has not asked for, here usually as member 8. The server
-//! has *reached* a cluster once a member of it has answered a probe at an address that the server
-//! dials, here that of server 2. Only then does it *apply*, by setting `is_joining` in its probes.
-//! The parent module explains the numbers in the frames.
+//! A *probe* carries its sender's lineage, which is `Lineage::NONE` if the sender is *empty*,
+//! without the data of a cluster. A *caller* sends frames that the server has not asked for, here
+//! usually as member 8. The server has *reached* a cluster once a member of it has answered a probe
+//! at an address that the server dials, here that of server 2. Only then does it *apply*, by
+//! setting `is_joining` in its probes. A member *pins* the store of a peer by recording it durably.
+//!
+//! The `Fixture` is member 1. `empty_server()` waits to be added and dials server 2, and
+//! `follower()` has data. For a `numbered` server, ids that are equal modulo 100 are one server, so
+//! 202 is another id of server 2. `LONG` outlasts any listening for an existing cluster.
+//!
+//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
+//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
+//! counter. `member_hello(store)` is from a member whose log records that store for member 1.
+//! `probing(from, ..)` carries a `request(lineage)`, or the response `probe(lineage)`, both of a
+//! cluster with a leader. A row of `check` has a name, the frames, and the verdict and the actions
+//! for the last frame. `CONSUMED` means that only the admission handles the frame, and `UNREACHED`
+//! that it is refused. "probe 8" is a request to member 8, and "answer 8" a response.
 
 use super::*;
 use crate::config::MEMBERS_MAX;
@@ -19,6 +32,7 @@ fn founding_server() -> Fixture {
 fn an_empty_server_ignores_a_caller_with_data_that_does_not_know_it() {
     let call = |hello| vec![greeting(8, 8, 1, hello)];
     let pins_this_store = Hello { pins: vec![pin(1, boot(1, 1))], ..member_hello(9) };
+    // A caller of an earlier release could not answer probes, and would have to be trusted.
     let oldest_that_answers = Hello { release: Release::V0_3, ..member_hello(9) };
     let not_listed = frame(8, boot(8, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
     let empty_answer = || probing(2, empty_probe());
@@ -93,7 +107,8 @@ fn an_empty_server_applies_to_a_caller_as_soon_as_it_has_reached_its_cluster() {
     ]);
     assert!(!probe_sent_to(8, &declined).is_joining);
 
-    // Only the caller has shown that the cluster has a leader.
+    // Only the caller has shown that the cluster has a leader. The server answers the caller again
+    // at once, because a leader would ask again only after an election timeout.
     let reached = [probing(2, leaderless_probe(OWN_LINEAGE))];
     let actions = fixture.receive_all(&reached);
     assert_eq!(describe(&actions), "answer 8");
@@ -128,7 +143,7 @@ fn only_a_joining_server_answers_a_probe_again() {
     }
 }
 
-/// Otherwise an empty founder would take it for a rival, and wait.
+/// Otherwise an empty founder would take the server for a founder with another list, and wait.
 #[test]
 fn an_empty_server_tells_an_empty_caller_that_it_joins() {
     let actions = empty_server().receive_all(&[probing(8, request(Lineage::NONE))]);
@@ -172,6 +187,7 @@ fn a_server_names_the_caller_that_it_has_long_been_unable_to_reach() {
         ("the server has data", numbered(Fixture::follower()), vec![call()], false),
     ] {
         fixture.receive_all(&frames);
+        // The caller is named only after six election timeouts.
         fixture.pass_elections(1);
         assert_eq!(wait(&fixture), None, "{name}: its probes may still be answered");
 

@@ -1,16 +1,25 @@
 //! The probes of a transport that reaches every address of a name (docs/design/identity.md, "The
 //! bootstrap check").
 //!
-//! The transport reports its results as `Findings`. A *presence* is a probe that it has exchanged
-//! by itself, either with a name that it has asked or with a caller. A connection is *misdirected*
-//! if it was meant for another member id. The parent module explains the numbers of the members.
+//! The transport reports its results as `Findings`. A *probe* carries its sender's lineage.
+//! A *presence* is a probe that the transport has exchanged by itself, either with a name that it
+//! has asked or with a *caller*, which has connected unasked. A *name* is the address of a member
+//! id, and is *pending* while one of its socket addresses has no result. A connection
+//! is *misdirected* if it was meant for another member id.
+//!
+//! The `Fixture` is member 1, and members 7 to 9 are unknown to it. `founding(ids)` configures it
+//! as one of these founders, and `empty_server()` waits to be added. For a `numbered` server, ids
+//! that are equal modulo 100 are one server. `probe(lineage)` and `request(lineage)` come from a
+//! member with data, and `empty_probe()` from a founder without. A process that `only_joins` has no
+//! data, but has met a cluster or may not bootstrap one. `Waiting::Calls` means that a founder
+//! merely listens for an existing cluster, and `LONG` outlasts that.
 
 use std::net::IpAddr;
 
 use super::*;
 use crate::node::admission::bootstrap_check::listening_period;
 
-/// Returns the presence of a member's original store.
+/// Returns the presence of `member`, on the first boot of its store.
 fn presence(source: PresenceSource, member: u8, probe: PeerProbe) -> (PresenceSource, Bytes) {
     (source, probing(member, probe).encode())
 }
@@ -82,11 +91,13 @@ fn an_empty_server_may_join_a_cluster_that_has_answered_but_not_one_that_has_cal
 #[test]
 fn the_wait_for_a_caller_names_its_address() {
     let mut fixture = empty_server();
+    // The wait names the first caller that has data, which is member 8.
     fixture.find(call(7, empty_probe()));
     fixture.find(call(8, probe(OTHER_LINEAGE)));
-    // Neither another caller nor a frame without an address replaces it.
+    // Neither another caller nor a frame without an address replaces that name and address.
     fixture.find(call(9, probe(OTHER_LINEAGE)));
     fixture.receive_all(&[probing(8, request(OTHER_LINEAGE))]);
+    // An address that becomes known only later is added.
     let mut called_first = empty_server();
     called_first.receive_all(&[probing(8, request(OTHER_LINEAGE))]);
     called_first.find(call(8, probe(OTHER_LINEAGE)));
@@ -106,6 +117,8 @@ fn names_are_probed_by_empty_founders_and_leaders_and_by_all_members_without_a_l
         fixture.node.leader = leader.map(id);
         fixture
     };
+    // An empty founder probes itself, the other founders, the configured members 2 and 4, and the
+    // dialed member 5. A member with data probes itself and the configured members.
     for (name, mut fixture, expected) in [
         ("an empty founder", Fixture::founder(), &[1, 2, 3, 4, 5][..]),
         ("`found_at_once`", Fixture::open(founding(&[1, 2]).found_at_once(true), None), &[]),
@@ -118,6 +131,8 @@ fn names_are_probed_by_empty_founders_and_leaders_and_by_all_members_without_a_l
         fixture.dial(5);
         let (names, interval) = fixture.admission.names_to_probe(&fixture.node.context());
         assert_eq!(names, ids(expected), "{name}");
+        // An empty founder must hear of the cluster while it listens. The period is shortest with
+        // several founders.
         assert!(interval < listening_period(2), "{name}");
     }
 }

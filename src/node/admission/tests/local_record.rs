@@ -1,8 +1,19 @@
 //! The contents of the local record, and the changes of it for which a node must wait.
 //!
-//! The *local record* is the durable state of the admission. A *barrier* is a write during which
-//! the node does nothing else. A store is *recovering* while it may lack entries that were cut from
-//! the tail of its log. The parent module explains the numbers in the frames.
+//! The *local record* is the durable state of the admission, which `Identity` holds. It has a *pin*
+//! for each peer: its store and its latest boot. A *barrier* is a write during which the node does
+//! nothing else. A store is *recovering* while it may lack entries that were cut from the tail of
+//! its log. A *promise* is a term, a vote and an index that a peer has shown to be on its disk.
+//!
+//! The `Fixture` is member 1. `open(config, record)` starts a boot from that record, and `persist`
+//! writes all changes to `fixture.record`. `follower()` follows member 2, whose second boot it has
+//! pinned, beside the voter 3 and the learner 4. `leaderless()` is the same without a leader.
+//! `restorer()` is a sole founder with a backup.
+//!
+//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
+//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
+//! counter. `answer_after(boot)` is the greeting with which the boot after that one is accepted.
+//! `member_hello(1)` is that of a member that knows member 1's original store.
 
 use prost::Message as _;
 
@@ -11,6 +22,7 @@ use crate::{node::Restored, proto};
 
 /// Returns the identity of a joiner in the boot with that `counter`.
 fn reopen(counter: u64, record: Option<Bytes>) -> Identity {
+    // A joiner has neither a backup nor founders. `CHECKSUM` is that of the initial state.
     let mut identity = Identity::new(id(1), boot(1, counter), CHECKSUM, None, None);
     if let Some(record) = record {
         identity.restore(record).expect("the record is usable");
@@ -41,6 +53,8 @@ fn a_store_that_has_abandoned_its_restore_joins_like_an_empty_one() {
     let mut restored = Restored::new(own.store, own.boot);
     restored.local = Fixture::restorer().record;
     restored.abandon_bootstrap();
+    // An empty server refuses the frame of a cluster that has not answered its probes, and probes
+    // the sender. One that still counted as restoring a backup would accept the frame.
     check(
         || numbered(Fixture::open(joining(), restored.local.clone())),
         vec![("a caller", vec![plain(8, 8, 1)], UNREACHED, "probe 8")],
@@ -56,6 +70,7 @@ fn a_joiner_records_the_time_at_which_it_first_becomes_a_member() {
 
     let mut record = empty.record;
     let mut times = Vec::new();
+    // The fixture's wall clock follows the tick, so the second boot sees a later time.
     for start_tick in [100, 200] {
         let mut member = Fixture::open(joining(), record);
         member.node.membership = Membership::founding(&ids(&[1, 2]));
@@ -74,6 +89,7 @@ fn a_founder_rejects_a_replaced_store_even_after_a_restart() {
     let hello_of = |store| greeting(2, store, 1, founder_hello());
     let mut fixture = Fixture::founder();
     fixture.receive_all(&[hello_of(2)]);
+    // Before the bootstrap, a founder can replace a store that has been silent for this long.
     fixture.pass_elections(1);
     fixture.receive_all(&[hello_of(9)]);
     fixture.persist();
@@ -123,6 +139,8 @@ fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
 
 #[test]
 fn a_pin_counts_as_durable_only_when_the_record_that_contains_it_is() {
+    // Only the first record, with the learner's pin, becomes durable. The new boot of member 2 is
+    // in a second record, which either is being written or has not been taken yet.
     for is_taken_early in [true, false] {
         let mut fixture = Fixture::follower();
         // Member 2 is not the leader, so the pin of its restart needs no barrier.
@@ -160,6 +178,7 @@ fn only_the_first_pin_of_a_learner_is_written_in_the_background() {
 fn the_restart_of_a_peer_does_not_lift_the_barrier_of_another_change() {
     let mut fixture = Fixture::follower();
     fixture.node.leader = Some(id(3));
+    // Recording a divergence, at any index, needs a barrier.
     fixture.admission.set_diverged_at(7);
     fixture.receive(&greeting(2, 2, 3, answer_after(boot(2, 2)))).0.expect("it has answered");
     assert!(fixture.admission.needs_barrier());
@@ -170,6 +189,7 @@ fn the_restart_of_a_peer_does_not_lift_the_barrier_of_another_change() {
 fn a_removed_member_leaves_nothing_behind() {
     // The id is distinctive, so that the debug output can be searched for it.
     const REMOVED_ID: u64 = 987_654;
+    // The leader reports this boot of the member's store, which is store 8.
     let report = |counter| {
         let pins = vec![pin(REMOVED_ID, boot(8, counter))];
         greeting(2, 2, 2, Hello { pins, ..member_hello(1) })

@@ -1,7 +1,12 @@
 //! Tests of [`Admission`] alone, without a node, a log or a network.
 //!
-//! The `Fixture` is always member 1, and the tests hand it frames from other members. The module
-//! doc of `admission` defines boot, pin, probe, founder, joiner and server. The numbers mean:
+//! A member *pins* the store and the boot of a peer by writing them to its *local record*.
+//! A *probe* is a frame with its sender's lineage. A *joiner* waits to be added to a cluster, and a
+//! server *heals* if it takes a new id by itself after it has lost its store. A *rejection* is the
+//! frame that tells a sender why it was refused.
+//!
+//! The `Fixture` is always member 1, and the tests hand it frames from other members. The numbers
+//! mean:
 //!
 //! - Members 2 and 3 are the other voters or founders, 4 is a learner, and 5 was removed.
 //! - Members 6 to 9 are unknown to member 1.
@@ -40,12 +45,13 @@ use crate::{
 
 const OWN_LINEAGE: Lineage = Lineage::from_bytes([1; 16]);
 const OTHER_LINEAGE: Lineage = Lineage::from_bytes([2; 16]);
-/// The checksum of the founders' bootstrap snapshot.
+/// The checksum of the initial state of a new cluster, on which its founders must agree.
 const CHECKSUM: u32 = 7;
 /// Longer than any listening period.
 const LONG: Duration = Duration::from_secs(10);
 
-// The verdicts that `check` compares. From `WIPED` on, they are the reasons for refusing a frame.
+// The verdicts that `check` compares. A frame is consumed if only the admission handles it, as a
+// probe or a rejection. From `WIPED` on, they are the reasons for refusing a frame.
 const ACCEPTED: &str = "accepted";
 const RESTARTED: &str = "accepted after a restart";
 const CONSUMED: &str = "consumed";
@@ -65,7 +71,7 @@ fn cluster() -> ClusterId {
 }
 
 /// Returns the boot with that `counter` of a store. The original store of each member has that
-/// member's number.
+/// member's number. The boot's nonce differs for each store and counter.
 fn boot(store: u8, counter: u64) -> Incarnation {
     let nonce = 1_000 * u64::from(store) + counter;
     Incarnation { store: StoreId::from_bytes([store; 16]), boot: Boot { counter, nonce } }
@@ -164,6 +170,7 @@ impl NodeState {
             peers: &self.peers,
             activity: &self.activity,
             tick: self.tick,
+            // Any time serves that grows with the ticks, and is not 0, which means unknown.
             wall_ms: 5_000 + self.tick,
             lineage: self.lineage,
             ancestry: &self.ancestry,
@@ -271,6 +278,7 @@ impl Fixture {
 
     fn try_receive(&mut self, frame: &Frame, out: &mut Vec<Action>) -> Result<Verdict, StepError> {
         let cx = self.node.context();
+        // The transport reports the right sender, by the name that it has for that member.
         let peer = cx.addressing.address_of(frame.from);
         if self.admission.check_address(&cx, peer, frame, out)? == Recipient::OtherId {
             return Ok(Verdict::Consumed);
@@ -289,6 +297,7 @@ impl Fixture {
     fn tick(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         self.node.tick += 1;
+        // `false` means that this is no restored cluster that waits for its voters.
         self.admission.tick(&self.node.context(), false, &mut actions);
         actions
     }
@@ -342,6 +351,7 @@ fn describe(actions: &[Action]) -> String {
             Action::End(Ended::RolledBack { .. }) => "end as RolledBack".to_owned(),
             Action::End(Ended::Removed { .. }) => "end as Removed".to_owned(),
             Action::ResendToLeader => "repeat".to_owned(),
+            // Every accepted `Hello` causes this action.
             Action::RecordAnnouncement { .. } => continue,
             other => format!("{other:?}"),
         });
@@ -404,7 +414,8 @@ fn removal(from: u64, store: u8) -> Frame {
     frame(from, boot(store, 2), rejection(Refusal::Removed, boot(1, 1), None))
 }
 
-/// Returns the response to a `Hello` of member 1, from a boot that follows `earlier`.
+/// Returns the response to a `Hello` of member 1's first boot, from a boot that follows `earlier`.
+/// Its `opening` lists that earlier boot, which shows that the store was not rolled back.
 fn answer_after(earlier: Incarnation) -> Hello {
     let before = Openings { earlier: vec![earlier.boot], since: 0 };
     let opening = Opening { before, ..Opening::default() };

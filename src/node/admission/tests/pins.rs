@@ -1,13 +1,22 @@
 //! The boots that peers report, and the promises that a new boot must keep
 //! (docs/design/identity.md, "Greetings").
 //!
-//! A *promise* is a term, a vote and an index that a peer has shown to be on its disk. A later boot
-//! that lacks them was rolled back. A rejection carries the latest known boot and the promise as
-//! its evidence. The parent module explains the numbers in the frames.
+//! A member *pins* the store and the latest boot of a peer by recording them durably, and *reports*
+//! its pins in its greetings. A *promise* is a term, a vote and an index that a peer has shown to
+//! be on its disk, with 0 for an unknown vote. A later boot that lacks them was rolled back. A
+//! rejection carries the latest known boot and the promise as its evidence.
+//!
+//! `Fixture::follower()` is member 1. It follows member 2, whose second boot it has pinned. Its log
+//! records the stores of the voters 1 to 3, but not that of the learner 4. `boot(store, counter)`
+//! is a boot of a store. Each member's original store has that member's number, and 8 and 9 are
+//! other stores. `plain` and `greeting` take the sender, the store and the boot counter.
+//! `answer_after(boot)` is the greeting of the boot after that one, which reports an empty Raft
+//! state. `member_hello(1)` is that of a member that knows member 1's original store.
 
 use super::*;
 
-/// Returns a `Hello` of the leader that reports an incarnation of `member`.
+/// Returns a `Hello` of the leader that reports an incarnation, which is a store and a boot, of
+/// `member`.
 fn report(member: u64, incarnation: Incarnation) -> Frame {
     greeting(2, 2, 2, Hello { pins: vec![pin(member, incarnation)], ..member_hello(1) })
 }
@@ -43,6 +52,7 @@ fn the_store_in_the_log_replaces_one_that_was_pinned_earlier() {
     let mut fixture = Fixture::follower();
     fixture.receive_all(&[plain(4, 9, 5), report(4, boot(9, 6))]);
     fixture.node.membership.pin(id(4), boot(4, 1).store);
+    // The first frame replaces the pin, and so counts as a restart.
     for has_restarted in [true, false] {
         assert_eq!(fixture.receive(&plain(4, 4, 1)).0, Ok(Verdict::Accept { has_restarted }));
     }
@@ -58,6 +68,7 @@ fn peers_can_introduce_only_a_bounded_number_of_unknown_members() {
 
     let identity = &fixture.admission.identity;
     let known = unknown.filter(|member| identity.knows_of(id(*member), boot(8, 1).store)).count();
+    // The limit is 64, of the 1,000 that were reported.
     assert!((1..=100).contains(&known), "{known}");
 }
 
@@ -98,6 +109,7 @@ fn the_rejection_of_a_boot_that_is_not_new_has_no_promise() {
 fn a_peer_that_has_reported_a_cut_tail_is_released_from_its_promises() {
     let mut fixture = Fixture::follower();
     fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
+    // Boot 3 reports that the tail of its log was cut. Neither boot has the promised term.
     for (counter, recovering) in [(3, true), (4, false)] {
         let mut hello = answer_after(boot(2, counter - 1));
         hello.opening.recovering = recovering;
@@ -112,7 +124,7 @@ fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail
     for (known, is_recovering, stops) in [(1, false, true), (2, false, false), (1, true, false)] {
         let mut fixture = Fixture::open(joining(), Fixture::joiner().record);
         fixture.admission.set_recovering(is_recovering);
-        // The store has opened in term 4, before the promised term.
+        // The store has opened in term 4, before the promised term, with no vote and no entries.
         fixture.admission.set_start(4, 0, 0);
         let body = Body::Refused {
             reason: Refusal::RolledBack,
@@ -128,6 +140,8 @@ fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail
 
 #[test]
 fn a_peer_is_greeted_until_it_has_accepted_this_boot() {
+    // `reply` asks for a greeting in return, and `answers` names the boot whose frame has caused
+    // this one. A peer that asks in response to a frame has not accepted that boot yet.
     let own_nonce = Some(boot(1, 1).boot.nonce);
     for (reply, answers, is_greeted_again) in
         [(false, own_nonce, false), (true, None, false), (true, own_nonce, true)]

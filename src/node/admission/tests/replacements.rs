@@ -1,14 +1,25 @@
 //! The new member id of a numbered server (docs/design/identity.md, "Servers that lose their
 //! store"). Ids that are equal modulo 100 belong to one server.
 //!
-//! A server that has lost its store returns as a learner under a new id, and is promoted in place
-//! of its old one. An *observer* is a learner that is meant to stay one. That is recorded by adding
-//! and removing a *marker* id. The parent module explains the numbers in the frames.
+//! A server's *first id* is its number. A server that has lost its store *heals*: it returns as a
+//! learner under a new id, such as 203 for server 3, and is promoted in place of its old one. After
+//! a restore, the servers join by themselves under their first ids too. An *observer* is a learner
+//! that is meant to stay one. That is recorded by adding and removing a *marker* id. An *applicant*
+//! is an empty server that waits to be added.
+//!
+//! The `Fixture` is member 1, and `numbered` makes it such a server. `follower()` follows member 2,
+//! and has removed member 5. `empty_server()` has no data, and dials server 2. `plain` takes the
+//! sender, its store and its boot counter. A *probe* carries its sender's lineage: `probing(from,
+//! ..)` has a `request(lineage)`, the response `probe(lineage)`, or the `empty_probe()` of a
+//! process without data. A row of `check` has a name, the frames, and the verdict and the actions
+//! for the last frame. `CONSUMED` means that only the admission handles the frame. "probe 2" is a
+//! request to member 2, and "answer 2" a response.
 
 use super::*;
 use crate::node::cluster::numbered::observer_marker;
 
-/// Returns server 1 in a cluster that server 2 leads. The servers 1 to 3 are configured.
+/// Returns server 1 in a cluster with these member ids, which server 2 leads. The configuration
+/// lists the servers 1 to 3 as voters.
 fn server(voters: &[u64], learners: &[u64]) -> Fixture {
     let mut fixture = numbered(Fixture::follower());
     fixture.node.config.configured_members = ids(&[1, 2, 3]);
@@ -72,6 +83,7 @@ fn a_configured_server_that_was_added_as_an_observer_stays_one() {
 
 #[test]
 fn a_learner_awaits_its_promotion_even_after_the_voter_that_it_replaces_is_removed() {
+    // Member 1 replaces 201, another id of its server. Learner 4 replaces no voter.
     let mut fixture = server(&[2, 3, 201], &[1, 4]);
     fixture.tick();
     fixture.change(MembershipChange::Remove(id(201)));
@@ -97,6 +109,7 @@ fn a_promoted_server_that_heals_waits_for_the_removal_of_its_predecessor() {
 
 #[test]
 fn a_learner_expects_a_promotion_unless_its_leader_says_otherwise() {
+    // With `keeps_learner`, a probe says that its sender will not promote the receiver.
     let keeps_learner =
         |from| probing(from, PeerProbe { keeps_learner: true, ..probe(OWN_LINEAGE) });
     let mut fixture = restored_learner();
@@ -149,6 +162,8 @@ fn a_frame_for_another_id_is_answered_with_the_current_one() {
     );
 }
 
+/// A *neighbor* is an unrelated cluster that has taken over the address of a removed server, and
+/// whose member must not stop for this cluster's rejection.
 #[test]
 fn a_probe_of_a_removed_id_is_rejected_unless_it_may_come_from_a_neighbor() {
     let of_lineage = |lineage| vec![probing(5, probe(lineage))];
@@ -166,7 +181,8 @@ fn a_probe_of_a_removed_id_is_rejected_unless_it_may_come_from_a_neighbor() {
 
 #[test]
 fn a_silent_member_is_unreachable_if_its_server_answers_with_another_id() {
-    // Only member 2 has sent a frame.
+    // Only member 2 has sent a frame, so member 3 is silent. Raft sends little to a member that is
+    // reported as unreachable, which leaves the connection to the server's new id.
     for (from, unreachable) in [(203, Some(3)), (202, None), (3, None)] {
         let actions = server(&[1, 2, 3], &[]).receive_all(&[probing(from, empty_probe())]);
         let expected = unreachable.map(|member| Action::ReportUnreachable(id(member)));
@@ -178,6 +194,8 @@ fn a_silent_member_is_unreachable_if_its_server_answers_with_another_id() {
 #[test]
 fn the_answers_of_expected_servers_count_for_a_time() {
     let answers = |fixture: &Fixture| fixture.admission.recent_answers(&fixture.node.context());
+    // Server 8 is neither a member nor configured. An answer counts for four election timeouts,
+    // which is less than `LONG`.
     let frames =
         [probing(203, empty_probe()), probing(208, empty_probe()), probing(2, probe(OWN_LINEAGE))];
     let mut fixture = server(&[1, 2], &[]);

@@ -3,7 +3,21 @@
 //!
 //! A *stranger* is a process of such a cluster, which only its lineage tells apart. A member
 //! *yields* by stopping, because its own cluster should not exist. A *survivor* is a member of the
-//! cluster that a restore has replaced. The parent module explains the numbers in the frames.
+//! cluster that a restore has replaced. A member *pins* the store of a peer by recording it
+//! durably. A server has *reached* a cluster that has answered at an address that it dials.
+//!
+//! The `Fixture` is member 1. `sole_voter()` has founded `OWN_LINEAGE` alone. `follower()` follows
+//! member 2 beside the members 3 and 4, and `leaderless()` has long lost that leader. `joiner()` is
+//! empty. `numbered` makes it a server that *heals*, for which ids that are equal modulo 100 are
+//! one server. Members 7 to 9 are unknown to it.
+//!
+//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
+//! number. `plain` and `greeting` take the sender, the store and the boot counter.
+//! `member_hello(store)` is from a member whose log records that store for member 1, so 9 is a
+//! wrong one. `removal(from, store)` tells member 1 that it was removed. A *probe* carries its
+//! sender's lineage: `probing(from, ..)` has a `request(lineage)` or the response `probe(lineage)`,
+//! both of a cluster with a leader. A row of `check` has a name, the frames, and the verdict and
+//! the actions for the last frame.
 
 use super::*;
 use crate::{config::MEMBERS_MAX, wire::RaftMessage};
@@ -13,7 +27,8 @@ fn raft(from: u8) -> Frame {
     frame(from.into(), boot(from, 1), Body::Raft(RaftMessage::default()))
 }
 
-/// Returns the `Hello` of an older cluster that has another store for member 1.
+/// Returns the `Hello` of an older cluster that has another store for member 1. The sender became a
+/// member 1 ms after the Unix epoch.
 fn older_claim(from: u64, store: u8) -> Frame {
     greeting(from, store, 1, Hello { member_since_ms: 1, ..member_hello(9) })
 }
@@ -61,6 +76,7 @@ fn a_member_with_data_reports_a_sender_that_has_another_store_for_its_id() {
 fn only_a_founder_that_has_always_been_alone_yields_to_an_older_cluster() {
     let mut with_learner = Fixture::sole_voter();
     with_learner.node.membership.apply(MembershipChange::AddLearner(id(8)));
+    // Its own learner 8 has store 7, and the stranger with that id has store 8.
     with_learner.receive_all(&[plain(8, 7, 1)]);
     for (name, mut fixture, yields) in [
         ("a sole voter", Fixture::sole_voter(), true),
@@ -92,6 +108,9 @@ fn a_restored_sole_voter_yields_only_to_a_cluster_with_a_leader_that_it_has_reac
     }
 }
 
+/// A server whose first id another cluster has removed was replaced there before, and has now
+/// founded a second cluster under that id. The mark in its local record keeps that store from being
+/// opened again.
 #[test]
 fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster() {
     let wiped = frame(2, boot(2, 2), rejection(Refusal::Wiped, boot(1, 1), Some(boot(9, 1))));
@@ -111,6 +130,8 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
 
 #[test]
 fn a_member_that_has_just_lost_its_leader_asks_its_peers_about_a_stranger() {
+    // The sender knows this member's store, but so would a member of a copy of the cluster. The
+    // greetings ask the peers for their pins.
     let claim = vec![greeting(8, 8, 1, member_hello(1))];
     check(
         || {
@@ -155,11 +176,13 @@ fn an_empty_member_chooses_the_first_cluster_that_shows_a_leader() {
         let mut fixture = Fixture::joiner();
         fixture.receive_all(&frames);
         fixture.receive_all(&[probing(9, probe(OTHER_LINEAGE))]);
+        // A member that has chosen the first cluster refuses the second.
         assert_eq!(fixture.receive(&raft(9)).0.is_err(), has_chosen, "{name}");
     }
 }
 
-/// Returns a joiner that has pinned a store of member 8 which a restore has replaced since.
+/// Returns a joiner that has pinned a store of member 8 which a restore has replaced since. That
+/// store has also shown that it has term 5 on disk, a *promise* that a later boot must keep.
 fn joiner_with_outdated_pin() -> Fixture {
     let mut fixture = Fixture::joiner();
     fixture.receive_all(&[plain(8, 9, 1)]);
@@ -171,6 +194,7 @@ fn joiner_with_outdated_pin() -> Fixture {
 fn an_empty_member_gives_up_a_pin_only_for_a_store_of_the_cluster_that_it_joins() {
     let chosen = || probing(8, probe(OWN_LINEAGE));
     let unchosen = probing(8, leaderless_probe(OWN_LINEAGE));
+    // This boot of the new store reports term 0, and would be rejected under the old promise.
     let restart = greeting(8, 8, 2, answer_after(boot(8, 1)));
     check(
         joiner_with_outdated_pin,
@@ -211,6 +235,8 @@ fn a_member_keeps_the_probes_of_a_whole_cluster_but_not_of_every_caller() {
     assert_eq!(kept.count(), MEMBERS_MAX);
 }
 
+/// The frames for the id of a copy go to its original. A voter that accepts connections but never
+/// answers is thus the only symptom.
 #[test]
 fn a_server_suspects_that_it_is_a_copy_only_if_a_connected_voter_has_never_answered() {
     for (name, heals, frames, suspects) in [

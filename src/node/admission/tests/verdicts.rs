@@ -1,12 +1,29 @@
 //! The verdict on each kind of frame, in each state of the receiver.
 //!
 //! Most tests are tables for `check`, whose rows have a name, the frames that arrive, and the
-//! verdict and the actions for the last frame. `plain(2, 9, 1)` is a frame from member 2, on the
-//! first boot of store 9. The parent module has the cast of members and the words for the actions.
+//! verdict and the actions for the last frame. `CONSUMED` means that only the admission handles the
+//! frame, and the verdicts other than that, `ACCEPTED` and `RESTARTED` are refusals. "greet 2" is a
+//! `Hello` that asks member 2 for a reply, and "greet 2 back" one that does not. "probe 2" asks for
+//! its lineage, "answer 2" is the response to a probe, and "repeat" resends the pending requests to
+//! the leader.
 //!
 //! A store is *recorded* if the log names it, and a boot is *pinned* if the receiver's local record
 //! does. A *stranger* is an id that the log does not list, and is *related* if it has the same
-//! lineage.
+//! lineage. A *promise* is a Raft state that a peer has shown to be on its disk.
+//!
+//! The `Fixture` is member 1, on its first boot. `follower` follows member 2, whose second boot it
+//! has pinned. Its log records the stores of the voters 1 to 3, but not that of the learner 4.
+//! Member 5 was removed, and 8 and 9 are strangers. `leaderless` has long lost that leader.
+//! `founder` (of the members 1 to 3) and `joiner` are empty. `numbered` makes the member a server,
+//! for which ids that are equal modulo 100 are one server. `empty_server` is a numbered joiner that
+//! dials server 2.
+//!
+//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
+//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
+//! counter, and `removal` the sender and the store. `member_hello(store)` is from a member whose
+//! log records that store for member 1. `answer_after(boot)` responds to a greeting, from the boot
+//! after that one. `probing(from, ..)` has a `request(lineage)` or the response `probe(lineage)`.
+//! `rejection(reason, of, known)` rejects the boot `of`, and names the boot that the sender knows.
 
 use super::*;
 
@@ -55,6 +72,8 @@ fn a_member_checks_the_store_of_each_sender() {
     );
 }
 
+/// A copy of a store also looks like a new boot. A new boot must therefore answer a greeting, which
+/// goes to the member's known address. A release before 0.6 cannot name the boot that it answers.
 #[test]
 fn a_member_checks_the_boot_of_each_sender() {
     let unsolicited = Hello { answers: None, ..answer_after(boot(2, 2)) };
@@ -138,6 +157,7 @@ fn a_new_boot_must_have_kept_its_promises() {
 
 #[test]
 fn an_accepted_hello_is_answered_and_checked_against_the_own_store() {
+    // A leader that has not pinned this boot may have rejected its requests, so those are repeated.
     let asks = |pins| vec![greeting(2, 2, 2, Hello { reply: true, pins, ..member_hello(1) })];
     check(
         Fixture::follower,
@@ -156,6 +176,8 @@ fn an_accepted_hello_is_answered_and_checked_against_the_own_store() {
 
 #[test]
 fn a_stranger_needs_a_report_or_a_member_without_a_leader() {
+    // The `claim` is the stranger's own word that it knows this store. In a `report`, the leader
+    // lists the stranger among its pins.
     let claim = || greeting(8, 8, 1, member_hello(1));
     let report = || greeting(2, 2, 2, Hello { pins: vec![pin(8, boot(8, 1))], ..member_hello(1) });
     let same_history = || probing(8, probe(OWN_LINEAGE));
@@ -227,6 +249,8 @@ fn a_member_stops_only_for_a_rejection_by_its_own_cluster() {
             ("by a stranger", vec![probing(8, probe(OWN_LINEAGE)), removal(8, 8)], CONSUMED, ""),
         ],
     );
+    // A neighbor is an unrelated cluster of the same name. A newcomer has joined this cluster after
+    // the end of the member's log.
     let after_probe = |lineage| vec![probing(8, probe(lineage)), removal(8, 8)];
     let by_second_store = vec![plain(4, 9, 1), probing(4, probe(OWN_LINEAGE)), removal(4, 4)];
     check(
@@ -253,6 +277,7 @@ fn a_member_stops_only_for_a_rejection_by_its_own_cluster() {
 #[test]
 fn an_empty_founder_accepts_only_its_founders() {
     let founder = |from, store| greeting(from, store, 1, founder_hello());
+    // `CHECKSUM` is that of the founders' initial state, and differs with the configuration.
     let other_checksum = greeting(2, 2, 1, Hello { bootstrap: CHECKSUM + 1, ..founder_hello() });
     check(
         Fixture::founder,
@@ -342,8 +367,8 @@ fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
 
 #[test]
 fn a_sole_founder_yields_only_to_an_older_cluster() {
-    // `member_since_ms` tells when the caller became a member. It is 0 if the caller is in contact
-    // with its own member 1.
+    // To yield is to stop. `member_since_ms` tells when the caller became a member. It is 0 if the
+    // caller is in contact with its own member 1.
     let call =
         |member_since_ms| vec![greeting(8, 8, 1, Hello { member_since_ms, ..member_hello(9) })];
     let rejects = "reject 8 as NotAMember";
@@ -373,6 +398,8 @@ fn a_rollback_makes_the_store_unusable() {
     assert_eq!(identity.restore(record), Err(LocalRecordError::RolledBack));
 }
 
+/// A *barrier* is a write during which the node does nothing else. Without one, the new boot
+/// is *unrecorded* until the write ends, and its Raft messages are dropped meanwhile.
 #[test]
 fn only_the_restart_of_the_leader_makes_a_follower_wait_for_its_disk() {
     for (leader, needs_barrier) in [(2, true), (3, false)] {
@@ -441,6 +468,7 @@ fn a_later_boot_of_a_recorded_store_must_answer_even_if_it_has_no_pin() {
     check(
         || {
             let mut fixture = Fixture::follower();
+            // A `Member` sets this option.
             fixture.node.config.owner_chooses_voters = true;
             fixture
         },
@@ -455,6 +483,9 @@ fn a_later_boot_of_a_recorded_store_must_answer_even_if_it_has_no_pin() {
     );
 }
 
+/// A transport that names member ids has no address for a peer right after its start. A greeting
+/// would then return on the caller's own connection, which may be that of a copy. `heals` marks a
+/// server that replaces a lost store by itself.
 #[test]
 fn only_a_server_with_data_that_dials_member_ids_waits_to_dial_a_new_boot() {
     let healing = |mut fixture: Fixture| {
