@@ -38,17 +38,41 @@ pub(super) fn open(data: &[u8]) {
 /// one kind of `change` to the disk of a node. The other bytes are only a starting point for the
 /// fuzzer's mutations.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let founder = [0, 5, 1, 1, 0, 5, 1, 1, 5, 1, 1, 5, 1, 1, 3, 1, 2, 3, 0, 0];
-    let joiner = [0; 24];
-    let mut seeds = vec![founder.to_vec(), joiner.to_vec(), vec![1], vec![0]];
+    let founder = [&[0][..], &founder_log()].concat();
+    let joiner = vec![0; 24];
+    let mut seeds = vec![founder.clone(), joiner, vec![1], vec![0]];
     seeds.extend((0..8).map(|kind| [&[1, kind, 3, 2, 1, 7][..], &[3, 0, 1, 2].repeat(6)].concat()));
     seeds.extend((0..6).map(|nth| [&founder[..], &[nth, 1, 2, 3].repeat(8)].concat()));
     seeds
 }
 
+/// Returns the bytes from which `restored_log` makes the log of one of three founders.
+fn founder_log() -> Vec<u8> {
+    // With 0x45, `Input::number` returns the element of `near` at the position in the next byte.
+    let [one, two, three] = [[0x45, 0], [0x45, 1], [0x45, 2]];
+    let hard_state = one.repeat(3);
+    let snapshot_index_and_term = one.repeat(2);
+    let voters = [&[3][..], &one, &two, &three].concat();
+    let (no_learners, no_entries, may_vote) = (vec![0], vec![0], vec![1]);
+    [hard_state, snapshot_index_and_term, voters, no_learners, no_entries, may_vote].concat()
+}
+
 /// Opens consensus on an arbitrary state. If that succeeds, neither the term nor the commit index
 /// may be below what the state has.
 fn consensus(input: &mut Input) {
+    let restored = restored_log(input);
+    let last_term = restored.entries.last().map_or(restored.snapshot.term, |entry| entry.term);
+    let term_min = restored.hard_state.term.max(last_term);
+    let commit_min = restored.hard_state.commit.max(restored.snapshot.index);
+    if let Ok(consensus) = Consensus::open(options(), restored) {
+        assert!(consensus.term() >= term_min, "the term decreased");
+        assert!(consensus.commit() >= commit_min, "commit decreased");
+        drive(consensus, input);
+    }
+}
+
+/// Generates a hard state, a snapshot's metadata and entries, which need not fit together.
+fn restored_log(input: &mut Input) -> RestoredLog {
     // Numbers near these make terms, indexes and ids agree often enough for the state to open.
     let small = [1, 2, 3, 4, 5, 6];
     let hard_state =
@@ -67,13 +91,7 @@ fn consensus(input: &mut Input) {
     let snapshot = SnapshotMeta { index, term, voters, learners };
     // A node may not vote after a recovery has truncated its log.
     let may_vote = input.below(4) > 0;
-    let restored = RestoredLog { hard_state, snapshot, entries, may_vote };
-    let last_term = restored.entries.last().map_or(term, |entry| entry.term);
-    if let Ok(consensus) = Consensus::open(options(), restored) {
-        assert!(consensus.term() >= hard_state.term.max(last_term), "the term decreased");
-        assert!(consensus.commit() >= hard_state.commit.max(index), "commit decreased");
-        drive(consensus, input);
-    }
+    RestoredLog { hard_state, snapshot, entries, may_vote }
 }
 
 /// Generates an entry, which usually follows the previous one. `next` is the index for this entry
@@ -247,5 +265,13 @@ mod tests {
         let disk = real_disk();
         assert!(disk.snapshot.as_ref().is_some_and(|it| it.0 > 1), "it has taken a snapshot");
         assert!(disk.entries.len() > 3 && disk.local.is_some() && disk.hard_state.is_some());
+    }
+
+    /// Otherwise the seeds that begin with this log would never reach `drive`.
+    #[test]
+    fn the_log_of_the_founder_opens() {
+        let restored = restored_log(&mut Input::new(&founder_log()));
+        assert_eq!(restored.snapshot.voters, [1, 2, 3]);
+        assert!(Consensus::open(options(), restored).is_ok());
     }
 }

@@ -219,9 +219,9 @@ mod tests {
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");
         assert_eq!(restored.hard_state, Some(HardState::new(77, 1, 11)));
-        // The choice 11 is the length of the active segment. It becomes 0x0900, which differs from
-        // the length of the file.
-        edit_manifest(&fs, &mut Input::new(&[11, 3, 0, 9]));
+        // The choice 12 is the number of the last batch that is known to be durable. It becomes
+        // 0x0900, which is beyond the end of the log.
+        edit_manifest(&fs, &mut Input::new(&[12, 3, 0, 9]));
         let error = open(&fs).expect_err("more was durable than there is");
         assert!(matches!(error, WalError::Corrupt { .. }), "{error}");
     }

@@ -263,13 +263,15 @@ fn write_until_power_loss(
     cluster.steps_left = 50 + cluster.draw.below(1_500);
     while cluster.steps_left > 0 {
         for _ in 0..cluster.draw.below(6) {
+            seq += 1;
+            // No two writes have the same value, so `check` can see one that was applied twice.
+            let value = format!("{:1000}", format!("{}{seq}", prefix.as_str()));
             let create = Op::Create {
                 path: prefix.clone(),
-                data: vec![9; 1_000].into(),
+                data: value.into(),
                 mode: CreateMode::PersistentSequential,
                 acl: None,
             };
-            seq += 1;
             // The session's first attachment has epoch 1. No response is ever acknowledged.
             let place = Seq { session, epoch: 1, seq, acked: 0 };
             let request = Request::SessionTxn { seq: place, txn: Txn::new(create) };
@@ -351,11 +353,16 @@ fn check(
     let mut names = Vec::new();
     for id in ids() {
         let view = cluster.node(id).view();
-        let mut list = List::of(Path::root());
-        let mut all = BTreeSet::new();
+        let mut list = List::of(Path::root()).with_data();
+        let (mut all, mut values) = (BTreeSet::new(), BTreeSet::new());
         loop {
             let page = view.list(&list).expect("the root");
-            all.extend(page.children.into_iter().map(|child| format!("/{}", child.name)));
+            for child in page.children {
+                if !values.insert(child.data.expect("the list asks for values")) {
+                    return Err(format!("{} repeats a write on member {id}", child.name));
+                }
+                all.insert(format!("/{}", child.name));
+            }
             let Some(resume) = page.resume else { break };
             list = list.after(resume);
         }

@@ -140,7 +140,7 @@ fn entries_that_the_snapshot_covers_are_kept_when_contiguous() {
 
 /// Hazard C2: raft panics if its storage lacks an entry that it needs.
 #[test]
-fn only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
+fn only_applied_entries_are_compacted() {
     let mut node = follower();
     let bytes = node.raw.store().bytes();
     // Only the entries up to 4 are applied, so entry 5 must stay.

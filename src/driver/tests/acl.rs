@@ -221,9 +221,7 @@ fn an_attached_session_has_the_identities_of_the_attaching_client() {
 #[test]
 fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
     let mut testbed = Testbed::new();
-    testbed.hosts[0] = None;
-    let (board, now) = (testbed.board.clone(), Arc::clone(&testbed.now));
-    testbed.hosts[0] = Some(host_with(1, &board, &now, |config| config));
+    let now = Arc::clone(&testbed.now);
     // A sole voter with a rate limit replaces the three hosts.
     let board = MemoryNetwork::new();
     let restored = Restored::new(StoreId::from_bytes([9; 16]), Boot { counter: 1, nonce: 9 });

@@ -466,12 +466,13 @@ fn results_are_counted_while_they_are_made() {
 fn names_made_by_hand_do_not_end_a_sequence() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/q", "", CreateMode::Persistent));
-    for n in 0..200 {
+    // These 200 creations advance the counter to 200, so its next 200 names are all taken.
+    for n in 200..400 {
         fixture.plain(create(&format!("/q/n-{n:010}"), "", CreateMode::Persistent));
     }
     let made = fixture.plain(create("/q/n-", "", CreateMode::PersistentSequential));
     let Ok(Outcome::Created { path: made, .. }) = made.result else { panic!("{made:?}") };
-    assert_eq!(made.as_str(), "/q/n-0000000200");
+    assert_eq!(made.as_str(), "/q/n-0000000400");
 }
 
 /// Every write counts in each quota above it, so at most eight quotas may lie on one path.

@@ -112,7 +112,6 @@ fn versions_beyond_32_bits_are_compared_as_zookeeper_sees_them() {
     fixture.plain(create("/a", "", CreateMode::Persistent));
     // A znode has its `special` attributes, which include the ACL version `aversion`, only once its
     // ACL was set.
-    fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::creator(), version: None });
     fixture.plain(Op::SetAcl { path: path("/a"), acl: Acl::open(), version: None });
     fixture.ns.state.tree.change("/a", |znode| {
         znode.value = znode.value.with(|value| {

@@ -295,12 +295,23 @@ fn a_dropped_token_ends_the_node() {
 }
 
 #[test]
-fn a_foreign_or_older_token_is_refused() {
+fn the_token_of_another_member_is_refused() {
     let (mut node, mut disk) = single();
-    let (mut other, mut other_disk) = single();
     lead(&mut node, &mut disk);
-    other_disk.open();
+    let mut other_disk = Disk::new(2);
+    let config = Config::founding(ClusterId::named("other"), id(2), [id(2)]).found_at_once(true);
+    let mut other = Node::open(config.build().expect("valid"), other_disk.open()).expect("opens");
     lead(&mut other, &mut other_disk);
+    // Both nodes have taken the same steps, so their pending writes have the same number.
+    let (_, _own_token) = write_out(&mut node);
+    let (_, foreign_token) = write_out(&mut other);
+    assert_eq!(node.confirm_and_take(foreign_token).err(), Some(Misuse::ForeignToken));
+}
+
+#[test]
+fn the_token_of_an_earlier_boot_is_refused() {
+    let (mut node, mut disk) = single();
+    lead(&mut node, &mut disk);
     let (write, token) = write_out(&mut node);
     disk.persist(&write);
     // The same node, in a later boot.

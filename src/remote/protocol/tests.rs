@@ -299,7 +299,9 @@ fn every_message_round_trips() {
         tell.put(&mut frame);
     }
     let read: Result<Vec<_>, _> = ServerMessage::all(frame.freeze()).collect();
-    for (read, tell) in read.expect("a member has written it").iter().zip(&tells) {
+    let read = read.expect("a member has written it");
+    assert_eq!(read.len(), tells.len());
+    for (read, tell) in read.iter().zip(&tells) {
         assert_eq!(read, tell);
     }
 }

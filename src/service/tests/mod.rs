@@ -468,10 +468,7 @@ fn a_registration_is_recreated_after_a_lost_session() {
     assert_eq!(states.next_timeout(Duration::ZERO), Some(LeaseState::Suspended));
     testbed.board.heal();
     testbed.until("it is back", |_| (living.get() == ["two", "one"]).then_some(()));
-    assert!(
-        testbed.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)))
-            != LeaseState::Lost
-    );
+    testbed.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)));
     testbed.run(LONG);
     assert_eq!(living.get(), ["two", "one"], "once");
 

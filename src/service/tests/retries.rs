@@ -84,8 +84,7 @@ fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
 
 /// A `Member` that was removed rejoins with a new node, which then takes the write.
 #[test]
-#[ignore = "slow"]
-fn a_write_that_a_stopped_node_refused_is_retried_in_a_new_session() {
+fn a_refusal_by_a_stopped_node_permits_a_retry_in_a_new_session() {
     let error = Error::Submit(SubmitError::Ended("removed".to_owned()));
     assert!(error.is_session_lost() && error.is_transient() && !error.outcome_unknown());
 }

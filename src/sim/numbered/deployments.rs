@@ -391,7 +391,11 @@ fn replay(world: &mut World, case: &Replacement) -> Outcome {
     world.run_for(case.phase)?;
     world.replace_disk(at)?;
     // Steps of half a millisecond, to cut the server off before it is promoted.
+    let deadline = world.cluster.now + 120 * SECOND;
     while !world.cluster.machines[at].status().is_some_and(|status| status.belongs) {
+        if world.cluster.now > deadline {
+            return Err("the server has not joined again".into());
+        }
         world.cluster.run_script_for(SECOND / 2_000)?;
     }
     world.isolate(Some(number));

@@ -134,6 +134,6 @@ fn watch(client: &Client, path: Path, id: String) -> Wait {
     })
 }
 
-const HELP: &str = "usage: create PATH DATA [ephemeral] [sequential] | set PATH DATA [VERSION] | \
+const HELP: &str = "usage: create PATH DATA [ephemeral|sequential] | set PATH DATA [VERSION] | \
     get PATH | delete PATH [VERSION] | ls PATH | watch PATH | lock PATH | unlock PATH | \
     fenced PATH DATA LOCK | status | checksum | quit";
