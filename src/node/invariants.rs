@@ -159,6 +159,7 @@ mod tests {
         wire::{EntryKind, SnapshotMeta},
     };
 
+    /// Returns the leader of a cluster with one member.
     fn leader() -> Node {
         Cluster::elected(1).nodes.remove(&id(1)).expect("it runs")
     }
@@ -169,8 +170,9 @@ mod tests {
         assert!(node.check_invariants().is_err_and(|why| why.contains(expected)));
     }
 
-    /// Drains a node that must neither write nor send, although its local record has changed.
+    /// Drains a node that must neither write nor send, and returns its outputs.
     fn drain_without_writes(node: &mut Node) -> Vec<Output> {
+        // This changes the member's own durable record, which a running node would have to write.
         node.admission.set_recovering(true);
         let mut outputs = Vec::new();
         while let Some(ready) = node.ready() {
@@ -182,6 +184,7 @@ mod tests {
 
     #[test]
     fn a_write_that_would_damage_the_log_stops_the_node_instead() {
+        // Each row has a part of the expected error, and the corruption that must cause it.
         let corruptions: [Corruption<Node>; 3] = [
             ("would be written after entry", |node| node.log_end.index -= 1),
             ("would be written after term", |node| node.log_end.term += 1),
@@ -199,6 +202,7 @@ mod tests {
 
     #[test]
     fn an_entry_out_of_order_stops_the_node_before_it_is_applied() {
+        // `tail.push` takes the index of an entry and the size of its data.
         let corruptions: [Corruption<Node>; 3] = [
             ("would be applied to the state", |node| node.log.applied -= 1),
             ("would be applied to the state", |node| node.log.applied += 1),
@@ -206,12 +210,15 @@ mod tests {
         ];
         for (expected, corrupt) in corruptions {
             let mut node = leader();
+            // The entry of `/a` becomes durable, and so is the next to apply. `/b` is still
+            // pending.
             node.submit(plain(create("/a"))).expect("there is room");
             let (_, token) = node.ready().and_then(|ready| ready.write).expect("its entry");
             node.confirm(token).expect("its own token");
             node.submit(plain(create("/b"))).expect("there is room");
             let zxid = node.zxid();
             corrupt(&mut node);
+            // The stop fails both requests, and neither is applied.
             assert_eq!(drain_without_writes(&mut node).len(), 2);
             assert_eq!(node.zxid(), zxid);
             assert_stopped(&node, expected);
@@ -220,6 +227,9 @@ mod tests {
 
     #[test]
     fn a_write_must_continue_the_log_the_term_and_the_vote() {
+        // The log ends at entry 9 in term 3, with a vote for member 1, and 7 entries are applied.
+        // The valid write replaces entries 8 and 9. `HardState::new` takes the term, the vote and
+        // the commit index.
         let valid = || {
             let entry = |index| LogEntry::new(index, 3, EntryKind::Normal, Bytes::new());
             let hard_state = Some(HardState::new(3, 1, 7));

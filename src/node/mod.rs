@@ -337,6 +337,7 @@ impl Node {
         // On the leader, this lets the elapsed time count against leases.
         self.count_time(now.mono);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
+        // An entry after this index keeps the host from sleeping through the next tick.
         self.clock.last_index = self.consensus.last_index();
 
         self.tick_freshness(previous);
@@ -345,11 +346,15 @@ impl Node {
         self.tick_consensus();
         self.tick_commit_progress();
         self.update_tie();
+        // This releases the local reads that wait for the state of a replaced node (see `read`).
         self.tick_read_floor();
         self.tick_requests();
         self.tick_keep_alives();
+        // This asks the leader to allow very short sessions, if this member is configured for them.
         self.tick_fast_takeover();
+        // This accounts for the time for which slow followers hold up the leader's proposals.
         self.tick_pace();
+        // This warns if there has been no leader for long.
         self.tick_leaderless();
         self.tick_divergence();
         self.tick_transfers();
@@ -359,6 +364,7 @@ impl Node {
         self.tick_disks();
         self.tick_mistakes();
         self.tick_fragments();
+        // The pieces of an incomplete frame show that their sender is alive.
         self.tick_pieces();
         self.tick_order();
         Ok(())
@@ -371,8 +377,8 @@ impl Node {
             leadership.tick(has_committed);
         }
 
-        // A tick could start a campaign, which such a member must not do. A founder takes part only
-        // once its bootstrap is complete.
+        // A tick could start a campaign. A stopped or quarantined member must not campaign, and
+        // neither must a founder whose bootstrap is not complete.
         if !self.admission.takes_part_in_raft() || self.is_stopped_or_quarantined() {
             return;
         }
@@ -488,6 +494,7 @@ impl Node {
     /// Returns a [`SubmitError`] if the read was not accepted.
     pub fn read(&mut self, mut read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
+        // If a peer has another history under this cluster's name, serving would cause split brain.
         self.check_no_conflict()?;
         let flow = self.flow_of(&read.caller);
         self.reads.check_room(flow, &self.config.limits)?;

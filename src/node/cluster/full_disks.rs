@@ -3,6 +3,10 @@
 //! space.
 //!
 //! This file also reports writes that take too long, which *block* the node.
+//!
+//! A disk is *full* once it is so nearly full that writes which grow the tree are rejected, and
+//! *out of space* once the log cannot grow at all. A member is *quarantined* while its state
+//! differs from that of most voters, and then neither votes nor serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 

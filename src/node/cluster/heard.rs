@@ -6,6 +6,10 @@
 //!
 //! The leader uses this to check membership changes. A change that leaves no quorum of voters that
 //! keep up would halt the cluster, possibly permanently.
+//!
+//! A frame that exceeds the transport's size limit is *split* into *pieces*. A member is
+//! *quarantined* while its state differs from that of most voters, and then neither votes nor
+//! serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -167,6 +171,7 @@ impl Node {
         let mut after = self.membership.clone();
         after.apply(change);
         let voters = after.voters();
+        // A change that concerns only learners cannot cost the quorum.
         if voters == self.membership.voters() || Mutant::MajorityUnchecked.active() {
             return true;
         }

@@ -170,6 +170,7 @@ mod tests {
     #[test]
     fn survives_its_encoding() {
         let mut membership = Membership::founding(&BTreeSet::from([id(1), id(2), id(3)]));
+        // The second store is ignored, because the first one is already known.
         membership.pin(id(2), StoreId::from_bytes([7; 16]));
         membership.pin(id(2), StoreId::from_bytes([8; 16]));
         assert_eq!(membership.store(id(2)), Some(StoreId::from_bytes([7; 16])));
@@ -177,6 +178,7 @@ mod tests {
         membership.apply(MembershipChange::Remove(id(1)));
         let (members, removed) = membership.encode();
         assert_eq!(Membership::decode(members, &removed), Some(membership.clone()));
+        // The index and the term are arbitrary.
         let meta = membership.meta(9, 2);
         assert_eq!((meta.voters, meta.learners), (vec![2, 3], vec![4]));
     }
@@ -185,6 +187,8 @@ mod tests {
     fn refuses_what_cannot_be() {
         let membership = Membership::founding(&BTreeSet::from([id(1)]));
         let (members, _) = membership.encode();
+        // The cases are a duplicate member, a removed id of less than 8 bytes, an id that is both a
+        // member and removed, and a record without its length prefix.
         let twice: Bytes = [&members[..], &members[..]].concat().into();
         assert_eq!(Membership::decode(twice, &Bytes::new()), None);
         assert_eq!(Membership::decode(members.clone(), &Bytes::from_static(&[1])), None);

@@ -45,6 +45,7 @@ mod tests {
 
     #[test]
     fn the_next_leader_is_reachable_and_preferably_known_to_run() {
+        // This is the status of follower 2 among five voters. Member 1 leads, and 5 is unreachable.
         let mut status = Cluster::elected(5).nodes[&id(2)].status();
         status.leader = Some(id(1));
         status.synced.clear();
@@ -53,8 +54,10 @@ mod tests {
             status.next_leader(&excluded.iter().copied().map(id).collect())
         };
         assert_eq!(next(&status, &[]), Some(id(2)), "a follower knows that it runs");
+        // Members 3 and 4 are equally good, and the higher id wins.
         assert_eq!(next(&status, &[2]), Some(id(4)));
         assert_eq!(next(&status, &[2, 3, 4]), None, "the last one is down");
+        // A voter with free space is preferred, but being synced matters more.
         status.full_disks.insert(id(4));
         assert_eq!(next(&status, &[2]), Some(id(3)));
         status.synced.insert(id(4));

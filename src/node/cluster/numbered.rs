@@ -178,11 +178,12 @@ pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
     id.as_u64() / modulus >= 2
 }
 
-/// Returns the id that holds the place of the server of `id` when it is added as an observer, a
-/// learner that must not be promoted. Returns `None` if that id would be out of range.
+/// Returns the *marker*, an id that holds the place of the server of `id` when it is added as an
+/// observer, a learner that must not be promoted. Returns `None` if that id would be out of range.
 ///
-/// The server's real id replaces it. Removed ids are replicated for good, so the marker outlasts
-/// restarts and changes of the leader, and earlier releases need not understand it.
+/// The server's real id later replaces the marker, which then stays among the removed ids. Those
+/// are replicated for good, so the marker outlasts restarts and changes of the leader, and earlier
+/// releases need not understand it.
 pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId> {
     let number = id.as_u64() % modulus;
     NodeId::new(modulus.get().checked_mul(MARKER_FACTOR)?.checked_add(number)?)

@@ -167,10 +167,13 @@ impl Node {
     fn note_request(&mut self, frame: &Frame) {
         let Some(request) = RequestPosition::of(frame) else { return };
         let members = &self.membership.members;
+        // A request of another term is dropped anyway. Leaving out the senders that are not members
+        // bounds the map.
         if request.term != self.consensus.term() || !members.contains_key(&frame.from) {
             return;
         }
         let requests = &mut self.order.newest_requests;
+        // A late copy of an earlier request must not lower the recorded number.
         if !requests.get(&frame.from).is_some_and(|newest| newest.follows(&request)) {
             requests.insert(frame.from, request);
         }
@@ -245,12 +248,15 @@ mod tests {
     fn broken_invariants_are_detected() {
         let mut cluster = Cluster::new(1);
         let config = cluster.config(id(1));
+        // Any frame will do. It is held with 10 bytes since tick 100, which is also the tick of the
+        // check. Its key has the sender, an arbitrary position and the order of arrival.
         let message = cluster.node(id(1)).frame(id(2), Body::DigestAsk { index: 1 });
         let valid = || {
             let frame = Frame::decode(&message.bytes, usize::MAX).expect("it is valid");
             let held = Held { frame, bytes: 10, arrival_tick: 100, newest_incomplete: None };
             Order { held: [((id(1), 5, 1), held)].into(), bytes: 10, ..Order::default() }
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<Order>(
             valid,
             |order| order.check_invariants(&config, 100),

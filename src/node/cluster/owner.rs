@@ -49,7 +49,8 @@ pub(crate) struct OwnerReport {
     pub(crate) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(crate) is_record_stale: bool,
-    /// The offer for a tie-break and the latest commit in the anchor's record.
+    /// The latest commit in the anchor's record, and the record's *offer*: the number that one of
+    /// two voters must claim to win a tie-break.
     pub(crate) recorded: Recorded,
 }
 

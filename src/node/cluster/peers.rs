@@ -125,6 +125,8 @@ impl Node {
             .run_admission(|admission, cx, out| admission.check_address(cx, peer, &frame, out))?;
         // This ends a series of rejections that would be reported as a mistake of the transport.
         self.note_delivered(peer);
+        // The frame is for another member id of this numbered server. The admission has answered
+        // it.
         if recipient == Recipient::OtherId {
             return Ok(());
         }
@@ -154,10 +156,12 @@ impl Node {
             // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.admission.takes_part_in_raft() => Ok(()),
             body if self.is_quarantined() => self.handle_in_quarantine(from, body),
-            // Raft must not depend on a boot that a crash of this member could forget.
+            // The sender's boot is not durable in this member's store yet. Raft must not depend on
+            // a boot that a crash of this member could forget.
             Body::Raft(_) if self.admission.is_unrecorded(from) => Ok(()),
-            // One of two voters must not form a quorum with a process that may be a copy of the
-            // other.
+            // The other of two voters has restarted, and its new process may run on a copy of its
+            // store. This member must not form a quorum with that process before a tie-break (see
+            // `ties`).
             Body::Raft(message) if self.ignores_for_tie(from, &message) => Ok(()),
             // A voter that has stopped serving until it has a successor must not let another member
             // lead (see `replication::suspension`).
@@ -174,7 +178,7 @@ impl Node {
         // the cause for the status, and lets Raft campaign without waiting for its timeout.
         self.note_likely_cause(peer, Cause::Restarted);
         self.consensus.suspect(peer);
-        // The digests that it has reported describe the state of its previous boot.
+        // The hashes of its state that `peer` has reported describe its previous boot.
         self.integrity.digests.forget(peer);
     }
 
@@ -305,6 +309,7 @@ impl Node {
             Body::SnapshotStaged { index, term, .. } => self.handle_staged(from, index, term),
             // `handle_frame` and the admission have handled these.
             Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } | Body::PeerProbe(_) => {}
+            // The remaining bodies serve the comparison of the members' states.
             body => self.handle_verification_message(from, body),
         }
         Ok(())
@@ -332,7 +337,8 @@ impl Node {
         term: u64,
         number: u64,
     ) -> bool {
-        // Each boot of the sender numbers its frames anew.
+        // Each boot of the sender numbers its frames anew. The pin is the store and the boot under
+        // which the admission has last accepted the sender.
         let nonce = self.admission.pin(from).map_or(0, |pin| pin.boot.nonce);
         let leads = self.leadership.is_some() && term == self.consensus.term();
         leads && self.following.replays.accept(term, from, nonce, number)
@@ -360,7 +366,8 @@ impl Node {
                 .map_err(|why| StepError::Message { from, why })?;
 
         // If the queue is full, drop the frame before its number is recorded. Its sender
-        // retransmits it.
+        // retransmits it. A frame that has only keep-alives (`bytes` is 0) needs no room in the
+        // queue.
         let bytes = parts.iter().map(Bytes::len).sum();
         let Some(leadership) = &self.leadership else { return Ok(()) };
         let has_room = bytes == 0 || leadership.has_room(bytes, limits.pending_bytes_max);
@@ -369,7 +376,8 @@ impl Node {
         }
 
         if let Some(leadership) = &mut self.leadership {
-            // The leader paces its proposals only for followers that have clients, as this one has.
+            // The leader slows its proposals down only for followers that have clients, and
+            // forwarding shows that `from` has some.
             leadership.forwarded(from, self.clock.now.mono);
             for keep_alive in keep_alives {
                 leadership.hold_keep_alive(keep_alive);

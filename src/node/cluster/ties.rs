@@ -7,6 +7,9 @@
 //! The node notices that its partner is lost, and reports that *tie* in its status. The `Member`
 //! that owns the node then claims the offer, and reports a win. The rules that make this safe are
 //! in `consensus`. The times here affect only how soon a claim is made.
+//!
+//! A *process* is one boot of a member, identified by the boot's nonce. A member is *quarantined*
+//! while its state differs from that of most voters, and then neither votes nor serves.
 
 use crate::{
     consensus::{OfferId, Partner, Process},
@@ -71,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Uses a win of the offer, if there is one.
+    /// Makes this member the leader without its partner, if it has won the offer.
     pub(in crate::node) fn break_tie(&mut self) {
         let Some(partner) = self.consensus.break_tie() else { return };
         self.ties.tie = None;
@@ -177,6 +180,7 @@ impl Node {
 
     /// Returns the latest process of `member` that this member has admitted.
     fn process_of(&self, member: NodeId) -> Option<Process> {
+        // The pin is the store and the boot under which the admission has last accepted `member`.
         let pin = self.admission.pin(member)?;
         Some(Process { member, boot_nonce: pin.boot.nonce })
     }

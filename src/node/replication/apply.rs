@@ -55,8 +55,9 @@ impl Node {
         if self.consensus.leader().is_some() {
             self.following.leader_known_tick = self.clock.tick;
         }
-        // A member whose log was truncated has caught up, so its next start need not withhold its
-        // vote.
+        // A member is *recovering*, and withholds its vote, after a damaged tail was truncated from
+        // its log. Once it has caught up, the durable flag is cleared, so that it also votes after
+        // its next start.
         if self.admission.is_recovering() && self.consensus.may_vote() {
             self.admission.set_recovering(false);
         }
@@ -86,6 +87,7 @@ impl Node {
         for read in self.reads.tick(self.clock.tick, timeout_ticks) {
             let result = Err(RequestError::TimedOut);
             self.drain.outputs.push(Output::Read { ticket: read.ticket, zxid, result });
+            // The session's later reads may have waited for this one.
             if let Some(session) = read.session() {
                 self.unblock(session);
             }
@@ -178,8 +180,8 @@ impl Node {
             }
         });
         let zxid = self.namespace.zxid();
-        // A mark is a cheap hash of the state. If the members' states diverge, their marks show
-        // which transaction has caused it.
+        // A mark is here a cheap hash of the state, and unrelated to the mark in an anchor. If the
+        // members' states diverge, their marks show which transaction has caused it.
         if zxid != before {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }

@@ -108,6 +108,8 @@ impl Node {
         }
         if let Some(last) = last {
             self.consensus.applied(last);
+            // Drop the in-memory entries that no member needs, and evaluate the comparisons of the
+            // members' states that were waiting for the new entries.
             self.compact_tail(count);
             self.compare_digests();
         }
@@ -197,9 +199,11 @@ impl Node {
 
         if !is_covered {
             self.log.applied = index;
+            // The members compare these hashes of their states to detect a divergence.
             let digest = EntryDigest::new(index, &self.namespace);
             self.integrity.digests.push_entry(digest, remainder.has_changed, self.clock.tick);
         }
+        // The tail lists the applied entries that stay in memory for lagging members.
         self.log.tail.push(index, entry.data.len());
         true
     }

@@ -74,7 +74,7 @@ pub(crate) struct Leadership {
     expects_resent_keep_alives: bool,
     /// Whether a whole tick has passed since the held keep-alives were last queued.
     has_ticked_since_queueing: bool,
-    /// Paces the removal of expired TTL znodes and empty containers.
+    /// Decides when expired TTL znodes and empty containers are removed.
     pub(in crate::node) reaper: Reaper,
     /// The index after which the slowest member lacks entries, as the previous leader has reported
     /// it. A member that has not answered this leader yet is assumed to be there.
@@ -390,7 +390,8 @@ impl Node {
         leadership.pace.update(followers, self.clock.now.mono, self.namespace.queue_time());
     }
 
-    /// Returns whether the disk and the uncommitted log both have room for the next entry.
+    /// Returns whether the disk and the uncommitted log both have room for the next entry. That
+    /// entry may be filled up to `entry_bytes_max`, or consist of a single larger batch.
     fn has_room_to_propose(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let next_bytes = leadership.next_bytes();
@@ -477,8 +478,8 @@ impl Node {
             room = room.saturating_sub(entry.len());
             debug_assert!(entry.len() < FRAME_BYTES_MAX, "an entry must fit into one frame");
             if self.consensus.propose(entry.clone()).is_err() {
-                // The time that the entry carried is lost. The commands wait for capacity, or for
-                // the next leader.
+                // The time that the entry carried is lost. The commands return to the front of the
+                // buffer, which keeps their order, and wait for capacity or for the next leader.
                 if let Ok(Entry { commands: Batch(commands), .. }) = Entry::decode(entry) {
                     leadership.push_urgent(commands);
                 }
@@ -530,6 +531,7 @@ impl Node {
             if member.store.is_some() {
                 continue;
             }
+            // The admission knows the store of each member from which it has accepted a frame.
             if let Some(pin) = self.admission.pin(id) {
                 leadership.pin(id, pin.store);
             }

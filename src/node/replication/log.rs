@@ -55,6 +55,7 @@ impl AppliedLog {
     /// Makes a snapshot due as soon as an entry has been applied, even one that the current
     /// snapshot covers.
     pub(in crate::node) fn demand_snapshot(&mut self) {
+        // A snapshot starts only if the applied index is beyond this one.
         self.snapshot_index = 0;
         self.schedule.demand();
     }
@@ -156,6 +157,8 @@ impl Node {
             return self.log.tail.compact(bytes_max, u64::MAX);
         }
 
+        // Up to twice the limit, entries stay for the members that respond, and for the snapshot
+        // transfers for which Raft still waits.
         let responsive = self.positions().filter(|(member, _)| self.is_responsive(*member));
         let keep_after =
             responsive.map(|(_, index)| index).chain(self.transfers.retained_after()).min();

@@ -11,7 +11,8 @@
 //!
 //! A follower is *close* if it lacks only entries that may still be on their way. The *queue time*
 //! is the time for which the data of a full window may wait in the network. Positions in bytes
-//! count from the beginning of the leader's term.
+//! count from the beginning of the leader's term. A *renewal* is the leader's periodic entry with
+//! keep-alives, which no window holds back.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -172,6 +173,7 @@ impl Pace {
             return;
         }
 
+        // After this long without a holdup, the backlog is a new one.
         if now.saturating_sub(self.backlog_held_at) >= KEPT_UP_MIN {
             self.backlog_ticks = 0;
         }
@@ -271,6 +273,8 @@ impl Follower {
             self.throttles_leader = has_clients;
             return;
         };
+        // Bytes before the next recorded entry are acknowledged or forgotten, and take no room in
+        // the window.
         self.acknowledged = next.start;
 
         // This is the time in which a working follower acknowledges its next entry: a round trip

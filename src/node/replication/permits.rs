@@ -18,6 +18,9 @@
 //! - The *record's wait* is at least the cluster wait. If it is longer, the record may *list* the
 //!   voters with a shorter one. Their promises not to begin a recovery then *extend* the permit
 //!   while the anchor is unreachable (`promises.rs`).
+//!
+//! A member is *quarantined* while its state differs from that of most voters, and then neither
+//! votes nor serves.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -111,6 +114,7 @@ impl Node {
         if let Some(Permit { extension: Some(extension), .. }) = &mut gate.permit {
             if !Mutant::SentRenewalIgnored.active() {
                 extension.end = extension.end.min(request.extendable_until);
+                // A newly listed voter has promised nothing yet, which a time of zero stands for.
                 for &id in request.listed_ids() {
                     extension.voters.entry(id).or_default();
                 }

@@ -25,8 +25,8 @@ pub(in crate::node) enum Suspension {
     Off,
     /// The node must stay the only voter.
     Alone,
-    /// The node may promote a second voter. That voter can lead only by winning a tie-break in the
-    /// anchor's record, which also ends the idle state.
+    /// The node may promote a second voter, its *partner*. That voter can lead only by winning a
+    /// tie-break in the anchor's record, which also ends the idle state.
     WithPartner,
 }
 
@@ -106,6 +106,8 @@ impl Node {
         }
         let mut commands = Vec::new();
         for (&node, member) in &self.membership.members {
+            // The log lacks this member's store, but the admission knows it from the member's
+            // frames.
             if let (None, Some(pin)) = (member.store, self.admission.pin(node)) {
                 commands.push(Command::PinStore { node, store: pin.store }.encode());
             }

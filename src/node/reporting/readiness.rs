@@ -216,6 +216,7 @@ impl Node {
     pub(in crate::node) fn stalled_bytes(&self) -> Option<u64> {
         let stalls = [self.freshness.reported_stall, self.freshness.own_stall];
         let mut stalls = stalls.into_iter().flatten();
+        // A stall has ended once this member's commit index has passed the stalled one.
         stalls.find(|stall| self.consensus.commit() <= stall.commit).map(|stall| stall.bytes)
     }
 
@@ -387,12 +388,14 @@ mod tests {
 
     #[test]
     fn broken_invariants_are_detected() {
+        // Two rounds, which began a second apart, wait for the indexes 5 and 6.
         let valid = || {
             let mut freshness = Freshness::new(&Cluster::new(1).config(id(1)));
             freshness.confirmed(5, Duration::from_secs(1));
             freshness.confirmed(6, Duration::from_secs(2));
             freshness
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<Freshness>(
             valid,
             Freshness::check_invariants,

@@ -4,6 +4,9 @@
 //! gets a new member id whenever it loses its store. An *observer* is a server that is meant to
 //! stay a learner. The *anchor* is a store outside the cluster, whose record breaks a tie between
 //! two voters and allows an automatic recovery.
+//!
+//! A member is *quarantined* while its state differs from that of most voters, and then neither
+//! votes nor serves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -145,7 +148,7 @@ pub struct Status {
     pub(crate) added_as_observers: BTreeSet<NodeId>,
     /// Whether this member replaces a voter, and the quorum does not reflect that yet.
     pub(crate) awaits_promotion: bool,
-    /// The applicants whose servers have been removed.
+    /// The `applicants` whose servers have been removed from the cluster.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
     /// The voter that has permission to stop, according to the local tree. Voters take it one at a
     /// time, so that the cluster keeps its quorum.
@@ -608,8 +611,9 @@ impl Node {
             Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
                 self.waits_to_join_restored().or(Some(waiting))
             }
-            // The reasons against a bootstrap come first, then a missing quorum, and then those
-            // that only keep the member from serving clients.
+            // The reasons against a bootstrap come first (`waits_for_permit` concerns the
+            // permission to bootstrap, and not the permit to serve), then a missing quorum, and
+            // then those that only keep the member from serving clients.
             waiting => self
                 .waits_to_join_restored()
                 .or_else(|| self.waits_for_permit())

@@ -5,6 +5,9 @@
 //! pause and continue in a later turn (docs/design/flow-control.md, "The budget of a turn").
 //!
 //! The budget limits the work of one drain. Work is estimated from counts, and not measured.
+//!
+//! A member is *quarantined* while its state differs from that of most voters, and then neither
+//! votes nor serves.
 
 use std::time::Duration;
 

@@ -8,6 +8,9 @@
 //!
 //! The *rules* are the version of the replicated state machine, named by a release. A member has
 //! *caught up* once it has applied all entries that a leader had committed at a recent time.
+//!
+//! A member is *quarantined* while its state differs from that of most voters, and then neither
+//! votes nor serves.
 
 use std::{collections::VecDeque, mem};
 
@@ -64,6 +67,8 @@ impl Node {
     ) -> Result<(), SubmitError> {
         let mut bytes = 0;
         if let Request::Txn { txn, .. } = &request {
+            // `None` stands for a writer without a session. The checks against the replicated
+            // limits are left for later if the applied limits may be outdated.
             self.check_txn_locally(txn, None)?;
             if !self.defers_limit_checks() {
                 self.check_txn(txn, None)?;
@@ -101,7 +106,7 @@ impl Node {
 
     fn submit_oldest_early_request(&mut self) {
         let EarlyRequest { ticket, request, source, .. } = self.early.pop();
-        // The request belongs to the flow of its original sender.
+        // The request counts against its original sender's share of the capacity.
         let current = mem::replace(&mut self.source, source);
         let submitted = self.submit_with_ticket(ticket, request);
         self.source = current;
@@ -199,6 +204,7 @@ mod tests {
 
     #[test]
     fn broken_invariants_are_detected() {
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<EarlyRequests>(
             EarlyRequests::default,
             EarlyRequests::check_invariants,

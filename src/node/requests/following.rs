@@ -5,6 +5,9 @@
 //! *plain* command has no sequence number, so only the frame's number keeps it from being applied
 //! twice. A *read round* is one request for the commit index, on behalf of a batch of linearizable
 //! reads.
+//!
+//! A member is *quarantined* while its state differs from that of most voters, and then neither
+//! votes nor serves.
 
 use bytes::Bytes;
 
@@ -71,6 +74,7 @@ impl Node {
             // before it has renewed the anchor's record.
             self.find_unapplied_cluster_wait();
             self.inherit_permit();
+            // The first leader of a new cluster activates the newest rules with its first entry.
             self.tick_releases();
             // The ids of the members' stores must be proposed before any other command.
             self.pin_members();
@@ -171,7 +175,8 @@ impl Node {
     }
 
     /// Asks the leader to allow sessions with TTLs below the usual minimum, if this member is
-    /// configured for a fast takeover. The request is repeated at each heartbeat until it has been
+    /// configured for a *fast takeover*, in which a short TTL lets another instance take over the
+    /// claims of a dead one sooner. The request is repeated at each heartbeat until it has been
     /// applied (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
         // Members of releases before 0.5 could not apply the command.
@@ -210,8 +215,8 @@ impl Node {
         Ok(())
     }
 
-    /// Resends pending requests, which the leader has rejected because it had not yet verified this
-    /// member since its restart.
+    /// Resends the pending commands, membership change and read rounds, which the leader has
+    /// rejected because it had not yet verified this member since its restart.
     pub(in crate::node) fn resend_to_leader(&mut self) {
         self.pending.resend_all();
         self.repeat_change();

@@ -317,10 +317,13 @@ mod tests {
         let valid = || {
             let session = SessionId::new(7).expect("not 0");
             let mut keep_alives = KeepAlives::default();
+            // A session with epoch 1 and a TTL of 1 s has one keep-alive, and so a scheduled
+            // resend.
             keep_alives.begin(session, None, 1, 1_000_000);
             keep_alives.submit(session, None, 0, Duration::ZERO);
             keep_alives
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<KeepAlives>(
             valid,
             KeepAlives::check_invariants,
@@ -334,6 +337,7 @@ mod tests {
     const SESSION: SessionId = SessionId::new(7).unwrap();
     const MS: Duration = Duration::from_millis(1);
 
+    /// Returns the state for `SESSION` under epoch 1, with this TTL and a commit timeout of 1 s.
     fn tracked(ttl_ms: u64) -> KeepAlives {
         let mut keep_alives = KeepAlives { commit_timeout: 1_000 * MS, ..KeepAlives::default() };
         keep_alives.begin(SESSION, None, 1, ttl_ms * 1_000);
@@ -344,12 +348,14 @@ mod tests {
         keep_alives.outbox.pop_first().map(|(_, keep_alive)| keep_alive)
     }
 
+    /// Submits a keep-alive that acknowledges the replies up to 5, and returns it as it is sent.
     fn submit(keep_alives: &mut KeepAlives, now: Duration) -> KeepAlive {
         keep_alives.submit(SESSION, None, 5, now);
         take_sent(keep_alives).expect("it is sent at once")
     }
 
-    /// Returns the time from which the renewal by `keep_alive` counts.
+    /// Commits `keep_alive` for a session with a TTL of 9 s, and returns the time from which that
+    /// renewal counts.
     fn commit(keep_alives: &mut KeepAlives, keep_alive: KeepAlive) -> Option<Duration> {
         keep_alives.committed(&keep_alive, || Some(9_000_000)).map(|(since, _)| since)
     }
@@ -369,6 +375,8 @@ mod tests {
 
     #[test]
     fn an_uncommitted_keep_alive_is_repeated_until_it_is_half_a_ttl_old() {
+        // Each case has a TTL and the times of the copies, in milliseconds. The interval is the
+        // lesser of the commit timeout and a sixth of the TTL.
         let cases = [(9_000, vec![1_000, 2_000, 3_000, 4_000]), (3_000, vec![500, 1_000])];
         for (ttl_ms, times) in cases {
             let mut keep_alives = tracked(ttl_ms);
@@ -394,7 +402,8 @@ mod tests {
         let mut keep_alives = tracked(9_000);
         let sent: Vec<KeepAlive> = (0..100).map(|ms| submit(&mut keep_alives, ms * MS)).collect();
         assert_eq!(commit(&mut keep_alives, KeepAlive { epoch: 2, ..sent[99] }), None);
-        // The times in the middle were dropped, to bound the memory.
+        // Only the oldest time and the newest ones are kept (`UNCOMMITTED_MAX`), so a keep-alive
+        // from the middle counts from the oldest.
         assert_eq!(commit(&mut keep_alives, sent[50]), Some(Duration::ZERO));
         assert_eq!(commit(&mut keep_alives, sent[98]), Some(98 * MS));
     }
@@ -424,6 +433,7 @@ mod tests {
         assert_eq!(commit(&mut keep_alives, second), Some(Duration::ZERO));
 
         let last = submit(&mut keep_alives, 200 * MS);
+        // This lets 10 s pass, after which the keep-alive is no longer resent.
         copy_times(&mut keep_alives, last);
         keep_alives.renumber(10_000 * MS);
         assert_eq!(take_sent(&mut keep_alives), None, "its client may have died");

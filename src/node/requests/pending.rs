@@ -10,8 +10,9 @@
 //!
 //! A session is *attached* to the member that serves it, and each new attachment has a higher
 //! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
-//! each flow gets a fair share of the capacity. The *window* limits the commands that have been
-//! sent and not yet applied.
+//! each flow gets a fair share of the capacity. Requests to open sessions have a flow of their own
+//! for each sender, `Flow::Openings`. The *window* limits the commands that have been sent and not
+//! yet applied.
 
 #[cfg(feature = "driver")]
 mod openings;
@@ -637,6 +638,8 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
+            // A session command of 3 bytes and a sessionless one of 2 bytes are pending. The
+            // session has epoch 1, a TTL of 1 s and no earlier command.
             let session = SessionId::new(7).expect("not 0");
             let mut pending = PendingCommands::default();
             pending.attach(session, 1, 1_000_000, 0);
@@ -650,6 +653,7 @@ mod tests {
             pending.push_plain(Ticket(2), flow, Duration::ZERO, "de".into(), Duration::ZERO);
             pending
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<PendingCommands>(
             valid,
             PendingCommands::check_invariants,

@@ -74,12 +74,13 @@ mod tests {
     #[test]
     fn a_frame_is_taken_once_however_many_have_overtaken_it() {
         let (mut windows, from) = (ReplayWindows::default(), NodeId::new(2).expect("not 0"));
+        // All frames are of term 1 and of the boot with nonce 1, except in the last two lines.
         let mut takes = |number| windows.accept(1, from, 1, number);
-        // The first ones went to an earlier leader, or are late.
+        // The frames before 5 went to an earlier leader, or are late.
         assert!(takes(5) && !takes(5) && takes(3) && !takes(3));
         assert!((7..5_000).all(&mut takes));
         assert!(takes(6) && !takes(6) && !takes(4_999) && takes(4));
-        // Of many that are missing the newest are remembered.
+        // Of many missing frames, only the newest `MISSING_MAX` are remembered.
         assert!(takes(10_000) && !takes(2) && takes(9_999) && !takes(9_999) && !takes(5_001));
         assert!(takes(u64::MAX) && takes(u64::MAX - 1) && !takes(9_998));
         assert!(windows.accept(1, from, 2, 1), "another opening begins anew");

@@ -118,7 +118,8 @@ impl ReadRounds {
     /// Makes a round due at once, because the requests in flight have probably been lost.
     pub(in crate::node) fn repeat(&mut self) {
         self.is_due = true;
-        // `begin` waits for a round of the current tick only if that round is not deferrable.
+        // `begin` starts no round while one of the current tick is in flight, unless that one is
+        // deferrable. This lets the new round begin at once.
         for round in &mut self.in_flight {
             round.is_deferrable = true;
         }
@@ -286,6 +287,7 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
+            // Rounds 1 and 2 are in flight.
             let mut cluster = Cluster::new(1);
             let mut rounds = ReadRounds::new(&cluster.config(id(1)), 0);
             for _ in 0..2 {
@@ -294,6 +296,7 @@ mod tests {
             }
             rounds
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<ReadRounds>(
             valid,
             ReadRounds::check_invariants,
@@ -306,6 +309,7 @@ mod tests {
 
     const NONCE: u64 = 7;
 
+    /// Returns the rounds of the boot `NONCE`, with the default election timeout of 10 ticks.
     fn rounds() -> ReadRounds {
         let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]).build().unwrap();
         ReadRounds::new(&config, NONCE)
@@ -320,10 +324,12 @@ mod tests {
         (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes()
     }
 
+    /// Adds a request of `follower` for which a read waits.
     fn ask(rounds: &mut ReadRounds, follower: u64, context: Context) {
         rounds.push_remote(id(follower), RoundRequest { context, is_deferrable: false });
     }
 
+    /// Forces a round to begin at `tick`, and returns its context.
     fn begin(rounds: &mut ReadRounds, tick: u64) -> Context {
         rounds.repeat();
         rounds.begin(&clock(tick), false).expect("it is due").context
@@ -332,6 +338,8 @@ mod tests {
     #[test]
     fn only_a_response_to_a_request_of_this_boot_confirms_a_round() {
         let mut rounds = rounds();
+        // Round 1 begins at tick 3. Responses for another boot and for an unused number arrive at
+        // tick 4, and its own at tick 5.
         let own = begin(&mut rounds, 3);
         assert!(rounds.confirm(context(NONCE + 1, 1), 4).is_none());
         assert!(rounds.confirm(context(NONCE, 2), 4).is_none());
@@ -341,6 +349,8 @@ mod tests {
 
     #[test]
     fn a_round_is_repeated_soon_only_if_something_waits_for_it() {
+        // The next round begins after `ticks`: 6 is `repeat_ticks`, and 20 is `IDLE_ELECTIONS`
+        // election timeouts.
         for (has_follower, needs_confirmation, ticks) in
             [(true, false, 6), (false, true, 6), (false, false, 20)]
         {
@@ -361,6 +371,7 @@ mod tests {
         for follower in 1..=MEMBERS_MAX as u64 + 1 {
             ask(&mut rounds, follower, context(1, 5));
         }
+        // A later round replaces the recorded one, and a delayed earlier round does not.
         ask(&mut rounds, 1, context(1, 6));
         ask(&mut rounds, 2, context(1, 4));
         // This follower has restarted.

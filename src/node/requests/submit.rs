@@ -6,7 +6,7 @@
 //! A *session command* has a sequence number, by which the cluster applies it once and in order. A
 //! *plain* command has none. The *rules* are the version of the replicated state machine, named by
 //! a release. The *work* of a command is the estimated time to apply it, which limits how many are
-//! sent at once.
+//! sent at once. A *flow* is a group of requests that gets one fair share of the member's capacity.
 
 use std::time::Duration;
 
@@ -41,8 +41,9 @@ impl Node {
     ///
     /// Returns a [`SubmitError`] if the request was rejected. It then has no effect and never will.
     pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
-        // A new session grows the state. The other reasons for a refusal take precedence, because
-        // freeing space would not help against them.
+        // A new session grows the state. The other reasons for a refusal, such as a conflict with a
+        // peer that has another history, take precedence, because freeing space would not help
+        // against them.
         if self.disk.usage.is_full && matches!(request, Request::OpenSession { .. }) {
             self.check_running()?;
             self.check_no_conflict()?;
@@ -143,6 +144,8 @@ impl Node {
                 self.pending.keep_lease_alive(session, epoch, lease, ttl_us, now)?;
             }
             Request::AddLearner(id) => {
+                // The last argument tells whether the change is forced, which only `ForceRemove`
+                // is.
                 self.submit_change(ticket, MembershipChange::AddLearner(id), false);
             }
             Request::Promote(id) => {

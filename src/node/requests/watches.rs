@@ -8,6 +8,10 @@
 //!
 //! A lagging watch that has credit is *runnable*. A *progress notification* tells a client the zxid
 //! up to which its watch has missed nothing, and costs one credit.
+//!
+//! A *flow* is one session, or the sessionless requests of one sender. The *budget* limits the work
+//! of one drain. That work is counted with `cost::count`, and `Spent` is a reading of that counter,
+//! not of a clock.
 
 mod runnable;
 mod sharing;

@@ -354,11 +354,13 @@ mod tests {
         }
     }
 
+    /// Returns a disk with writes 1 and 2 in flight, and an election timeout of 10 ticks.
     fn two_writes_in_flight() -> Disk {
         let owner = (NodeId::new(1).expect("not 0"), Boot { counter: 1, nonce: 1 });
         let mut disk = Disk::new(owner, 10, Write::default());
         for _ in 0..2 {
             disk.held = Some((Write::default(), effects()));
+            // The write is issued at tick 0. Spending its token keeps the drop from being reported.
             disk.issue_held(0).expect("it is held").1.spend();
         }
         disk
@@ -366,6 +368,7 @@ mod tests {
 
     #[test]
     fn broken_invariants_are_detected() {
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<Disk>(
             two_writes_in_flight,
             Disk::check_invariants,

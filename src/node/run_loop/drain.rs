@@ -123,8 +123,8 @@ impl Node {
         self.handle_leader_change();
         // The leader periodically has the members compare their states.
         self.propose_comparison();
-        // Of two voters, one can go on alone only after this confirmation of the tie-break has been
-        // applied, so it precedes all other proposals.
+        // A leader of two voters logs which processes may win the next tie-break. Neither voter can
+        // go on alone until that entry is applied, so it precedes all other proposals.
         self.confirm_offer();
         self.send_pending_change();
         self.lead();
@@ -394,8 +394,8 @@ impl Node {
         if self.violation.is_some() {
             return None;
         }
-        // Each is a request for the commit index that a quorum has confirmed, for linearizable
-        // reads.
+        // These are the read rounds that a quorum has confirmed, each with the index that its reads
+        // must wait for.
         for (context, index) in batch.reads {
             self.confirm_round(context, index);
         }
@@ -436,6 +436,8 @@ impl Node {
         }
 
         let mut write = mem::take(&mut self.disk.next);
+        // Whether the write completes a snapshot that is being received, which is then *staged*:
+        // durable, but not installed yet.
         let staged = self.transfers.incoming.is_some()
             && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
         // `write` has no Raft state yet. A message can depend on any of its contents, so it is a
@@ -457,6 +459,7 @@ impl Node {
 
         if let Some(raft) = raft {
             effects.barrier |= raft.barrier || raft.install.is_some();
+            // The growth of the log decides when the next snapshot is due.
             self.log.schedule.growth.add(&raft.entries);
             write.entries = raft.entries;
             write.hard_state = raft.hard_state.or(write.hard_state);

@@ -17,7 +17,8 @@ impl Node {
         let has_work = last_index != self.consensus.applied_index()
             || self.pending.len() + self.reads.len() + self.disk.writes_in_flight() > 0
             || !self.transfers.is_empty();
-        // A bootstrap and a quarantine have timers of their own, which Raft does not know.
+        // A bootstrap has timers of its own, which Raft does not know. So has a quarantine, in
+        // which a member replaces a state that has diverged from that of the others.
         let is_running = self.admission.takes_part_in_raft() && !self.is_stopped_or_quarantined();
         let is_idle = is_running && !has_new_entry && !has_work;
         if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }

@@ -270,6 +270,8 @@ impl Node {
         (namespace, membership, log): (Namespace, Membership, AppliedLog),
         next_write: Write,
     ) -> Self {
+        // The digests are the hashes by which members compare their states. The first is that of
+        // the snapshot.
         let mut digests = Digests::default();
         digests.restart(EntryDigest::new(log.snapshot_index, &namespace));
         let owner = (config.id, identity.own.boot);
@@ -306,6 +308,7 @@ impl Node {
             namespace,
             log,
             transfers: Transfers::default(),
+            // If an earlier boot has found its state diverged, the node resumes replacing it.
             integrity: Integrity::new(digests, identity.diverged_at()),
             early: EarlyRequests::default(),
             pending: PendingCommands::default(),
@@ -366,10 +369,13 @@ fn initial_state(
         decode_chunks(Decoder::new(config.cluster), mem::take(&mut snapshot.chunks).into_iter());
     let index = snapshot.index;
     let (namespace, membership) = state.map_err(|why| OpenError::Snapshot { index, why })?;
+    // A member with other intervals than its cluster would measure time differently.
     if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
         return Err(OpenError::OtherParameters(other));
     }
 
+    // The configuration may have changed since the bootstrap snapshot was stored. That matters only
+    // while the bootstrap is not complete.
     let is_bootstrapping = restored.entries.is_empty() && !identity.takes_part_in_raft();
     let changed_founding = founding.filter(|founding| {
         is_bootstrapping && !founding.is_stored(identity, &namespace, &membership)
@@ -417,6 +423,7 @@ fn accept_cut_tail(
     // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
     let state = restored.hard_state?;
     let term = state.term.saturating_add(TERMS_SKIPPED);
+    // The member has not voted in the new term, which 0 stands for.
     restored.hard_state = Some(HardState::new(term, 0, state.commit));
     restored.hard_state
 }
@@ -460,6 +467,7 @@ impl Founding {
             _ => 0,
         };
         snapshot.push(SnapshotWrite::Install { index, term, reset_log: true });
+        // There is no vote yet (0), and the snapshot counts as committed.
         let hard_state = Some(HardState::new(term, 0, index));
         let write = Write { snapshot, hard_state, ..Write::default() };
         Self { namespace, membership, write, crc }

@@ -57,8 +57,9 @@ impl fmt::Debug for Backlog {
 
 impl Node {
     /// Applies the backlog that follows the snapshot of `log`, and returns the Raft state machine
-    /// for the rest. A node that may not apply entries, such as a quarantined one, keeps them in
-    /// memory for Raft instead.
+    /// for the rest. A node that may not apply entries keeps them in memory for Raft instead: one
+    /// that has stopped, whose state has diverged (is quarantined), or whose bootstrap is not
+    /// complete.
     pub(super) fn replay(
         &mut self,
         backlog: &Backlog,
@@ -88,8 +89,8 @@ impl Node {
         log: &mut RestoredLog,
     ) -> Result<(), OpenError> {
         let &LogEntry { index, term, .. } = entries.last().expect("a piece is not empty");
-        // Applying a membership change involves Raft, so each piece gets a Raft instance in which
-        // it is committed.
+        // Applying a membership change involves Raft, so each piece gets a Raft instance whose
+        // commit index is the piece's last entry.
         let piece = RestoredLog {
             hard_state: HardState::new(log.hard_state.term, log.hard_state.vote, index),
             snapshot: log.snapshot.clone(),

@@ -4,9 +4,10 @@
 //! replaced, watches resume from the snapshot's history, then session commands are answered from
 //! its session table, and finally all other commands that were sent fail with an unknown outcome.
 //!
-//! The *manifest* is the file that names a store's current snapshot. A member is *quarantined* if
-//! its state has diverged from that of the majority, and then copies the state of a peer. The
-//! *epoch* of a session changes whenever a client attaches it to a member.
+//! The *manifest* is the file that names a store's current snapshot. A received snapshot is
+//! *staged* beside that one until it is installed. A member is *quarantined* if its state has
+//! diverged from that of the majority, and then copies the state of a peer. The *epoch* of a
+//! session changes whenever a client attaches it to a member.
 
 use std::mem;
 
@@ -42,6 +43,7 @@ impl Node {
         }
 
         // The snapshot on disk is now the leader's, so an earlier divergence no longer affects it.
+        // An index of 0 clears the durable flag of that divergence.
         self.integrity.quarantine = None;
         self.admission.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
@@ -82,6 +84,7 @@ impl Node {
         // The new state does not include the part of an entry that the old one had applied.
         self.unapplied.rewind();
         self.log.applied = index;
+        // The hashes by which members compare their states start over with the new state.
         self.integrity.digests.restart(EntryDigest::new(index, &self.namespace));
     }
 

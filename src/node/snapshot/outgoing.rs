@@ -250,14 +250,17 @@ mod tests {
     fn broken_invariants_are_detected() {
         let mut cluster = Cluster::new(1);
         let mut config = cluster.config(id(1));
+        // Chunks this small give even an empty state several of them.
         config.limits.snapshot_chunk_bytes = 16;
         let source = cluster.node(id(1)).freeze_state();
         let valid = || {
             let snapshot = SnapshotId { index: 1, term: 1 };
             let mut outgoing = Outgoing::new(snapshot, source.clone(), &config, 0);
+            // A pull of offset 0 at tick 0 puts the first window of chunks in flight.
             outgoing.pull(0, 0);
             outgoing
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<Outgoing>(
             valid,
             Outgoing::check_invariants,

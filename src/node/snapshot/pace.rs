@@ -75,7 +75,8 @@ const OUTPACING_CHUNKS_MAX: usize = 128;
 mod tests {
     use super::*;
 
-    /// Returns the chunks of each write in the last two of ten ticks.
+    /// Returns the chunks of each write in the last two of ten ticks, at 8 chunks per tick and with
+    /// a log that does not grow. Those two ticks must therefore write 16 chunks.
     fn chunks(writes_per_tick: u64) -> Vec<usize> {
         let mut pace = Pace::new(8, 0);
         let mut all = Vec::new();
@@ -90,11 +91,14 @@ mod tests {
     fn a_busy_member_spreads_single_chunks_over_the_tick() {
         let chunks = chunks(90);
         assert_eq!(chunks.iter().sum::<usize>(), 16);
+        // With 90 writes per tick, the stride is 90 / (8 + 1) = 10 writes.
         assert!(chunks.windows(10).all(|it| it.iter().sum::<usize>() <= 1), "{chunks:?}");
     }
 
     #[test]
     fn a_snapshot_outpaces_a_fast_log() {
+        // The expected chunks of one tick are the normal rate, `LOG_FACTOR` times the log's growth,
+        // `OUTPACING_CHUNKS_MAX`, and the log's growth itself.
         for (log_chunks, expected) in [(1, 8), (10, 40), (100, 128), (500, 500)] {
             let mut pace = Pace::new(8, 0);
             pace.tick(0, log_chunks);

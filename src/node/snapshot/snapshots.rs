@@ -48,6 +48,7 @@ impl Node {
         self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
+            // The faster the log grows, the faster the snapshot is written.
             let grown_bytes = self.log.schedule.growth.data_bytes;
             let log_chunks = grown_bytes / self.config.limits.snapshot_chunk_bytes;
             local.pace.tick(self.disk.writes_issued(), log_chunks);
@@ -91,7 +92,8 @@ impl Node {
             if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
             } else if outgoing.is_awaited_by_raft && outgoing.has_stalled(tick, stall_ticks) {
-                // The transfer itself is kept, so that it can be resumed if the peer returns.
+                // Raft is told that the transfer has failed (`false`). The transfer itself is kept,
+                // so that it can be resumed if the peer returns.
                 outgoing.is_awaited_by_raft = false;
                 self.consensus.report_snapshot(to, false);
             } else if outgoing.is_unanswered(tick, election_ticks)
@@ -194,8 +196,9 @@ impl Node {
             // Unlike a snapshot from the leader, this one leaves the entries after it in the log.
             self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
-            // This snapshot replaces any diverged one on disk, so the stored mark of a divergence
-            // is cleared. The snapshot becomes durable before that change.
+            // This snapshot replaces any diverged one on disk, so the durable flag of a divergence
+            // is cleared, which an index of 0 does. The snapshot becomes durable before that
+            // change.
             self.admission.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }

@@ -3,8 +3,9 @@
 //!
 //! A *digest* is a hash of the whole state after one log entry. From time to time, the leader logs
 //! a request for a *comparison* at an earlier index, and each member then *reports* its digest at
-//! that index to all others. A *mark* is the digest after a single transaction, of which an entry
-//! can have many. Marks only serve to find the first bad transaction after a mismatch.
+//! that index to all others. A *mark* (unrelated to that in an anchor) is a cheaper hash of the
+//! state after a single transaction, of which an entry can have many. Marks only serve to find the
+//! first bad transaction after a mismatch.
 //!
 //! All members apply the same entry at an index, so their states at that index must be equal. The
 //! index alone therefore identifies a comparison, whichever leader requested it. Each member
@@ -399,6 +400,8 @@ mod tests {
 
     #[test]
     fn a_comparison_is_due_after_enough_entries_transactions_or_time() {
+        // The first argument of `is_due` is the number of entries that makes a comparison due, and
+        // the second is the current tick. Three entries have changed the state at tick 0.
         let mut digests = applied(3);
         assert!(digests.is_due(3, 0, TIMEOUT));
         assert!(!digests.is_due(4, TIMEOUT - 1, TIMEOUT));
@@ -433,6 +436,8 @@ mod tests {
         for index in 2..=2 + COMPARISONS_MAX as u64 {
             start(&mut digests, index);
         }
+        // The comparison at index 2 was dropped, so the first missing report is that of voter 2 for
+        // index 3.
         assert_eq!(digests.missing_reports(id(1), 1, 1)[0], (id(2), 3));
         for index in 0..=REPORTS_MAX as u64 {
             digests.record_report(id(2), index, DIGEST);
@@ -450,10 +455,12 @@ mod tests {
         // A voter's later report replaces its earlier one.
         digests.record_report(id(2), 2, DIGEST + 1);
         digests.record_report(id(2), 2, DIGEST);
+        // Voters 1 and 2 agree at index 2, which also ends the comparison at index 1.
         assert_eq!(digests.compare(0, TIMEOUT), None);
         assert_eq!(digests.missing_reports(id(1), TIMEOUT, 1), []);
         assert_eq!([1, 2].map(|index| start(&mut digests, index)), [None, None]);
 
+        // At index 3, the other two voters outvote this member.
         start(&mut digests, 3);
         for voter in [2, 3] {
             digests.record_report(id(voter), 3, DIGEST + 1);
@@ -479,6 +486,7 @@ mod tests {
         let mut digests = applied(1);
         start(&mut digests, 1);
         digests.record_report(id(2), 1, DIGEST + 1);
+        // Only voter 3 has not reported for index 1, and the interval is 10 ticks.
         for (tick, is_due) in [(9, false), (10, true), (19, false), (20, true)] {
             let expected = if is_due { vec![(id(3), 1)] } else { Vec::new() };
             assert_eq!(digests.missing_reports(id(1), tick, 10), expected, "at tick {tick}");
@@ -488,6 +496,7 @@ mod tests {
     #[test]
     fn a_deferred_request_is_answered_once_unless_its_sender_is_forgotten() {
         let mut digests = applied(1);
+        // Members 2 and 3 ask for index 2, which has not been applied yet.
         digests.defer_request(id(2), 2);
         digests.defer_request(id(3), 2);
         digests.forget(id(3));

@@ -1,15 +1,29 @@
 //! Detection and replacement of a diverged state (docs/design/divergence.md, "Quarantine").
 //!
-//! A *digest* is a hash of the state after a log entry, and a *mark* is one after a transaction.
-//! Members compare their digests when the log requests it. A member whose state differs from that
-//! of a majority of the voters is *quarantined*. Its consensus is paused as if the process had
-//! stopped: it does not vote, acknowledge entries, answer requests or serve snapshots.
+//! A *digest* is a hash of the state after a log entry. Members compare their digests when the log
+//! requests it. A member whose state differs from that of a majority of the voters is
+//! *quarantined*. Its consensus is paused as if the process had stopped: it does not vote,
+//! acknowledge entries, answer requests or serve snapshots.
 //!
 //! Its log is intact, and Raft ignores a snapshot that the log already covers, so only the state is
 //! replaced. The member copies the state of a peer, possibly at an index beyond its own log, and
 //! adopts it once a majority of the voters has confirmed its digest. Entries up to that index then
 //! change only the membership. Until a snapshot of the new state is durable, the member's store has
 //! a durable flag that says that the snapshot on disk is unusable.
+//!
+//! A quarantine has these phases:
+//!
+//! 1. `Search`: the member asks a peer of the majority for its *marks*, and compares them with its
+//!    own. A mark (unrelated to that in an anchor) is a cheap hash of the state after a single
+//!    transaction. The first difference tells the operator which transaction was the first bad one.
+//!    The replacement does not depend on the result.
+//! 2. `RequestState`: it asks one peer, `Quarantine::peer`, to offer its state.
+//! 3. `Fetch`: it pulls that state in chunks, like a snapshot.
+//! 4. `Verify`: it waits for *votes*, the digests that the voters report for that state's index.
+//!
+//! If the peer stops responding, or its state is rejected, the member returns to `RequestState`
+//! with the next peer. `drain.garbage` takes the values that are slow to drop, which the caller of
+//! the node frees.
 
 use std::{collections::BTreeSet, mem};
 
@@ -124,6 +138,7 @@ impl Node {
     pub(in crate::node) fn tick_divergence(&mut self) {
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
+        // A quarantined member takes no part in comparisons, and only drives its replacement.
         if let Some(quarantine) = &mut self.integrity.quarantine {
             match quarantine.poll_timeout(tick, election_ticks) {
                 Some(Retry::SameRequest) => self.repeat_repair_request(),
@@ -164,6 +179,7 @@ impl Node {
                 // The digest is no longer retained, or a snapshot has skipped that index.
                 None => {}
             },
+            // A quarantined peer searches for its first bad transaction after the zxid `after`.
             Body::MarksAsk { after } => {
                 let items = digests.marks_after(after);
                 self.send(from, Body::Marks { after, items });
@@ -186,7 +202,8 @@ impl Node {
         };
         let is_current_peer = quarantine.peer == Some(from);
         match (&quarantine.phase, body) {
-            // A response for another position is a late one.
+            // `searched` is the zxid after which the marks were last requested. A response for
+            // another zxid answers an earlier request, and is ignored.
             (Phase::Search(searched), Body::Marks { after, items })
                 if is_current_peer && *searched == after =>
             {
@@ -201,6 +218,8 @@ impl Node {
                 let cluster = self.config.cluster;
                 let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
+                // Earlier votes were for the index of another copy. The new ones are requested now,
+                // so that they can arrive during the transfer.
                 quarantine.votes.clear();
                 self.request_digests(index);
                 self.send_repair_request();
@@ -233,7 +252,9 @@ impl Node {
     }
 
     /// Returns the peers that a quarantined member may query. Its own membership is not enough:
-    /// those members may all have left, and others may have joined.
+    /// those members may all have left, and others may have joined. The result therefore also has
+    /// the *pinned* members, whose stores the admission has recorded, and the voters of a received
+    /// state.
     fn known_members(&self) -> BTreeSet<NodeId> {
         let mut all = self.admission.pinned_members().chain(self.others()).collect_set();
         if let Some(Quarantine { phase: Phase::Verify(received), .. }) = &self.integrity.quarantine
@@ -304,8 +325,8 @@ impl Node {
         }
     }
 
-    /// Freezes this member's state and offers it to a quarantined peer, if the state is at
-    /// `from_index` or later, and is not in the middle of an entry.
+    /// Takes an immutable copy of this member's state and offers it to a quarantined peer, if the
+    /// state is at `from_index` or later, and is not in the middle of an entry.
     fn offer_state(&mut self, to: NodeId, from_index: u64) {
         let index = self.log.applied;
         let Some(term) = self.consensus.term_at(index) else {
@@ -316,6 +337,7 @@ impl Node {
             return;
         }
         let id = SnapshotId { index, term };
+        // A repeated request keeps the transfer in progress, unless the state has advanced since.
         if self.transfers.to_quarantined.get(&to).is_none_or(|transfer| transfer.id != id) {
             let outgoing = Outgoing::new(id, self.freeze_state(), &self.config, self.clock.tick);
             self.drain.garbage.add(self.transfers.to_quarantined.insert(to, outgoing));
@@ -331,7 +353,8 @@ impl Node {
         let Phase::Fetch(incoming) = &mut quarantine.phase else {
             return Ok(());
         };
-        // The copy is written later, as a snapshot of this member.
+        // The writes for the chunk are discarded. The copy reaches the disk later, as a snapshot of
+        // this member.
         match incoming.receive(chunk, self.clock.tick, &mut Vec::new()) {
             Received::NoProgress => {}
             Received::More => self.send_repair_request(),

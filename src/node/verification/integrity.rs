@@ -2,8 +2,9 @@
 //! replacing it if it has diverged (docs/design/divergence.md, "Quarantine").
 //!
 //! A member is *quarantined* while its state differs from that of a majority of the voters. A
-//! *digest* is a hash of the state after a log entry. A *mark* is one after a single transaction,
-//! and only serves to tell the operator which transaction was the first bad one.
+//! *digest* is a hash of the state after a log entry. A *mark* (unrelated to that in an anchor) is
+//! a cheaper hash of the state after a single transaction, and only serves to tell the operator
+//! which transaction was the first bad one.
 //!
 //! A replacement goes through the variants of [`Phase`] in order. If a peer stops responding, or
 //! its state is rejected, the replacement returns to [`Phase::RequestState`] with the next peer.
@@ -202,6 +203,7 @@ impl Quarantine {
 
     /// Searches a peer's marks for the first difference, and selects the next phase.
     pub(in crate::node) fn search(&mut self, own: &Digests, peer_marks: &[(Zxid, u64)]) {
+        // The search ends with this response, unless the match below continues it.
         self.phase = Phase::RequestState;
         for &(zxid, peer_mark) in
             peer_marks.iter().take_while(|(zxid, _)| *zxid <= self.compared_zxid)

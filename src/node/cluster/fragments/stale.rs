@@ -32,13 +32,15 @@ struct NewestIds {
 }
 
 impl StaleIds {
-    /// Records a frame of which two pieces have arrived. The id of a single one may be damaged.
+    /// Records the id of a frame. Call this only once two of its pieces have arrived, because a
+    /// damaged id in a single piece would make the current frames look stale.
     pub(super) fn note(&mut self, from: NodeId, id: u64, tick: u64) {
         let fresh = NewestIds { newest: id, last_sample: None, stale_below: None, used_tick: tick };
         let ids = self.0.entry((from, boot_of(id))).or_insert(fresh);
         ids.newest = ids.newest.max(id);
         ids.used_tick = tick;
 
+        // Each restart of a sender adds a boot, so the table is bounded like those of the frames.
         if self.0.len() > FRAMES_MAX {
             let oldest = self.0.iter().min_by_key(|(_, ids)| ids.used_tick);
             let (&oldest, _) = oldest.expect("it is not empty");
@@ -46,7 +48,8 @@ impl StaleIds {
         }
     }
 
-    /// Returns whether a later frame of the sender has arrived at least [`RETAINED_TICKS`] ago.
+    /// Returns whether frame `id` is stale: a later frame of the same boot has arrived at least
+    /// [`RETAINED_TICKS`] ago.
     pub(super) fn contains(&self, from: NodeId, id: u64) -> bool {
         let stale_below = self.0.get(&(from, boot_of(id))).and_then(|ids| ids.stale_below);
         stale_below.is_some_and(|limit| id < limit)
@@ -75,6 +78,8 @@ mod tests {
     fn the_frames_of_one_boot_do_not_make_those_of_another_stale() {
         let from = NodeId::new(1).unwrap();
         let mut stale = StaleIds::default();
+        // Frame 5 of boot 9 arrives at tick 0. Two samples later, only the earlier frames of that
+        // boot are stale, and not those of boot 3.
         stale.note(from, (9 << 32) + 5, 0);
         for tick in 1..=2 * RETAINED_TICKS {
             stale.tick(tick);

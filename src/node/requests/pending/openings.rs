@@ -56,7 +56,8 @@ mod tests {
     use super::{OpenerKind::*, *};
     use crate::id::{Lineage, SessionId};
 
-    /// Returns a member that has accepted five writes under `epoch`, and that attachment.
+    /// Returns a member with a session that is attached under `epoch`, and that attachment. The
+    /// session has a TTL of 1 s, and its last write has the sequence number 5.
     fn attached(epoch: u64) -> (PendingCommands, Attachment) {
         let session = SessionId::new(7).unwrap();
         let mut pending = PendingCommands::default();
@@ -68,12 +69,16 @@ mod tests {
 
     #[test]
     fn only_an_idle_handle_passes_its_attachment_on_and_only_to_a_handle() {
+        // `first` and `second` are the clients that open the same session: a handle in the member's
+        // process, or a remote client. A `last_seq` of 4 means that the first one has written
+        // since.
         for first in [Handle, Remote] {
             for second in [Handle, Remote] {
                 for last_seq in [4, 5] {
                     let (mut pending, attachment) = attached(1);
                     assert_eq!(pending.assign_opened(&attachment, first), None);
                     let case = (first, second, last_seq);
+                    // `1 << 20` is the first epoch of the next holder.
                     let expected = if case == (Handle, Handle, 5) { None } else { Some(1 << 20) };
                     let repeated = Attachment { last_seq, ..attachment };
                     assert_eq!(pending.assign_opened(&repeated, second), expected, "{case:?}");

@@ -12,6 +12,9 @@
 //! answer may just be queued. A command is *answered* when this member applies it. A flow that must
 //! wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as a
 //! list, and a *read round* is a request for the leader's commit index.
+//!
+//! `Admission` is here the fair queue's decision about one command, and unrelated to the admission
+//! of peers: the command is taken, it is discarded, its flow is parked, or all flows stop.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -409,7 +412,7 @@ impl PendingCommands {
         for &session in &self.with_commands {
             let attempt = self.sessions.get(&session).and_then(SessionQueue::attempt);
             let Some(attempt) = attempt else { continue };
-            // This holds unless a command that was sent later has been answered.
+            // The command may just be queued, unless one that was sent later has been answered.
             let may_be_queued = attempt.first_tick >= self.answered_sent_tick;
             if !self.is_resend_due(timing, attempt, may_be_queued) {
                 continue;

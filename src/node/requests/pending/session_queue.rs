@@ -427,6 +427,8 @@ mod tests {
     fn broken_invariants_are_detected() {
         let valid = || {
             let session = SessionId::new(7).expect("not 0");
+            // The attachment has epoch 1 and continues after command 4. Commands 5 and 6 are
+            // submitted at tick 0.
             let mut queue = SessionQueue::new(1, 4);
             for seq in [5, 6] {
                 queue.push(
@@ -439,6 +441,7 @@ mod tests {
             }
             queue
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<SessionQueue>(
             valid,
             SessionQueue::check_invariants,

@@ -210,12 +210,14 @@ mod tests {
 
     #[test]
     fn broken_invariants_are_detected() {
+        // One command of 10 bytes has been sent and answered.
         let valid = || {
             let mut window = Window::default();
             let position = window.send(Load { bytes: 10, work: Duration::ZERO });
             window.answer(position);
             window
         };
+        // Each row has a part of the expected error, and the corruption that must cause it.
         assert_detected::<Window>(
             valid,
             Window::check_invariants,

@@ -203,6 +203,7 @@ mod tests {
         Txn::all((0..=OWN_EVENTS_MAX).map(|number| Op::Put { path: path(number), data: "".into() }))
     }
 
+    /// Returns a watch on the whole tree, with more credit than the tests use.
     fn watch_all() -> Watch {
         Watch::of(Filter::Subtree(Path::root()), 100)
     }
@@ -210,8 +211,10 @@ mod tests {
     #[test]
     fn a_list_is_shared_while_a_recipient_holds_it_and_the_state_is_the_same() {
         let mut cluster = Cluster::elected(1);
+        // A hosted node leaves the shared lists queued, where the test can take them.
         cluster.node(id(1)).set_hosted();
         cluster.write(id(1), put_many()).unwrap();
+        // Registers a watch from the beginning of the history, runs a tick, and takes its list.
         let replay = |cluster: &mut Cluster| {
             cluster.node(id(1)).watch(Watch { from: Some(Zxid::ZERO), ..watch_all() }).unwrap();
             cluster.run(1);
@@ -220,10 +223,12 @@ mod tests {
         let first = replay(&mut cluster);
         assert!(Arc::ptr_eq(&first, &replay(&mut cluster)));
 
+        // The node acts as if its state had been replaced.
         let node = cluster.node(id(1));
         node.resume_after_switch(node.zxid());
         assert!(!Arc::ptr_eq(&first, &replay(&mut cluster)), "the old state may have diverged");
         cluster.run(1);
+        // The new list has been dropped, so the tick has forgotten it.
         assert!(cluster.node(id(1)).watches.sharing.lists.is_empty());
     }
 
@@ -240,6 +245,7 @@ mod tests {
             Output::Events { events, .. } => Some(events.len()),
             _ => None,
         });
+        // The watch on `/0` gets its own event, and the other watch the shared list.
         assert_eq!(Vec::from_iter(counts), [1, OWN_EVENTS_MAX + 1]);
     }
 }
