@@ -7,6 +7,11 @@
 //! pending response.
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
+//!
+//! `READERS` lists the decoders. Each has valid inputs (`seeds`), inputs of a given size with as
+//! many elements as possible (`dense`), and its bound: `times` the input plus `beside` bytes. A
+//! `Reading` is the decoding of one input, prepared so that only `run` is measured. `length::pick`
+//! takes the value for an ordinary run, and the one for a run of full length.
 #![cfg(feature = "sim")]
 
 use peak_alloc::PeakAlloc;
@@ -20,10 +25,13 @@ static ALLOCATED: PeakAlloc = PeakAlloc;
 fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
     for reader in READERS {
         let seeds = (reader.seeds)();
+        // The seed is arbitrary, but must not be 0.
         let mut draw = XorShift(0x9e37_79b9_7f4a_7c15_u64 ^ reader.name.len() as u64);
         let mut below = |n: usize| draw.index(n);
         for _ in 0..input_count() {
             let mut input = seeds[below(seeds.len())].clone();
+            // One to four mutations: a truncation, an inserted byte, a flipped bit or appended
+            // bytes.
             for _ in 0..=below(4) {
                 let at = below(input.len() + 1);
                 match below(4) {

@@ -1,5 +1,5 @@
-//! The conditions of a run that are not faults, as the project's own simulations draw them from a
-//! seed (docs/design/testing.md, "The world").
+//! The *world* of a simulated run: its conditions that are not faults. The project's own
+//! simulations draw them from a seed (docs/design/testing.md, "The world").
 //!
 //! Each condition applies to a share of the seeds:
 //!
@@ -25,6 +25,8 @@ pub(super) struct World {
     pub(super) bandwidth: Option<u64>,
     /// The duration of a sync.
     pub(super) commit_latency: Duration,
+    /// Whether the ids of members are 62-bit hashes, as those of a `Member` are, instead of 1,
+    /// 2, 3.
     pub(super) has_hashed_ids: bool,
     /// The writes per second of the sustained load.
     pub(super) load: u32,
@@ -45,7 +47,8 @@ enum Topology {
 }
 
 impl World {
-    /// The defaults of [`Builder`]: one rack, fast disks, the ids 1, 2, 3, and a stable fleet.
+    /// The defaults of [`Builder`]: links and disks without added latency, the ids 1, 2, 3, no load
+    /// and no temporary learners.
     pub(super) const IDEAL: Self = Self {
         topology: Topology::Uniform(Duration::ZERO),
         bandwidth: None,
@@ -55,7 +58,8 @@ impl World {
         learner_interval: None,
     };
 
-    /// The limits of the supported round trip and commit latency, on all links and disks.
+    /// The longest supported round trip and commit latency, on all links and disks, with the lowest
+    /// load.
     #[cfg(feature = "tcp")]
     pub(super) const FARTHEST: Self = Self {
         topology: Topology::Uniform(LATENCY_MAX),
@@ -82,12 +86,14 @@ impl World {
         };
         let commit_latency = match rng.below(4) {
             0 | 1 => Duration::ZERO,
+            // Up to 20 ms.
             2 => rng.between(Duration::ZERO, LATENCY_MAX / 15),
             _ => latency(&mut rng),
         };
         let learner_interval = rng.between(Duration::from_secs(3), Duration::from_secs(12));
         Self {
             topology,
+            // `chance` takes parts per million.
             bandwidth: rng.chance(500_000).then(|| BANDWIDTH_MIN << rng.below(8)),
             commit_latency,
             has_hashed_ids: rng.chance(750_000),
@@ -100,13 +106,15 @@ impl World {
     pub(super) fn configure(self, builder: Builder) -> Builder {
         let builder = builder
             .round_trips(move |one, other| self.round_trip(one, other))
+            // For the builder, 0 is unlimited.
             .bandwidth(self.bandwidth.unwrap_or(0))
             .commit_latency(self.commit_latency)
             .hashed_ids(self.has_hashed_ids);
         self.learner_interval.into_iter().fold(builder, Builder::learners)
     }
 
-    /// Returns the round trip between the machines at two positions, in either order.
+    /// Returns the round trip between two machines, in either order. They are given by their
+    /// indexes in `Cluster::nodes`.
     pub(super) fn round_trip(&self, one: usize, other: usize) -> Duration {
         match self.topology {
             _ if one == other => Duration::ZERO,
@@ -115,6 +123,8 @@ impl World {
             // The regions are 0, 1 and 2, so this is the one that neither machine is in.
             Topology::Regions(round_trips) => round_trips[3 - one % 3 - other % 3],
             Topology::Scattered { seed, most } => {
+                // `mix` is a hash. XOR is commutative, so both directions get the same random
+                // stream.
                 let link = mix(one as u64) ^ mix(other as u64);
                 Rng::stream(seed, link).between(Duration::ZERO, most)
             }
@@ -154,7 +164,8 @@ impl fmt::Display for World {
     }
 }
 
-/// Draws a round trip or a commit latency. One in six is the supported maximum.
+/// Draws a round trip or a commit latency. The range reaches a fifth beyond the supported maximum
+/// and is then capped, so that one draw in six is exactly that maximum.
 fn latency(rng: &mut Rng) -> Duration {
     rng.between(Duration::ZERO, LATENCY_MAX * 6 / 5).min(LATENCY_MAX)
 }
@@ -165,5 +176,6 @@ const LATENCY_MAX: Duration = Duration::from_millis(300);
 const BANDWIDTH_MIN: u64 = 10_000_000;
 /// The lowest load, in writes per second. A seed doubles it up to three times.
 const LOAD_MIN: u32 = 25;
-/// The purpose of the random stream that draws the world.
+/// An arbitrary number that separates the world's random stream from the other streams of the same
+/// seed. Changing it changes the world of every seed.
 const STREAM: u64 = 0x53 << 32;

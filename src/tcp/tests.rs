@@ -6,6 +6,9 @@
 //! *welcome* that accepts or refuses it (docs/design/frames.md, "Over TCP").
 //!
 //! `until` polls a condition, and fails after `DEADLINE`. `NEVER` is a time that no test reaches.
+//!
+//! A *probe* here is a liveness check on an open connection. A *discovery request* is a single
+//! request and response on a connection of its own, whose hello is addressed to `ANY_NODE`.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -70,6 +73,8 @@ impl Frames {
 
 /// Returns an inbox for `capacity` frames, and a reader of it.
 fn inbox(capacity: usize) -> (Inbox, Frames) {
+    // The bytes of the frames are unlimited, and the inbox needs no room for the requests of
+    // handles.
     let inbox = Inbox::bounded(capacity, usize::MAX, 0);
     let frames = Frames { inbox: inbox.clone(), taken: RefCell::default() };
     (inbox, frames)
@@ -184,6 +189,8 @@ impl Initiator {
 
     /// Answers the challenge, and checks that a welcome proves the same secret.
     fn finish(&mut self, secret: &ClusterSecret) -> Result<(), TcpRefusal> {
+        // The messages of the handshake so far. The member follows its welcome with an HMAC over
+        // them, which proves that it knows the secret too.
         let mut transcript = None;
         if self.is_challenged() {
             let mut challenge = [0; secret::CHALLENGE_BYTES];
@@ -202,7 +209,7 @@ impl Initiator {
     }
 }
 
-/// Makes `member` accept discovery requests.
+/// Makes `member` answer each discovery request with the single byte 1.
 fn answer_requests(member: &Member) {
     let discovery_handler = DiscoveryHandler {
         receiver: ANY_NODE,
@@ -218,6 +225,7 @@ fn delivers_in_order_with_the_sender() {
     a.dial(&b);
     b.dial(&a);
     for at in 0..5_000_u32 {
+        // Each frame starts with its number, in four bytes. The factor only varies the sizes.
         let size = 4 + (at as usize * 37) % 5_000;
         let mut bytes = vec![at as u8; size];
         bytes[..4].copy_from_slice(&at.to_le_bytes());
@@ -287,6 +295,7 @@ fn a_changed_address_is_dialed_at_once_and_names_are_resolved() {
         moved.arrived.try_recv().is_some()
     });
     handle.disconnect(node(2));
+    // A frame for a peer that is not dialed is dropped, and does not add the peer again.
     a.send(2, "to nobody");
     assert!(handle.status().peers.is_empty());
     until("the connection ends", || moved.inbound().members.is_empty());
@@ -297,6 +306,7 @@ fn a_slow_reader_costs_its_own_queue_only() {
     let options = TcpOptions { queue_bytes_max: 1 << 20, queue_count_max: 500, ..patient() };
     let (mut a, b) = (member(1, options), member(2, patient()));
     a.dial(&b);
+    // Peer 3 completes the handshake, and then never reads.
     let stuck = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     a.transport
         .connect(node(3), stuck.local_addr().expect("it is bound"))
@@ -378,6 +388,7 @@ fn frames_for_an_absent_peer_do_not_pile_up() {
         let peer = a.peer(2);
         peer.queued_frames == 0 && peer.dropped_unreachable == 1_000
     });
+    // This must not panic.
     a.send(99, "to somebody unknown");
 }
 
@@ -393,10 +404,12 @@ fn carries_its_load() {
         let mut arrived = 0;
         for at in 0..count {
             a.transport.send(Message::new(node(2), frame.clone()));
+            // Flush in batches, as the turns of a host do.
             if at % 32 == 31 || at + 1 == count {
                 a.transport.flush();
             }
-            // Limit the frames in flight to a window, as consensus does.
+            // Limit the frames in flight to a window of 2,000 or 32 MiB, as consensus has a window
+            // too. After the last frame, wait for all the rest.
             while at + 1 - arrived >= 2_000.min((32 << 20) / size as u64)
                 || (at + 1 == count && arrived < count)
             {

@@ -30,7 +30,8 @@ impl Certificates {
 fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
     let authority = Authority::new();
     let certificates = Certificates::sample(&authority, &["member.a"], "one", 2030);
-    // Returns the year of the expiry, to within a day. Four years have 1,461 days.
+    // Returns the year of the expiry, which is on 1 January. Four years have 1,461 days, and the
+    // added day makes up for the rounding of leap days.
     let year = |it: &Certificates| {
         let since = it.ends_at().expect("known").duration_since(SystemTime::UNIX_EPOCH);
         1970 + (since.expect("later").as_secs() / (24 * 3600) + 1) * 4 / 1461
@@ -51,7 +52,8 @@ fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
 #[test]
 fn an_intermediate_certificate_counts_for_the_expiry_and_a_root_does_not() {
     let authority = Authority::new();
-    // The root expires in 4096.
+    // The root expires in 4096, so both appended certificates expire before the leaf. `validity` is
+    // that of the chain, and `ends_at` the expiry of the leaf alone.
     let [leaf, key, root] = authority.write(&["member.a"], "leaf", 5000);
     let [intermediate, ..] = authority.write(&[], "intermediate", 2030);
     for (appended, expires_with_leaf) in [(&root, true), (&intermediate, false)] {
@@ -121,6 +123,8 @@ fn a_failed_reload_is_retried_although_the_files_look_unchanged() {
 fn a_reload_keeps_the_old_certificate_if_members_would_refuse_the_new_one() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let certificates = Certificates::sample(&authority, &["member.a"], "one", 2040);
+    // This makes each later reload check the new certificate as that of a member of the cluster
+    // `a`.
     MemberCertificates::new(certificates.clone(), "a").unwrap().check_as_member().unwrap();
     let before = certificates.ends_at();
     let refused = |part: &str| {
@@ -187,7 +191,8 @@ fn restricted_versions_and_cipher_suites_are_enforced() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["localhost"], "one", 2040);
     let builder = || Certificates::builder(&certificate, &key).authorities(&authorities);
-    // Returns whether the server accepts the client's first handshake message.
+    // Returns whether the server accepts the client's first handshake message. The argument of
+    // `accept` is whether a client certificate is optional.
     let agree = |client: CertificatesBuilder, server: CertificatesBuilder| {
         let mut client = client.load().unwrap().connect("localhost".try_into().unwrap()).unwrap();
         let (mut server, mut hello) = (server.load().unwrap().accept(false).unwrap(), Vec::new());
@@ -198,6 +203,7 @@ fn restricted_versions_and_cipher_suites_are_enforced() {
     let only = |version| builder().versions([version]);
     assert!(agree(only(TlsVersion::Tls12), builder()));
     assert!(!agree(only(TlsVersion::Tls12), only(TlsVersion::Tls13)));
+    // An unknown name is skipped, as long as a known one remains.
     let suite = |name| builder().cipher_suites([name, "UNKNOWN"]);
     assert!(agree(builder(), suite("TLS_AES_256_GCM_SHA384")));
     assert!(!agree(suite("TLS_AES_128_GCM_SHA256"), suite("TLS_AES_256_GCM_SHA384")));

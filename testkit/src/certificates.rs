@@ -28,8 +28,11 @@ impl Authority {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// Issues a certificate for `names` and writes it to the files of `subject`. Returns the paths
-    /// of the certificate, its key and the CA certificate.
+    /// Issues a certificate for the DNS names or IP addresses in `names`, with `subject` as its
+    /// common name. It is valid from 2020 until 1 January of `last_year`.
+    ///
+    /// Returns the paths of the certificate, its key and the CA certificate. The first two are
+    /// named after `subject`, so a second call with the same subject replaces them.
     pub fn write(&self, names: &[&str], subject: &str, last_year: i32) -> [PathBuf; 3] {
         self.issue(names, subject, last_year, Vec::new())
     }
@@ -39,7 +42,7 @@ impl Authority {
         self.issue(names, subject, last_year, vec![ExtendedKeyUsagePurpose::ServerAuth])
     }
 
-    /// A certificate without `purposes` is valid for all of them.
+    /// Issues and writes a certificate. Without `purposes`, it is valid for all of them.
     fn issue(
         &self,
         names: &[&str],

@@ -25,7 +25,8 @@ pub fn executable(example: &str) -> PathBuf {
 fn build(example: &str) -> PathBuf {
     let own = std::env::current_exe().expect("a running test has a path");
     let folder = own.parent().and_then(Path::parent).and_then(Path::file_name);
-    // Use the same profile as `cargo test`, so that nothing is built twice.
+    // This test runs from `TARGET/PROFILE/deps`. Use the same profile and target directory, so that
+    // nothing is built twice. The profile of `cargo test` writes to the directory `debug`.
     let profile = match folder.and_then(|it| it.to_str()).expect("target/debug/deps/test") {
         "debug" => "test",
         other => other,
@@ -42,8 +43,9 @@ fn build(example: &str) -> PathBuf {
         }
     }
     build.args(["build", "--example", example, "--profile", profile]);
-    // Any other selection than that of the running test gives the dependencies other features, and
-    // compiles them and the library again.
+    // The example must be built with the same packages and features as the running test, or Cargo
+    // compiles the dependencies and the library again. The feature `all-examples` tells that the
+    // test was built with these two options.
     if cfg!(feature = "all-examples") {
         build.args(["--workspace", "--all-features"]);
     }

@@ -41,6 +41,7 @@ impl Executor {
     pub fn poll_woken(&mut self) {
         self.tasks.retain(|task| task.strong_count() > 0);
         for task in self.tasks.iter().filter_map(Weak::upgrade) {
+            // A future that has completed is dropped at once, and never polled again.
             task.borrow_mut().take_if(|future| future.poll().is_ready());
         }
     }
@@ -66,6 +67,7 @@ impl Executor {
 #[derive(Debug)]
 pub struct Task<T> {
     output: Rc<RefCell<Option<T>>>,
+    /// The only lasting owner of the future. The executor holds a weak reference.
     _spawned: Rc<Spawned>,
 }
 
@@ -90,7 +92,8 @@ impl<T> Task<T> {
     }
 }
 
-/// A future with its own waker, for a test that decides when it may run. It may borrow.
+/// A future with its own waker, for a test that decides when it may run. Unlike that of a task, the
+/// future may borrow local values.
 pub struct Polled<'a, T> {
     future: Pin<Box<dyn Future<Output = T> + 'a>>,
     woken: Arc<Woken>,
@@ -138,6 +141,7 @@ impl<T> fmt::Debug for Polled<'_, T> {
     }
 }
 
+/// A waker that records whether it was called since the last poll.
 struct Woken(AtomicBool);
 
 impl Wake for Woken {

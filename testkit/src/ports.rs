@@ -46,7 +46,9 @@ pub fn connect_from(ip: [u8; 4], to: SocketAddr) -> TcpStream {
     socket.into()
 }
 
+/// The blocks of ports that this process has reserved.
 struct Reserved {
+    /// A socket on the first port of each block, which keeps the reservation.
     blocks: Vec<UdpSocket>,
     /// The rest of the newest block.
     unused: Range<u16>,
@@ -74,12 +76,14 @@ impl Reserved {
 /// the socket, and a listening one would block the port.
 fn probe(port: u16) -> io::Result<()> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    // On Windows, this option would allow a port that has a listener.
+    // On Unix, this option lets the probe pass although connections of an earlier test linger in
+    // `TIME_WAIT`. On Windows, it would also allow a port that has a listener.
     socket.set_reuse_address(cfg!(unix))?;
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())
 }
 
-/// By default, ephemeral ports start at 32768 on Linux, and at 49152 on macOS and Windows.
+/// The first port of the first block. The last block ends at 29,400, below the ephemeral ports,
+/// which by default start at 32768 on Linux, and at 49152 on macOS and Windows.
 const FIRST_PORT: u16 = 23_000;
 const BLOCKS: u16 = 200;
 const BLOCK_PORTS: u16 = 32;

@@ -14,6 +14,10 @@
 //! | `SECRET_FILE`, `PROBES` | for a member, as in `tests/programs/service` |
 //!
 //! SIGTERM stops the worker, SIGUSR1 prints the appended values, and SIGUSR2 stops the counters.
+//!
+//! The *counters* are znodes that only the holder of a leadership, a lock or a partition
+//! increments, so a lost or repeated value shows a second holder. An operation is printed after its
+//! response has arrived, for some kinds with the time at which it began.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a program does I/O")]
 
@@ -58,8 +62,10 @@ macro_rules! record {
 /// Set by SIGUSR2, so that all readers of a counter converge on its last value.
 static COUNTERS_STOPPED: AtomicBool = AtomicBool::new(false);
 
-/// The same as in `history.py`.
+/// The number of partitions. It must be the same as in `history.py`.
 const PARTITIONS: u32 = 8;
+/// The interval at which a job prints that it holds its term. `history.py` finds overlapping
+/// holders from these events.
 const HELD_INTERVAL: Duration = Duration::from_millis(50);
 const FILL_VALUE_BYTES: usize = 64 << 10;
 const FILL_WRITES_IN_FLIGHT: usize = 16;
@@ -281,7 +287,8 @@ impl Worker {
                     worker.increment(&counter, &term).await;
                     select! { () = sleep(worker.pace * 4) => {}, () = term.stopping() => {} }
                 }
-                // The checkpoint, which the next owner must see.
+                // A last write during the notice, as a job saves its progress. The next owner must
+                // see it.
                 worker.increment(&counter, &term).await;
             };
             let held = record_held(&counter, &term, HELD_INTERVAL * 2);
@@ -372,7 +379,8 @@ impl Worker {
     }
 }
 
-/// Records repeatedly that the term was held at some moment between two times.
+/// Records repeatedly that the term was held at some moment between `before` and the time of the
+/// event. A single time would not do, because the process can be paused around the check.
 async fn record_held(counter: &str, term: &Term, interval: Duration) {
     loop {
         let before = now();
@@ -389,6 +397,7 @@ fn owners(assignment: &Assignment) -> String {
     (0..assignment.count()).map(owner).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns the values of all children of `/list`.
 async fn appended_values(client: &Client) -> Result<Vec<String>, Error> {
     let mut values = Vec::new();
     let mut request = List::of(list_path()).with_data();
@@ -439,6 +448,7 @@ fn text(bytes: impl AsRef<[u8]>) -> String {
     String::from_utf8_lossy(bytes.as_ref()).into_owned()
 }
 
+/// Returns the value of a counter, which is 0 until its first write.
 fn number(value: Option<impl AsRef<[u8]>>) -> u64 {
     value.and_then(|it| text(it).parse().ok()).unwrap_or(0)
 }

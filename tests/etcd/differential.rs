@@ -2,6 +2,11 @@
 //! All results and all events must be equal, also when several clients race for a key.
 //!
 //! `cargo run --example etcd_differential -- [SEEDS [CALLS]]` needs `etcd` in `PATH`.
+//!
+//! `Store` is the adapter, and `Reference` makes the same calls to etcd. A `txn` takes its
+//! conditions, the requests to run if they hold, and those to run otherwise. It returns whether
+//! they held, and the responses. `range` takes a limit on the entries, and the empty prefix selects
+//! all keys. A *revision* is etcd's number of a transaction, for which the adapter uses the zxid.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "etcd is a real server")]
 
@@ -54,13 +59,14 @@ struct Run {
     random: SplitMix,
     service: Service,
     store: Store,
-    /// The other clients, each with the same store.
+    /// The other clients, which use the same keys.
     rivals: Vec<(Service, Store)>,
     watch: Watch,
     etcd: Reference,
     leases: Vec<Lease>,
     /// The revision of an earlier range, and etcd's changes since then.
     replay: (Zxid, Vec<Changes>),
+    /// The number of events that were compared.
     events: usize,
 }
 
@@ -86,7 +92,8 @@ impl Run {
         })
     }
 
-    /// Puts more keys than fit into one page.
+    /// Puts more keys than fit into one page of a listing, and reads a range of several pages. Each
+    /// transaction stays below the 1,000 operations that etcd is started with.
     async fn fill(&mut self) -> Outcome {
         for batch in 0..3 {
             let key = |number| format!("a/{number}.{batch}").into_bytes();
@@ -96,6 +103,7 @@ impl Run {
         self.range(&Keys::Prefix("a/".into()), 2_100).await.map(drop)
     }
 
+    /// Makes one random call to both stores. The ranges are percentages.
     async fn call(&mut self) -> Outcome {
         match self.random.below(100) {
             0..30 => {
@@ -118,6 +126,7 @@ impl Run {
             58..61 => self.race().await,
             61 => self.refuse_one_of_many().await,
             _ => {
+                // A few transactions have 128 conditions, which is etcd's default limit.
                 let count = if self.random.below(40) == 0 { 128 } else { self.random.below(3) };
                 let conditions: Vec<_> = (0..count).map(|_| self.condition()).collect();
                 let branches = [self.branch(), self.branch()];
@@ -158,6 +167,7 @@ impl Run {
         let key = self.key();
         let (_, read) = self.store.txn(&[], &[Request::Get(key.clone())], &[]).await?;
         let [Response::Get(seen)] = &read[..] else { unreachable!("it is a read") };
+        // The condition compares the revision or the version. An absent key has version 0.
         let unchanged = [match seen {
             Some(seen) if self.random.below(3) == 0 => {
                 Compare::Modified(key.clone(), seen.modified)
@@ -218,9 +228,11 @@ impl Run {
         let names = ["leased", "new", "persistent", "renewed"];
         self.txn(&[], &names.map(|name| expiring(name, SHORT_TTL)), &[]).await?;
         self.txn(&[], &[expiring("renewed", LONG_TTL)], &[]).await?;
+        // The TTLs must not depend on the session of the client that has set them.
         self.service.close().await?;
 
         let keys = Keys::Prefix(key(""));
+        // This waits for up to 15 times the short TTL.
         for _ in 0..60 {
             let (range, _) = self.rivals[0].1.range(&keys, u32::MAX).await?;
             if range.count <= 1 && range == self.etcd.range(&keys, u32::MAX)? {
@@ -232,6 +244,7 @@ impl Run {
         Err("the keys have not expired in both stores".into())
     }
 
+    /// Grants a lease, or revokes a random one if there are three.
     async fn change_leases(&mut self) -> Outcome {
         if self.leases.len() < 3 {
             let lease = self.service.grant_lease(TTL).await?;
@@ -255,7 +268,8 @@ impl Run {
         Ok(())
     }
 
-    /// Compares the events of the last call. Events that etcd lacks fail the next comparison.
+    /// Compares the events of the last call, if it has changed anything in etcd. Surplus events of
+    /// the adapter stay in its watch, and fail the next comparison.
     async fn compare_events(&mut self) -> Outcome {
         if self.etcd.has_events() {
             let (zxid, events) = next(&mut self.watch).await?;
@@ -292,6 +306,7 @@ impl Run {
         if self.random.below(8) == 0 {
             return Request::PutWithTtl(self.key(), self.value(), LONG_TTL);
         }
+        // There are at most three leases, so most puts get none.
         let lease = self.leases.get(self.random.below(8) as usize).map(Lease::id);
         Request::Put(self.key(), self.value(), lease)
     }
@@ -315,7 +330,8 @@ impl Run {
         }
     }
 
-    /// Returns a short key of bytes that are escaped in a name, or sort next to those.
+    /// Returns a short key, so that calls often meet. Its bytes are ones that the adapter escapes
+    /// in the name of a znode, or that sort next to those.
     fn key(&mut self) -> Key {
         let length = [1, 1, 2, 2, 2, 3][self.random.below(6) as usize];
         (0..length).map(|_| b"\0!./0a~\xff"[self.random.below(8) as usize]).collect()
@@ -347,7 +363,9 @@ async fn next(
     Ok(tokio::time::timeout(TTL, watch.try_next()).await??.ok_or("the watch has ended")?)
 }
 
+/// The TTL of sessions and leases, which are kept alive, and the longest wait for an event.
 const TTL: Duration = Duration::from_secs(60);
+/// The TTL of the keys whose expiry is awaited.
 const SHORT_TTL: Duration = Duration::from_secs(3);
 /// Longer than a run.
 const LONG_TTL: Duration = Duration::from_secs(3_600);

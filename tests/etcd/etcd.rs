@@ -29,6 +29,7 @@ impl Etcd {
 
     /// The same for a cluster of `size` members, with their data below `dir`.
     pub(crate) fn cluster(size: usize, dir: &Path) -> io::Result<Vec<Self>> {
+        // Each member needs an address for clients and one for peers.
         let addresses = free_addresses::<{ 2 * MEMBERS_MAX }>()?;
         let (clients, peers) = addresses[..2 * size].split_at(size);
         let urls: Vec<_> = (0..size).map(|name| format!("{name}=http://{}", peers[name])).collect();
@@ -56,6 +57,7 @@ impl Etcd {
     }
 
     fn wait_until_ready(&self) -> io::Result<()> {
+        // A linearizable read of any key (field 1) succeeds once there is a leader.
         let probe = Message::new().bytes(1, "probe");
         for _ in 0..300 {
             if self.connect().and_then(|mut client| client.call("KV/Range", &probe)).is_ok() {
@@ -73,10 +75,13 @@ impl Etcd {
         let mut connection = Connection {
             socket: BufReader::with_capacity(1 << 16, socket),
             stream: 0,
+            // The initial window of HTTP/2.
             credit: 65_535,
             received: BytesMut::new(),
         };
         connection.socket.get_mut().write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
+        // Setting 4 is the initial window of each stream. The update below is that of the
+        // connection, which is stream 0.
         let initial_window = [&[0, 4][..], &WINDOW.to_be_bytes()].concat();
         connection.send(SETTINGS, 0, 0, &initial_window)?;
         connection.send(WINDOW_UPDATE, 0, 0, &WINDOW.to_be_bytes())?;
@@ -109,6 +114,7 @@ pub(crate) struct Connection {
     stream: u32,
     /// The number of bytes that the server accepts on this connection.
     credit: usize,
+    /// The data that has arrived, and has not been returned as a response yet.
     received: BytesMut,
 }
 
@@ -116,6 +122,7 @@ impl Connection {
     /// Sends a request of less than 64 KiB to a method such as `KV/Range`, and returns the first
     /// response.
     pub(crate) fn call(&mut self, method: &str, request: &Message) -> io::Result<Fields> {
+        // The streams of a client have odd numbers.
         self.stream = (self.stream + 1) | 1;
         let package = if method.starts_with("Lock/") { "v3lockpb" } else { "etcdserverpb" };
         let path = format!("/{package}.{method}");
@@ -132,7 +139,9 @@ impl Connection {
             headers.extend([value.len() as u8].iter().chain(value.as_bytes()));
         }
         self.send(HEADERS, END_HEADERS, self.stream, &headers)?;
+        // A gRPC message starts with five bytes: a flag for compression, and its length.
         let body = [&[0][..], &(request.0.len() as u32).to_be_bytes(), &request.0].concat();
+        // This is the default limit on the size of a frame.
         for part in body.chunks(16_384) {
             while self.credit < part.len() {
                 self.receive()?;
@@ -140,6 +149,7 @@ impl Connection {
             self.credit -= part.len();
             self.send(DATA, 0, self.stream, part)?;
         }
+        // A watch is a stream in both directions, so its request stays open.
         if !method.starts_with("Watch") {
             self.send(DATA, END_STREAM, self.stream, &[])?;
         }
@@ -159,6 +169,7 @@ impl Connection {
 
     /// Handles one frame.
     fn receive(&mut self) -> io::Result<()> {
+        // The header has the length (3 bytes), the type, the flags and the stream (4 bytes).
         let mut head = [0; 9];
         self.socket.read_exact(&mut head)?;
         let mut payload = vec![0; (&head[..3]).get_uint(3) as usize];
@@ -167,6 +178,8 @@ impl Connection {
         let stream = (&head[5..]).get_u32();
         match head[3] {
             DATA => self.received.extend_from_slice(&payload),
+            // The trailers end the call. `response` reads only while it lacks a message, so the
+            // call has failed.
             HEADERS if flags & END_STREAM != 0 && stream == self.stream => {
                 return Err(io::Error::other("etcd refused the request"));
             }
@@ -199,6 +212,7 @@ impl Message {
     }
 
     pub(crate) fn number(self, field: u64, value: u64) -> Self {
+        // The low three bits of a tag are the wire type: 0 for a varint, and 2 for bytes.
         self.varint(field << 3).varint(value)
     }
 
@@ -229,6 +243,7 @@ impl AsRef<[u8]> for Message {
 pub(crate) struct Fields(pub(crate) Bytes);
 
 impl Fields {
+    /// Returns a numeric field, which is 0 if it is absent.
     pub(crate) fn number(&self, field: u64) -> u64 {
         self.all().find(|(number, ..)| *number == field).map_or(0, |(_, value, _)| value)
     }
@@ -250,6 +265,7 @@ impl Fields {
             let tag = take_varint(&mut rest)?;
             let value = take_varint(&mut rest)?;
             let start = self.0.len() - rest.len();
+            // For bytes, the value is their length. All other fields that etcd sends are varints.
             let length = if tag & 7 == 2 { value as usize } else { 0 };
             rest.advance(length);
             Some((tag >> 3, value, start..start + length))
@@ -264,6 +280,7 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     Some(value)
 }
 
+/// The size of the largest cluster.
 const MEMBERS_MAX: usize = 3;
 
 // Frame types and flags of HTTP/2 (RFC 9113, section 6).

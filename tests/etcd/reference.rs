@@ -4,6 +4,24 @@
 //! - Revisions have other numbers. Each is mapped to the zxid of the same change.
 //! - A key that moves to another lease is deleted and created again.
 //! - A key with a TTL has no lease. In etcd, it has one of its own.
+//!
+//! Messages are written and read by their field numbers, which are those of etcd's `rpc.proto` and
+//! `kv.proto`. `number` is a numeric field, `bytes` writes bytes or a nested message, and `get` and
+//! `repeated` read those. Field 1 of every response is a header, whose field 3 is the revision.
+//!
+//! | message | fields |
+//! |---|---|
+//! | key-value | 1 key, 3 revision of the last write, 4 version, 5 value, 6 lease |
+//! | range | 1 key, 2 end, 3 limit; response: 2 key-values, 4 count |
+//! | put | 1 key, 2 value, 3 lease |
+//! | delete | 1 key, 2 end; response: 2 number of deleted keys |
+//! | transaction | 1 comparisons, 2 then, 3 otherwise; response: 2 succeeded, 3 responses |
+//! | operation, and its response | 1 range, 2 put, 3 delete |
+//! | comparison | 1 relation, 2 target, 3 key, 4 version, 6 revision, 7 value |
+//! | lease grant | 1 TTL in seconds, 2 id |
+//! | lease revoke | 1 id |
+//! | watch | 1 creation (1 key, 2 end, 6 with previous values); response: 11 events |
+//! | event | 1 type (1 is a deletion), 2 key-value, 3 previous key-value |
 
 use std::{collections::BTreeMap, io};
 
@@ -17,6 +35,7 @@ use crate::{
     store::{Compare, Entry, Event, Key, Keys, Range, Request, Response},
 };
 
+/// An etcd server, with a connection for calls and one for a watch of all keys.
 pub(crate) struct Reference {
     calls: Connection,
     watch: Connection,
@@ -24,7 +43,7 @@ pub(crate) struct Reference {
     revision: u64,
     /// The zxid of each revision whose events were taken.
     zxids: BTreeMap<u64, Zxid>,
-    /// For each key, the revisions that created or moved it.
+    /// For each key, the revisions that created it or moved it to another lease.
     beginnings: BTreeMap<Key, Vec<u64>>,
     /// The id of the last lease that stands for a TTL.
     last_ttl_lease: u64,
@@ -59,6 +78,7 @@ impl Reference {
     }
 
     pub(crate) fn grant(&mut self, lease: LeaseId) -> io::Result<()> {
+        // Nothing renews the lease in etcd, so its TTL must outlast the run.
         let request = Message::new().number(1, 3_600).number(2, lease.as_u64());
         self.call("Lease/LeaseGrant", &request).map(drop)
     }
@@ -86,6 +106,8 @@ impl Reference {
         self.call("KV/Txn", &txn)
     }
 
+    /// Translates the result of a transaction: whether its conditions held, and the responses to
+    /// the branch that ran. Its events must have been taken, which gives its revision a zxid.
     pub(crate) fn responses(
         &self,
         txn: &Fields,
@@ -119,6 +141,7 @@ impl Reference {
                 continue;
             }
             let put = event.get(2);
+            // The key has moved to another lease, which the adapter reports as a deletion first.
             if before.is_some() && lease(&event.get(3)) != lease(&put) {
                 events.push(Event { before: before.take(), after: None });
             }
@@ -141,11 +164,14 @@ impl Reference {
         let key = condition.key();
         let current = self.call("KV/Range", &Message::new().bytes(1, key))?.repeated(2).next();
         let compare = |is: &Relation| {
+            // The position of each relation is its number in etcd.
             let relations =
                 [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
             let code = relations.iter().position(|relation| relation == is).expect("one of four");
             Message::new().number(1, code as u64).bytes(3, key)
         };
+        // The targets are 0 for the version, which is the default, 2 for the revision, and 3 for
+        // the value. An absent key has version 0.
         Ok(match (condition, current) {
             // etcd has no disjunction. Nothing else writes, so the read above decides it.
             (Compare::AbsentOrValue(..), None) => compare(&Relation::Equal).number(4, 0),
@@ -200,6 +226,7 @@ impl Reference {
     }
 }
 
+/// Returns the lease of a key-value, unless it only stands for a TTL.
 fn lease(entry: &Fields) -> Option<LeaseId> {
     Some(entry.number(6)).filter(|id| *id < TTL_LEASES).and_then(LeaseId::new)
 }
@@ -210,6 +237,7 @@ pub(crate) fn interval(keys: &Keys) -> (Key, Option<Key>) {
         Keys::Between(start, end) => (start, Some(end)),
         Keys::From(start) => (start, None),
         Keys::Prefix(prefix) => {
+            // The end is the prefix with its last byte incremented, after dropping bytes of 0xff.
             let last = prefix.iter().rposition(|&byte| byte < u8::MAX);
             let end = last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat());
             (prefix, end)
@@ -223,5 +251,5 @@ fn bounds(keys: &Keys) -> Message {
     Message::new().bytes(1, start.max(vec![0])).bytes(2, end.unwrap_or(vec![0]))
 }
 
-/// Above all ids of quorate's leases.
+/// The leases that stand for a TTL have ids above this, and quorate's leases have lower ones.
 const TTL_LEASES: u64 = 1 << 60;

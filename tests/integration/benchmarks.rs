@@ -13,8 +13,8 @@ use std::{
 
 use fixtures::bench::baseline::{self, Baseline};
 
-/// Each program logs its runs in `runs`. `$n` is the number of its current run, and `$rows` is the
-/// output file.
+/// The name and the body of each script. Each logs its runs in the file `runs`. `$n` is the number
+/// of its current run, and `$rows` is the output file, which has a JSON row per scenario.
 const PROGRAMS: [(&str, &str); 5] = [
     (
         "old",
@@ -37,8 +37,8 @@ const PROGRAMS: [(&str, &str); 5] = [
 
 /// Returns the path of a script.
 ///
-/// A shell writes it. A file that is open for writing cannot be executed, and a process that
-/// another test is spawning could inherit a descriptor of this process.
+/// A shell writes the scripts, because a file that is open for writing cannot be executed. If this
+/// process wrote them, a child that another test is spawning could inherit the descriptor.
 fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     let folder = FOLDER.get_or_init(|| {
@@ -100,8 +100,10 @@ fn a_program_that_measures_nothing_is_named() {
 #[test]
 fn the_command_line_selects_the_comparison() {
     assert!(asked(&["--quick", "--json", "FILE"]).unwrap().is_none());
+    // This reads the command line of the test itself, which asks for no comparison.
     assert!(!baseline::compare(&[]).unwrap());
     let baseline = asked(&["--only", "write", "--beside", "old"]).unwrap().unwrap();
+    // Six rounds are the default.
     assert_eq!((baseline.other, baseline.rounds), ("old".into(), 6));
     assert_eq!(baseline.arguments, ["--common", "--only", "write"]);
     assert_eq!(asked(&["--beside"]).unwrap_err(), "--beside needs a program");
@@ -111,6 +113,7 @@ fn the_command_line_selects_the_comparison() {
     assert_eq!(error, "--json and --beside exclude each other");
 }
 
+/// The expected report. The latencies 1 to 7 against a constant 4 give the ratios 0.25 to 1.75.
 const COMPARISON: &str = "\
 only this program has: list 1
 only the other program has: read 1

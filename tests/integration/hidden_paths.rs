@@ -1,6 +1,7 @@
 //! Uses each path of the API that is hidden from the documentation.
 //!
-//! The semver check does not see these paths, so this file must keep compiling.
+//! These paths have `#[doc(hidden)]`, but programs may use them. The semver check does not see
+//! them, so this file must keep compiling.
 
 use std::any::TypeId;
 

@@ -5,6 +5,10 @@
 //! with a network that delivers at once and disks that confirm at once. Members are numbered from
 //! 1. `run` takes ticks of 50 ms; an election timeout is 10 ticks, and a request times out after
 //! 200.
+//!
+//! `Ready::write` comes with a token, by which the loop confirms it. `RestoredSnapshot::new` takes
+//! the index, the term and the chunks, `LogEntry::new` starts with the index and the term, and
+//! `HardState::new` takes the term, the vote and the commit index.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -35,6 +39,7 @@ struct Cluster {
     paused: BTreeSet<u64>,
     now: Duration,
     outputs: Vec<(NodeId, Output)>,
+    /// All writes to disk so far, each with its member.
     writes: Vec<(NodeId, Write)>,
 }
 
@@ -88,6 +93,7 @@ impl Cluster {
         self.nodes.get_mut(&id(n)).expect("a member")
     }
 
+    /// Collects the outputs of a node that is not paused, and confirms its writes.
     fn drain(&mut self, at: NodeId) {
         if self.paused.contains(&at.as_u64()) {
             return;
@@ -244,7 +250,8 @@ fn two_snapshots_in_quick_succession_are_taken() {
             cluster.write(1, set("/a", vec![n; 700], None)).expect("written");
         }
         cluster.cut.clear();
-        // Partition it again during the transfer, or just after the installation.
+        // The next round partitions member 3 again. The varying wait makes that fall into the
+        // transfer, and in every third round just after the installation.
         for _ in 0..round {
             cluster.run(1);
         }
@@ -272,7 +279,7 @@ fn a_leader_without_a_quorum_does_not_block_an_election() {
     cluster.run(5);
     // The leader reaches only member 2, which forms a majority with 3 and 4.
     cluster.keep_links(&[(1, 2), (2, 3), (2, 4), (3, 4)]);
-    // Ten election timeouts.
+    // The majority gets ten election timeouts to elect a leader.
     let asked = cluster.submit(3, &Identities::none(), set("/a", "other", None));
     cluster.run(100);
     let done = cluster.answer(3, asked).is_some_and(|it| it.is_ok());
@@ -459,6 +466,7 @@ fn nested_groups_overrun_no_stack() {
         let bytes = Bytes::from(bytes);
         let mut cluster = Cluster::new(3);
         cluster.elect(1);
+        // This covers every kind of frame, and numbers that none has.
         for kind in 0..64 {
             let _ = cluster.node(1).step(id(2), frame(kind, &bytes));
         }
@@ -470,6 +478,9 @@ fn nested_groups_overrun_no_stack() {
         let mut snapshot = restored(1);
         snapshot.snapshot = Some(RestoredSnapshot::new(9, 1, vec![bytes.clone()]));
         assert!(Node::open(config(1, 1), snapshot).is_err());
+        // A store with an entry needs a valid snapshot and local record, the member's own
+        // unreplicated data. Both are taken from a cluster of one, whose bootstrap snapshot has
+        // index 1.
         let mut alone = Cluster::new(1);
         alone.elect(1);
         let mut entry = restored(1);
@@ -494,6 +505,8 @@ fn nested_groups_overrun_no_stack() {
 /// Returns a frame from member 2 to member 1 with a valid checksum. Its store and boot are those of
 /// `restored(2)`. src/wire/mod.rs has the layout of the header.
 fn frame(kind: u16, body: &[u8]) -> Bytes {
+    // The magic number and format version, the kind, the cluster, the sender and the receiver, the
+    // sender's store, boot counter and nonce, and the body's length. The checksum follows.
     let mut bytes = b"QRF1\x01\0".to_vec();
     bytes.extend_from_slice(&kind.to_le_bytes());
     bytes.extend_from_slice(cluster_id().as_bytes());
@@ -517,6 +530,7 @@ fn the_index_names_tests_that_exist() {
     let lines: Vec<&str> = index.lines().filter(|line| !line.starts_with('#')).collect();
     let entries: Vec<&[&str]> =
         lines.split(|line| line.is_empty()).filter(|entry| !entry.is_empty()).collect();
+    // This floor only shows that the index was parsed.
     assert!(entries.len() >= 45, "{} bugs", entries.len());
     let mut sources = BTreeSet::new();
     for entry in entries {
@@ -532,6 +546,7 @@ fn the_index_names_tests_that_exist() {
             let text = fs::read_to_string(root.join(file))
                 .unwrap_or_else(|error| panic!("{file}: {error}"));
             let declared = format!("#[test]\nfn {name}()");
+            // The test may be indented in a module, or marked as slow.
             let text = text.replace("    ", "").replace("#[ignore = \"slow\"]\n", "");
             assert!(text.contains(&declared), "{file} has no test {name}");
         }

@@ -3,6 +3,11 @@
 //! A test injects these through the methods of `Cluster`, at times of its own choice. The file also
 //! tests the effects of some scheduled faults, and has helpers for its siblings. `Builder::outside`
 //! makes the applications remote clients.
+//!
+//! `Cluster::crash` takes the member, the unsynced data that survives a loss of power (`None` if
+//! only the process ends), and the time until the restart. `Cluster::heal` ends all faults, and
+//! `agree` returns whether the given members have the same state. `length::pick` takes the value
+//! for an ordinary run, and the one for a run of full length.
 
 use std::{
     cell::{Cell, RefCell},
@@ -93,6 +98,7 @@ fn a_member_that_is_cut_off_answers_nothing_linearizable_until_it_heals() {
     let away = cluster.client(next).expect("it runs");
     let write = away.create(&path("/a"), "", CreateMode::Persistent);
     answer(&mut cluster, write).expect("it has a majority");
+    // If the follower has not applied the write yet, this gives it the time.
     assert!(cluster.agree(&others) || cluster.run_for(LONG).is_ok());
     assert!(!cluster.agree(&cluster.nodes()));
     cluster.heal();
@@ -100,8 +106,8 @@ fn a_member_that_is_cut_off_answers_nothing_linearizable_until_it_heals() {
     cluster.run_until(LONG, |it| it.agree(&nodes).then_some(())).expect("it catches up");
     cluster.kill(leader);
     assert_eq!(cluster.is_dead(leader), Some("killed"));
-    // Two links in both directions, and the kill. They are not part of a plan, so a violation lists
-    // them.
+    // The injected faults are the cuts of two links in both directions, and the kill. No seed
+    // reproduces them, so the report of a violation lists them.
     assert_eq!(cluster.by_hand().len(), 5);
     let told = cluster.violation("any", "a promise").to_string();
     assert!(told.contains(&format!("{leader} killed at")), "{told}");
@@ -133,11 +139,13 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
         .build()
         .expect("possible");
     cluster.run_for(Duration::from_secs(1)).expect("nothing breaks");
+    // An application is polled at least every 10 ms.
     assert!((100..300).contains(&polls.get()), "{}", polls.get());
     assert_eq!(starts.get(), 1);
     let node = cluster.nodes()[0];
     cluster.crash(node, None, Duration::from_millis(500));
     cluster.run_for(Duration::from_secs(1)).expect("nothing breaks");
+    // `clock` returns the number of the member's starts, and its monotonic time.
     assert_eq!((starts.get(), cluster.clock(node).map(|it| it.0)), (2, Some(2)));
     assert!(latest.get() <= Duration::from_secs(1), "the clock starts again, too");
 }
@@ -147,6 +155,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
 fn all_members_including_the_last_founder_are_replaced_under_load() {
     let sizes = length::pick(2, 3);
     for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
+        // Each `Churn` adds a new voter, and removes another member.
         let faults = Faults::none().every(FaultKind::Churn, Duration::from_secs(1));
         let mut cluster = Cluster::builder()
             .seed(seed)
@@ -206,10 +215,12 @@ fn a_disk_that_lies_is_detected() {
             .build()
             .expect("possible");
         let held = cluster.run_for(Duration::from_secs(30));
+        // Destructive faults affect only the *victims*, a minority, which here is one member.
         let why = cluster.is_dead(cluster.victims()[0]).unwrap_or_default();
         let told = why.contains("older copy") || why.contains("is corrupt");
         found_out += u64::from(held.is_err() || told);
     }
+    // The lie must be detected for at least 80% of the seeds.
     assert!(found_out >= seeds * 8 / 10, "{found_out}");
 }
 
@@ -217,6 +228,8 @@ fn a_disk_that_lies_is_detected() {
 /// response.
 fn write_under(kind: FaultKind, nodes: u64, strengths: &Strengths) -> Option<Duration> {
     let (id, lasts) = (FaultId { kind, number: 0 }, Duration::from_secs(60));
+    // The fault lasts for the whole measurement. `draw` is the random value that selects its
+    // members.
     let event = FaultEvent { id, at: Duration::ZERO, lasts, draw: 1 };
     let faults = Faults::scripted(vec![event]).strengths(strengths.clone());
     let mut cluster = Cluster::builder().nodes(nodes).faults(faults).build().expect("possible");
@@ -230,12 +243,15 @@ fn write_under(kind: FaultKind, nodes: u64, strengths: &Strengths) -> Option<Dur
     Some((cluster.now() - began) / WRITES)
 }
 
+/// The number of writes over which `write_under` averages.
 const WRITES: u32 = 20;
 
 #[test]
 #[ignore = "slow"]
 fn faults_are_as_strong_as_they_are_set() {
     let ms = Duration::from_millis;
+    // Each range has one value, so that the effect of each fault is known. `loss_ppm` is in parts
+    // per million, so all frames are lost.
     let strengths = Strengths {
         distribution: Some(Distribution::Constant),
         delay: ms(40)..=ms(40),
@@ -251,7 +267,8 @@ fn faults_are_as_strong_as_they_are_set() {
     assert_eq!(write_under(FaultKind::Loss, 3, &strengths), None);
 }
 
-/// Members still know the connections from before the restart, and must not respond on those.
+/// The members still know a client's connections from before its restart, and must not respond on
+/// those. Each of the three machines runs one client, which reads once per start.
 #[test]
 #[ignore = "slow"]
 fn a_remote_client_is_answered_at_once_after_each_restart() {
@@ -297,7 +314,8 @@ fn an_idle_remote_client_renews_a_short_lease_of_a_long_session_on_time() {
     });
     renewed.expect("it is renewed");
     let deadlines = Vec::from_iter(deadlines);
-    // Keep-alives are due every third of the TTL.
+    // Keep-alives are due every third of the TTL, so a gap of over two fifths is late. The
+    // simulator breaks the connections of remote clients at random.
     let late = deadlines.windows(2).filter(|it| it[1] - it[0] > ttl * 2 / 5);
     assert!(late.count() <= 1, "only a broken connection may delay one: {deadlines:?}");
 }

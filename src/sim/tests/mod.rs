@@ -35,7 +35,8 @@ use super::{
 };
 
 /// Returns a swarm in a harsh world, which adds conditions such as long links to the faults.
-/// `faulty` is the length of the phase with faults.
+/// `faulty` is the length of the phase with faults. With `checks_progress`, healthy clients must
+/// make progress during that phase too.
 fn swarm() -> Swarm {
     let seconds = length::pick(8, 20);
     Swarm {
@@ -85,6 +86,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
     if seed_count() == 100 {
         // These floors only show that the workload has not silently stopped doing part of its work.
         assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
+        // At most 1% of the histories may go unchecked.
         assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
         // The swarm chooses only among the survivable kinds.
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
@@ -97,6 +99,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
 #[test]
 #[ignore = "slow"]
 fn a_small_message_limit_breaks_nothing() {
+    // The transport carries at most 256 bytes per message, so that many frames are split.
     let swarm = Swarm { small_messages: Some(true), nodes: Some(3), ..swarm() };
     let run = |plan: &Plan| swarm.run(plan).map(|report| assert!(report.answered > 0));
     if let Err(violation) = search(0..seed_count().div_ceil(5), run) {
@@ -104,6 +107,7 @@ fn a_small_message_limit_breaks_nothing() {
     }
 }
 
+/// Runs with the same seed are identical. `trace_hash` is a hash of all that has happened in a run.
 #[test]
 #[ignore = "slow"]
 fn one_seed_is_one_run() {
@@ -183,7 +187,8 @@ fn a_network_that_repeats_frames_repeats_no_write() {
 #[test]
 #[ignore = "slow"]
 fn a_violation_is_made_small() {
-    // The third crash violates the invariant, regardless of other faults.
+    // Faults of each kind are numbered from 0, so `crash:2` is the third crash. It violates the
+    // invariant regardless of other faults, so the search must shrink the plan to it.
     let run = |plan: &Plan| {
         let mut cluster = Cluster::builder()
             .plan(plan)
@@ -235,7 +240,7 @@ fn the_plan_of_a_violation_reproduces_it() {
 #[test]
 fn a_plan_that_breaks_nothing_is_not_given() {
     // The violation needs both faults but lists only `told`. A plan made from that list would pass,
-    // so `search` must not report that plan.
+    // so `search` must not report that plan. The time and the `draw` of the event do not matter.
     let [told, untold] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
     let run = |plan: &Plan| {
         let event = FaultEvent { id: told, at: Duration::ZERO, lasts: Duration::ZERO, draw: 0 };
@@ -268,6 +273,7 @@ fn a_violation_outlives_smaller_runs_that_panic() {
 /// The search runs in a child process, so that its standard error can be checked.
 #[test]
 fn a_run_that_panics_prints_how_to_reproduce_it() {
+    // This variable is set in the child, in which the run of seed 7 panics.
     const ASKED: &str = "QUORATE_PANIC_IN";
     if std::env::var(ASKED).is_ok() {
         return drop(search(6..9, |plan| {

@@ -4,6 +4,10 @@
 //! The workload records the calls of each application, and checks their results against a model of
 //! the tree. The *old rules* are those of an earlier release, under which a put takes several
 //! steps.
+//!
+//! `search` runs a `Plan`, which is a seed and its faults, for each seed of a range. `outside`
+//! makes the applications remote clients. `crash` with `None` ends a process without a loss of
+//! power.
 
 use std::time::Duration;
 
@@ -41,6 +45,7 @@ fn service_matches_the_model_under_the_old_rules() {
 fn service_matches_the_model_on_a_joining_member() {
     check_seeds(OPTIONS, |cluster, rng| {
         cluster.run_for(DURATION / 2)?;
+        // The new machine runs the workload at once, so its first calls wait until it is added.
         let node = cluster.join();
         cluster.run_for(rng.between(Duration::ZERO, OUTAGE_MAX))?;
         let leader = cluster.client(leader(cluster)).expect("the leader runs");
@@ -94,13 +99,16 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         let nodes = cluster.nodes();
         let unsettled = || nodes.iter().find_map(|node| workload.unsettled(*node));
         let settled = cluster.run_until(SETTLE_MAX, |_| unsettled().is_none().then_some(()));
+        // `run_until` reports its timeout as a violation of "progress". Replace that with one that
+        // names the call, follower or registration that has not settled.
         settled.map_err(|violation| match unsettled() {
             Some(what) if violation.check == "progress" => cluster.violation("answers", what),
             _ => violation,
         })?;
         let summary =
             workload.check(&nodes).map_err(|it| cluster.violation(it.check, it.message))?;
-        // These floors only show that the workload has run.
+        // These floors only show that the workload has run. `is_decided` means that the history had
+        // no gap, so that the results could be compared with it.
         assert!(summary.is_decided && summary.answered > 300 && summary.jobs > 5, "{summary:?}");
         assert!(summary.recipes > 300, "{summary:?}");
         Ok(())
@@ -108,7 +116,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
     search(0..seed_count(), run).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
-/// Makes containers expire quickly, and a member that was away need a snapshot.
+/// Sets limits under which containers expire quickly, and a member that was away needs a snapshot.
 fn configure(config: ConfigBuilder) -> ConfigBuilder {
     config.limits(Limits {
         container_grace: CONTAINER_GRACE,
@@ -123,6 +131,9 @@ fn leader(cluster: &Cluster) -> NodeId {
     cluster.leader().expect("no fault deposes the leader")
 }
 
+/// `pace` is the mean time between two actions of a process, and `short_ttl` the TTL of most
+/// services. `is_reliable` forbids transient errors. `oversized_bytes` is more than a znode may
+/// hold.
 const OPTIONS: Options = Options {
     pace: Duration::from_millis(60),
     short_ttl: Duration::from_secs(2),
@@ -137,9 +148,12 @@ fn seed_count() -> u64 {
     length::pick(1, 50)
 }
 
+/// The time for which the workload runs.
 const DURATION: Duration = Duration::from_secs(16);
+/// The time after which the cluster deletes an empty container.
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
-/// Well below the shortest session TTL, so that no lock is lost.
+/// The longest time for which a member is down, or cut off. It is well below the shortest session
+/// TTL, so that no lock is lost.
 const OUTAGE_MAX: Duration = Duration::from_millis(1_200);
 /// The time that all calls get to complete after the workload has stopped.
 const SETTLE_MAX: Duration = Duration::from_secs(15);

@@ -1,8 +1,8 @@
 //! Tests of remote clients that are far from the members.
 //!
-//! Each machine runs a member and a remote client, which may connect to any member. A client must
-//! not take a slow answer for a dead member. `session_rate` takes operations per second, and the
-//! largest burst.
+//! With `outside`, each of the three machines runs a member and a remote client, which may connect
+//! to any member. A client must not take a slow answer for a dead member. `session_rate` takes
+//! operations per second, and the largest burst.
 
 use std::{
     cell::RefCell,
@@ -45,6 +45,7 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
                 granted.borrow_mut().push(lease);
                 let own = path(&format!("/{node}"));
                 session.create(&own, "", CreateMode::Ephemeral).await.expect("it lives");
+                // With an odd seed, the clients stay idle, and only renew their leases.
                 if seed % 2 == 1 {
                     return;
                 }
@@ -88,10 +89,12 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
 #[test]
 #[ignore = "slow"]
 fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
-    // A burst of one per tick lowers the second limit to 20.
+    // The session's rate limit and burst, and the writes per second. A burst is the most per tick
+    // of 50 ms, so a burst of 1 lowers the limit of 40 to 20.
     for (limit, burst, per_second) in [(20, 2, 15), (40, 1, 12)] {
         for results in writes_around_an_outage(limit, burst, per_second) {
             let last = results.last().expect("it has written");
+            // The last write takes only a few round trips, so no backlog is left.
             assert!(last.0.is_ok() && last.1 <= 4 * FAR, "{last:?} at a limit of {limit}");
         }
     }
@@ -104,9 +107,11 @@ fn a_distant_session_above_its_rate_limit_still_completes_writes_after_an_outage
         matches!(result, Err(Error::Submit(SubmitError::RateLimited { .. })))
     };
     let mut most = 0;
+    // Each client writes at twice its limit, so at most 400 of 800 writes can succeed.
     for results in writes_around_an_outage(20, 2, 40) {
-        // These are the writes of the last 20 s. A client that has stayed with its member has no
-        // backlog to pace, and each refusal withholds the writes in flight behind it.
+        // These are the writes of the last 20 s. A client that has changed its member resends its
+        // backlog at the allowed rate. A client that has stayed has no such backlog, and completes
+        // fewer writes: each refusal fails the writes in flight behind it with `Withheld`.
         let results = &results[results.len() - 800..];
         let successes = results.iter().filter(|(result, _)| result.is_ok()).count();
         assert!(successes >= 100, "{successes} of {}", results.len());

@@ -3,6 +3,10 @@
 //! Every member campaigns, registers, and follows `/value`, which the leader keeps increasing. No
 //! job may be polled after a later term has begun, and no reader may see the value go back. Once
 //! the faults have ended, every member must list all registrations.
+//!
+//! `search` runs a `Plan`, which is a seed and its faults, for each seed of a range.
+//! `Faults::every` takes the mean interval of a kind of fault, and `Cluster::heal` ends all faults.
+//! `Halves` partitions the members into two groups.
 
 use std::{
     cell::RefCell,
@@ -49,8 +53,8 @@ impl Seen {
         self.terms.insert(token);
     }
 
-    /// Records a violation if `value` is older than `least`, which the member has seen in the way
-    /// that `what` says.
+    /// Records a violation if `value` is older than `least`, which the member has read or written
+    /// before. `what` says which of the two, for the message.
     fn read(&mut self, node: NodeId, least: &Option<Bytes>, value: &Option<Bytes>, what: &str) {
         if value < least {
             self.broken = Some(format!("{node} reads {value:?} after {what} {least:?}"));
@@ -61,6 +65,7 @@ impl Seen {
 /// The program of each member. It registers, follows a value, and writes it while it leads.
 async fn serve(node: NodeId, client: Client, seen: Rc<RefCell<Seen>>) {
     let service = Service::with_ttl(client.clone(), Duration::from_secs(2));
+    // Every member tries this, so it fails on all but the first.
     let _ = client.create(&path("/value"), "", CreateMode::Persistent).await;
     let (value, living) = loop {
         match (service.follow("/value").await, service.living("/members").await) {
@@ -69,6 +74,7 @@ async fn serve(node: NodeId, client: Client, seen: Rc<RefCell<Seen>>) {
         }
     };
     let mut registering = pin!(service.register("/members", node.to_string()));
+    // The result of the registration, which lasts only while it is kept.
     let mut here = None;
     let lead = service.lead("/leader", |term| {
         let (seen, value) = (Rc::clone(&seen), value.clone());
@@ -77,6 +83,7 @@ async fn serve(node: NodeId, client: Client, seen: Rc<RefCell<Seen>>) {
         Polled { node, term, seen, work }
     });
     let (mut lead, mut last) = (pin!(lead), None);
+    // Each poll advances the registration, checks the followed value, and then runs the leader.
     poll_fn(|cx| {
         if here.is_none() {
             if let Poll::Ready(made) = registering.as_mut().poll(cx) {
@@ -107,6 +114,7 @@ async fn work(
         let data = Bytes::from(format!("{:020}-{n:010}", term.token().as_u64()));
         let set = Op::Set { path: path("/value"), data: data.clone(), version: None };
         if term.txn(set.into()).await.is_ok() {
+            // A follower must show the writes of its own service.
             seen.borrow_mut().read(node, &Some(data), &value.get(), "it has written");
         }
         sleep(&client, Duration::from_millis(20)).await;
@@ -161,6 +169,8 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
     cluster.heal();
     let all: Vec<Bytes> = cluster.nodes().iter().map(|it| it.to_string().into()).collect();
     let before = seen.borrow().newest;
+    // Only observations from after the faults count. Each member must list all registrations, and
+    // show a value that a leader has written.
     seen.borrow_mut().now.clear();
     cluster.run_until(Duration::from_secs(60), |_| {
         let seen = seen.borrow();
@@ -192,7 +202,8 @@ fn services_have_one_leader_and_fresh_reads_and_all_recover() {
     let run = |plan: &Plan| run(plan, faults.clone()).map(|seen| terms += seen);
     let seeds = seed_count().div_ceil(3);
     search(0..seeds, run).unwrap_or_else(|violation| panic!("{violation}"));
-    // The single seed of a short run may have no change of leader.
+    // A run of full length must average over two terms per seed. The single seed of a short run may
+    // have no change of leader.
     let terms_min = length::pick(0, 2 * seeds);
     assert!(terms as u64 > terms_min, "{terms} terms");
 }

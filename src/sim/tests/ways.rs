@@ -4,6 +4,11 @@
 //! loss of their data, they rejoin under a new id. A *worker* is a remote client on the
 //! application's own transport. The tests check a count of the report, so that a run in which the
 //! feature went unused does not pass.
+//!
+//! `swarm()` returns the usual settings. Without `harsh_world`, a run has no conditions such as
+//! long links or slow disks. In a report, `acquired` counts the locks and leaderships of ordinary
+//! clients. `length::pick` takes the value for an ordinary run, and the one for a run of full
+//! length.
 
 use std::time::Duration;
 
@@ -70,9 +75,11 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
 
     let second = Duration::from_secs(1);
     let mut cluster = Cluster::builder().machines(MachineKind::Member).build().unwrap();
+    // With 20 writes per second, any copy of a disk is soon out of date.
     cluster.set_load(20);
     cluster.run_for(6 * second).unwrap();
     let at = cluster.machines.iter().position(|it| Some(it.id) != cluster.leader()).unwrap();
+    // `id` names the machine, and stays. `member` is the id of its member, which healing replaces.
     let (id, member) = (cluster.machines[at].id, cluster.machines[at].member);
     // A follower's disk is copied here, and put back after one more boot.
     let image = cluster.machines[at].disk.image();
@@ -89,6 +96,8 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     let has_healed = |cluster: &Cluster| {
         cluster.machines[at].member != member && cluster.node(id).is_some_and(Node::is_ready)
     };
+    // Every 5 ms, ask for the member's state in four ways. One more round follows the healing, so
+    // that the last results come from the new store. A process that is down has no client.
     let mut is_last = false;
     while !is_last {
         assert!(cluster.now() < 60 * second, "it does not heal");
@@ -99,12 +108,13 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
         views.extend(cluster.client(id).map(|client| client.view()));
         watches.extend(cluster.client(id).map(|client| client.watch(root(), None)));
         images.extend(cluster.client(id).map(|client| client.image()));
+        // Unlike `run_for`, this first wakes the hosts for the calls above.
         cluster.run_script_for(Duration::from_millis(5)).unwrap();
     }
     let views = views.iter_mut().filter_map(|view| Some(view.try_take()?.ok()?.zxid()));
     let watches = watches.iter_mut().filter_map(|call| Some(call.try_take()?.ok()?.view().zxid()));
     let images = images.iter_mut().filter_map(|image| Some(image.try_take()?.ok()?.zxid()));
-    // The new process may be asked before it has applied its log.
+    // No zxid may go back, although the new process may be asked before it has applied its log.
     for seen in [Vec::from_iter(views), Vec::from_iter(watches), Vec::from_iter(images)] {
         assert!(seen.is_sorted() && seen.last().unwrap().as_u64() > 0, "{seen:?}");
     }
@@ -118,8 +128,8 @@ fn a_violated_invariant_is_reported_on_every_kind_of_machine() {
     for &machines in MachineKind::ALL {
         let mut cluster = crate::sim::Cluster::builder().machines(machines).build().unwrap();
         cluster.run_for(Duration::from_secs(6)).unwrap();
-        // An ordinary failure of this member would now be excused. A violated invariant must not
-        // be.
+        // `destroyed` tells the checks that this member is expected to fail. That excuses an
+        // ordinary failure, but must not excuse a violated invariant.
         cluster.machines[0].destroyed = true;
         let node = cluster.machines[0].process_mut().unwrap().node_mut().unwrap();
         node.end_with_violation("a test says so".to_owned());

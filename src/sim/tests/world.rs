@@ -42,10 +42,12 @@ fn a_write_takes_the_round_trip_to_the_nearest_quorum_also_after_healing() {
     let (mut cluster, leader) = elected(Cluster::builder().round_trips(between));
     let position = cluster.nodes().iter().position(|node| *node == leader).expect("a founder");
     let nearest = [40, 40, 80][position];
+    // The quorum is the leader and its nearest peer. Syncs and processing add less than 10 ms.
     assert!((nearest..nearest + 10).contains(&write_ms(&mut cluster, leader, 1)));
 
     let began = cluster.now();
     let client = cluster.client(leader).expect("it runs");
+    // The frames of this write are in flight during the healing, which must not speed them up.
     let mut write = client.create(&path("/healed"), "", CreateMode::Persistent);
     cluster.run_for(5 * MILLISECOND).expect("nothing breaks");
     cluster.heal();
@@ -55,7 +57,7 @@ fn a_write_takes_the_round_trip_to_the_nearest_quorum_also_after_healing() {
 
 #[test]
 fn a_large_write_takes_the_time_of_its_transmission() {
-    // The link carries 1 MB per second, so 200 kB take 200 ms.
+    // The bandwidth is in bits per second. The link carries 1 MB per second, so 200 kB take 200 ms.
     let (mut cluster, leader) = elected(Cluster::builder().bandwidth(8_000_000));
     assert!(write_ms(&mut cluster, leader, 1) < 10);
     assert!((200..220).contains(&write_ms(&mut cluster, leader, 200_000)));
@@ -66,6 +68,7 @@ fn a_write_takes_the_commit_latency_also_after_healing() {
     let (mut cluster, leader) =
         elected(Cluster::builder().nodes(1).commit_latency(100 * MILLISECOND));
     cluster.heal();
+    // The range allows for one or two syncs.
     assert!((100..210).contains(&write_ms(&mut cluster, leader, 1)));
 }
 
@@ -73,6 +76,7 @@ fn a_write_takes_the_commit_latency_also_after_healing() {
 fn hashed_ids_depend_on_the_seed() {
     let ids = |seed| {
         let (mut cluster, _) = elected(Cluster::builder().seed(seed).hashed_ids(true));
+        // This adds a machine, whose id must be hashed too.
         cluster.join();
         cluster.nodes()
     };
@@ -88,6 +92,7 @@ fn a_load_writes_at_its_rate_until_it_is_stopped() {
         cluster.set_load(rate);
         cluster.run_for(SECOND).expect("nothing breaks");
     }
+    // The load writes `/load`, so its version counts the writes. Only the first second had any.
     let stat = cluster.view(leader).expect("it runs").stat(&path("/load"));
     let version = stat.expect("it is readable").expect("it exists").version;
     assert!((195..=200).contains(&version), "{version}");
@@ -96,6 +101,7 @@ fn a_load_writes_at_its_rate_until_it_is_stopped() {
 #[test]
 #[ignore = "slow"]
 fn learners_come_and_go_until_the_cluster_is_healed() {
+    // A learner arrives about once a second, and is removed after one to three seconds.
     let (mut cluster, _) = elected(Cluster::builder().learners(SECOND));
     cluster.run_for(15 * SECOND).expect("nothing breaks");
     cluster.heal();
@@ -110,6 +116,8 @@ fn learners_come_and_go_until_the_cluster_is_healed() {
     assert!(departed.count() >= 5, "{machines:?}");
 }
 
+/// `World::draw` derives a world from a seed. 300 ms is the longest supported round trip and commit
+/// latency. `round_trip` takes the positions of two machines.
 #[test]
 fn drawn_round_trips_are_symmetric_and_within_their_bound() {
     for world in (0..200).map(World::draw) {

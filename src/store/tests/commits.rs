@@ -1,8 +1,15 @@
 //! Tests of the size of commits, of crashes between them, and of stores with locks.
 //!
-//! A *commit* is one atomic batch of changes to a `Store`. One write of the node can take several,
-//! so the contents after each commit are a state that a crash can leave. The parent module explains
-//! the helpers.
+//! A `StoreLog` keeps a member's log as *records* in a key-value `Store`: a header, and one for
+//! each entry and each chunk of a snapshot. A *commit* is one atomic batch of changes to the store.
+//! One write of the node can take several, so the contents after each commit are a state that a
+//! crash can leave.
+//!
+//! The helpers come from the parent module: `entries(indexes, term, bytes_each)` is a write of
+//! entries, `stage(index, chunks)` writes a snapshot, and `install(index, reset_log)` makes it the
+//! current one. `owner` returns the ids of the cluster and the member, and `size` the length of the
+//! record that a change puts. `check` is the public conformance check for a `Store`, and takes a
+//! function that opens it.
 
 use std::sync::{Condvar, Mutex};
 
@@ -102,6 +109,7 @@ fn compaction_removes_few_records_per_commit_and_survives_a_crash_after_each() {
     }
     let states = store.take_states();
     for state in &states {
+        // A write removes six obsolete records, and two more for each record that it writes.
         assert!(state.len() + 8 >= count, "from {count} to {} records", state.len());
         count = state.len();
         assert_eq!(recover(state).snapshot.unwrap().chunks.len(), 1);
@@ -113,6 +121,7 @@ fn compaction_removes_few_records_per_commit_and_survives_a_crash_after_each() {
     let (mut log, _) = store.open().unwrap();
     log.persist(&snapshot(601, 2)).unwrap();
     assert_eq!(recover(&store.store.records()).snapshot.unwrap().chunks.len(), 2);
+    // Each call removes at most 256 records.
     (0..3).for_each(|_| log.remove_obsolete());
     assert_eq!(store.store.records().len(), 4, "the header, two chunks and one entry");
 }
@@ -129,12 +138,14 @@ fn a_large_write_is_split_into_commits_that_each_leave_a_prefix_of_it() {
         SnapshotWrite::Finish { length: 300_000, crc: crc32c::crc32c(&bytes) },
         install(20, true),
     ];
+    // Term 2, no vote, and the commit index 30.
     let hard_state = Some(HardState::new(2, 0, 30));
     let local = Some("local".into());
     let write = Write { snapshot: steps, local, hard_state, ..entries(21..=30, 2, 40_000) };
     store.take_states();
     log.persist(&write).unwrap();
     let states: Vec<Restored> = store.take_states().iter().map(recover).collect();
+    // The write has 700 kB, and a commit at most 100 kB including its overhead.
     assert!(states.len() >= 8, "{} commits", states.len());
     for state in &states {
         match &state.snapshot {
@@ -148,6 +159,7 @@ fn a_large_write_is_split_into_commits_that_each_leave_a_prefix_of_it() {
     let last = states.last().unwrap();
     assert!(last.entries == write.entries && last.hard_state == hard_state);
 
+    // With its overhead, this entry exceeds the limit of a record.
     let error = log.persist(&entries(31..=31, 2, 70_000)).unwrap_err();
     assert!(matches!(error, StoreError::TooLarge { max: 70_000, .. }), "{error}");
     assert!(store.take_states().is_empty());
@@ -165,6 +177,7 @@ fn commits_are_bounded_although_the_store_declares_no_limit() {
 
 #[test]
 fn a_store_whose_limits_are_too_small_fails_at_open() {
+    // A store must allow records of at least 64 KiB.
     assert!(matches!(Limited::new(1_000, usize::MAX).open(), Err(StoreError::TooLarge { .. })));
     let open_node = |store: Limited, pending_bytes_max| {
         let (cluster, id) = owner();
@@ -190,7 +203,8 @@ fn the_check_stays_within_the_limits_that_a_store_declares() {
     .unwrap();
 }
 
-/// A store that holds a lock until it is dropped.
+/// A store that holds a lock until it is dropped, as a database locks its file. The flag in `lock`
+/// is set while it is held.
 struct Locked {
     store: MemoryStore,
     lock: Arc<(Mutex<bool>, Condvar)>,

@@ -47,6 +47,7 @@ fn filled() -> MemoryStore {
 fn recovers_the_same_state_as_the_write_ahead_log() {
     let (store, fs) = (MemoryStore::new(), Arc::new(MemoryFs::new()));
     let open_wal = || Wal::open(fs.clone(), "data".as_ref(), owner().0, owner().1).unwrap();
+    // These are the named steps of the conformance check, with large records of 4 MiB.
     for (step, writes) in steps(4 << 20) {
         let (mut log, mut wal) = (open(&store).unwrap().0, open_wal().0);
         for write in &writes {
@@ -54,6 +55,8 @@ fn recovers_the_same_state_as_the_write_ahead_log() {
             wal.persist(write).unwrap();
         }
         drop(wal);
+        // The two may keep different numbers of the entries that the snapshot covers, and split the
+        // snapshot into different chunks.
         let view = |it: Restored| {
             let snapshot = it.snapshot.map(|it| (it.index, it.term, it.chunks.concat()));
             let covered = snapshot.as_ref().map_or(0, |it| it.0);
@@ -74,7 +77,8 @@ fn compaction_and_snapshots_free_their_records() {
         let snapshot = [stage(last, 3), vec![install(last, false)]].concat();
         log.persist(&Write { snapshot, compact_to: Some(last - 1), ..Write::default() }).unwrap();
     }
-    // Only an idle log removes records here, and the first call still counts the writes above.
+    // `remove_obsolete` acts only if few writes were made since its previous call. The first call
+    // sees the writes above, so only the second removes records.
     (0..2).for_each(|_| log.remove_obsolete());
     let records = store.records();
     assert_eq!(records.len(), 6, "the header, the local record, three chunks and one entry");
@@ -101,6 +105,7 @@ fn any_missing_or_damaged_record_is_refused_and_nothing_is_written() {
             Some(Bytes::from(bytes))
         });
         let cut = (0..record.len()).map(|length| Some(record.slice(..length)));
+        // Each byte with a flipped bit, each truncation, and the loss of the whole record.
         for replacement in flipped.chain(cut).chain([None]) {
             let mut damaged = original.clone();
             damaged.remove(&key);
@@ -129,7 +134,7 @@ fn an_invalid_write_changes_nothing_and_poisons_the_log() {
     unfinished.pop();
     // In order: a gap, an entry that the snapshot covers, an index out of range, a compaction
     // beyond the snapshot, the installation of a missing and of an unfinished snapshot, a wrong
-    // checksum, and a snapshot beyond the log that does not reset it.
+    // checksum (a chunk has 300 bytes), and a snapshot beyond the log that does not reset it.
     let invalid = [
         entries(7..=7, 1, 1),
         entries(2..=3, 1, 1),
@@ -163,9 +168,12 @@ enum Bug {
     TruncatesKeys,
     LoadsOnePage,
     RemovesOnePage,
+    /// Each commit reaches the store only with the next one.
     LosesLastCommit,
     ForgetsEverything,
+    /// Commits reach the store only when it is dropped, so a crash would lose them.
     FlushesOnDrop,
+    /// It refuses records above 64 MiB, although it declares no limit.
     RefusesLargestRecord,
 }
 
@@ -255,6 +263,7 @@ fn the_check_fails_for_each_broken_store_at_the_step_for_its_bug() {
         result.err().map(|error| error.step)
     };
     assert_eq!(failed_step(Bug::None), None);
+    // Each bug, and the name of the first step of the check that detects it.
     for (bug, step) in [
         (Bug::NotAtomic, "an interrupted commit"),
         (Bug::IgnoresRemovals, "truncating the log"),

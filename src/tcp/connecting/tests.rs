@@ -1,7 +1,8 @@
 //! Tests of dialing several addresses.
 //!
-//! Each attempt runs alone for a time, its *stagger*, before the next one starts. That time is
-//! longer if the next address has failed before.
+//! A *dial* tries the addresses in order, and puts those that have failed before last. Each attempt
+//! runs alone for a time, its *stagger*, before the next one starts. That is `STAGGER` (250 ms), or
+//! `STAGGER_BEFORE_FAILED` (600 ms) if the next address has failed before.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_types, reason = "a listener that does not accept")]
@@ -16,7 +17,8 @@ use testkit::wait::{DEADLINE, NEVER};
 use super::*;
 use crate::net::{EventLoop, NextTurn, Service};
 
-/// Steps a dial on a clock that moves only by the stagger, and reports where it connects.
+/// A service of the event loop that steps a dial on a clock that moves only by the stagger. It
+/// reports the address that has connected, and the time.
 struct Dial {
     connecting: Connecting,
     registration: Registration,
@@ -30,21 +32,25 @@ impl Service for Dial {
     }
 
     fn turn(&mut self) -> NextTurn {
+        // `NEVER` is the timeout of each attempt, so that none fails.
         match self.connecting.step(NEVER, &self.registration, self.now).unwrap() {
             Progress::Connected(_, address) => {
                 self.results.send((address, self.now)).unwrap();
                 NextTurn::Over
             }
+            // The next attempt is due at `at`, so the clock jumps there.
             Progress::Waiting(at) if at <= self.now + STAGGER_BEFORE_FAILED => {
                 self.now = at;
                 NextTurn::Again
             }
+            // All attempts have started, and `at` is their timeout. Wait for a socket instead.
             Progress::Waiting(_) => NextTurn::Within(Duration::MAX),
         }
     }
 }
 
-/// Dials two silent addresses and an open one, and returns the time at which that has connected.
+/// Dials two silent addresses and an open one, and returns the time at which the open one has
+/// connected.
 fn time_past_two_silent_addresses(has_open_one_failed: bool) -> Duration {
     // With a full backlog, the kernel does not answer.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -59,6 +65,7 @@ fn time_past_two_silent_addresses(has_open_one_failed: bool) -> Duration {
 
     let (results, connected) = mpsc::channel();
     let (_, thread) = EventLoop::spawn("dial".into(), |registration| {
+        // The 1 identifies the dial's sockets to the event loop, and is arbitrary.
         let connecting = Connecting::to_sockets(addresses.to_vec(), 1).avoiding(failed);
         Ok(Box::new(Dial { connecting, registration, now: Duration::ZERO, results }))
     })
@@ -74,6 +81,7 @@ fn each_silent_address_delays_a_dial_only_by_the_stagger() {
     assert_eq!(time_past_two_silent_addresses(false), 2 * STAGGER);
 }
 
+/// A silent address may only be far away, so it gets more time before one that has failed is tried.
 #[test]
 fn an_address_that_has_failed_does_not_overtake_a_distant_one() {
     assert_eq!(time_past_two_silent_addresses(true), STAGGER + STAGGER_BEFORE_FAILED);
@@ -87,6 +95,7 @@ fn addresses_that_keep_failing_take_turns() {
         assert_eq!(failed.move_last(&addresses)[0], *expected);
         failed.insert(*expected);
     }
+    // An address that is no longer recorded as failed comes before all others.
     failed.remove(addresses[7]);
     assert_eq!(failed.move_last(&addresses)[0], addresses[7]);
 }

@@ -3,6 +3,11 @@
 //! `relocate` sets the address for later attempts, and unlike `connect` keeps a working connection.
 //! A peer *makes contact* by connecting to this member. The *silence limit* never expires here. A
 //! listener that is never read stands for a frozen or dead process.
+//!
+//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
+//! its outgoing connection. With `patient` options no timeout expires, and with `short_handshakes`
+//! only that of a handshake, after 300 ms. A handshake is a *hello* from the dialer and a *welcome*
+//! in response. The dialer then sends a liveness *probe* every 50 ms.
 
 use super::*;
 
@@ -43,6 +48,8 @@ fn relocating_keeps_a_working_connection_and_applies_to_the_next_one() {
 fn a_stale_address_falls_back_to_the_one_that_last_worked() {
     let other = member(3, patient());
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    // The stale address refuses connections, never responds, has another member, or has no IP
+    // address.
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     for stale in [
         closed.to_string(),
@@ -93,6 +100,7 @@ fn a_peer_with_tls_is_reached_past_a_frozen_process_at_the_first_address_of_its_
 
     use crate::tls::{Certificates, MemberCertificates};
 
+    // A certificate for a member of the cluster `tests`, with the subject "one", valid until 2040.
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = Some(MemberCertificates::new(own, "tests").unwrap());
     deliver_past_a_frozen_process(&TcpOptions { certificates, ..short_handshakes() });
@@ -168,6 +176,8 @@ fn a_peer_that_makes_contact_is_dialed_without_waiting_for_the_backoff() {
 
 #[test]
 fn a_second_process_with_the_id_of_a_peer_does_not_close_its_connection() {
+    // A connection that a newer one has superseded is closed after two missed probes. With this
+    // interval, a slow machine cannot cause that.
     let options = || TcpOptions { probe_interval: testkit::wait::NEVER / 2, ..patient() };
     let (a, mut original) = (member(1, options()), member(2, options()));
     original.dial(&a);
@@ -184,6 +194,8 @@ fn a_second_process_with_the_id_of_a_peer_does_not_close_its_connection() {
     assert_eq!(original.peer(1).connections, 1);
 }
 
+/// Frames for a peer that is not dialed are *returned* on that peer's incoming connection. Once the
+/// id is dialed, a queued frame must not go there, because the caller may be a copy of the peer.
 #[test]
 fn no_frame_returns_to_a_caller_once_its_id_is_dialed() {
     let (mut a, original) = (member(1, patient()), member(2, patient()));
@@ -209,6 +221,8 @@ fn only_contact_from_another_ip_address_closes_an_open_connection() {
     a.dial(&b);
     wait_for_delivery(&mut a, &b);
     let connect_from = |ip: [u8; 4]| connect_as_second(&a, ip);
+    // The second connection supersedes the first, which is closed after two missed probes. Only if
+    // its successor comes from another IP address does the member conclude that the peer has moved.
     let _open = [connect_from([127, 0, 0, 1]), connect_from([127, 0, 0, 1])];
     assert_eq!(a.peer(2).failures, 0);
     // Other systems have only one loopback address.

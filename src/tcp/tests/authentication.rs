@@ -2,6 +2,12 @@
 //!
 //! `Certificates::sample` takes the authority, the names in the certificate, a subject, and the
 //! year of expiry. A member of the cluster `tests` needs the name `member.tests`.
+//!
+//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
+//! its outgoing connection. With `patient` options it has no credentials, and no timeout expires.
+//! An `Initiator` makes a handshake by hand: `start` takes the id that it addresses and whether it
+//! claims to be a member, and `finish` proves a secret and returns the verdict. A member that
+//! addresses `ANY_NODE` makes a discovery request, which `answer_requests` answers with the byte 1.
 
 use testkit::log::LogCapture;
 
@@ -87,6 +93,7 @@ fn a_secret_is_rotated_without_accepting_unauthenticated_peers() {
         let accepted_secrets = vec![ClusterSecret::new(accepted).unwrap()];
         TcpOptions { accepted_secrets, ..secret(own) }
     };
+    // The steps of a rotation. A rolling restart has members at two consecutive steps.
     let steps = [secret(old), both(old, new), both(new, old), secret(new)];
     for pair in steps.windows(2) {
         assert_talk("consecutive steps", pair[0].clone(), pair[1].clone());
@@ -111,6 +118,7 @@ fn a_client_secret_admits_clients_but_neither_members_nor_discovery_requests() {
     answer_requests(&b);
     let verdict = |admits| if admits { Ok(()) } else { Err(TcpRefusal::Unproven) };
     for (secret, as_client, as_member) in [
+        // The secret, and whether it admits a client and a member.
         (own, true, true),
         (accepted, true, true),
         (first, true, false),
@@ -133,6 +141,8 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
             TcpOptions { secret: secret.cloned(), accepted_secrets, client_secrets, ..patient() }
                 .check()
         };
+    // The arguments of `check` are the member's own secret, the further ones that it accepts from
+    // members, and those of clients.
     let (owns, others) = ([own.clone()], [other]);
     assert!(matches!(check(None, &others, &[]), Err(TcpError::NoMemberSecret)));
     assert!(matches!(check(None, &[], &others), Err(TcpError::NoMemberSecret)));
@@ -259,7 +269,8 @@ mod certificates {
     #[test]
     fn a_turn_that_is_out_of_time_leaves_new_and_late_handshakes_to_the_next() {
         let own = Certificates::sample(&Authority::new(), &["member.tests"], "two", 2040);
-        // The member only lends its context. Holding the lock keeps its loop from the sockets.
+        // The test turns its own `Handshakes`, and needs the member only for `local`: its options,
+        // clock and event loop. Holding the lock keeps the member's loop from the sockets.
         let handshake_timeout = short_handshakes().handshake_timeout;
         let b = member(2, TcpOptions { handshake_timeout, ..with(own) });
         let network = b.transport.network.lock();
@@ -279,6 +290,7 @@ mod certificates {
             assert!(handshakes.status().accepted <= before + 1, "heartbeats wait for this turn");
             handshakes.status().accepted == 4
         });
+        // All four have timed out at `late`, but each turn that is out of time closes only one.
         let mut closed = Vec::new();
         while handshakes.next_turn(&local.options) <= late {
             handshakes.turn(local, late);
@@ -287,7 +299,8 @@ mod certificates {
         assert_eq!(closed, [1, 2, 3, 4]);
     }
 
-    /// The previous test checks that they cannot delay one for long either.
+    /// No frame between two members may be lost during the handshakes. The previous test checks
+    /// that handshakes cannot delay a frame for long either.
     #[test]
     fn a_thousand_handshakes_at_once_cost_no_heartbeat() {
         let authority = Authority::new();
@@ -352,6 +365,7 @@ fn logins_beyond_the_limit_add_no_identity_and_remove_none() {
         }
         counts.len() >= LOGINS
     });
+    // `counts` has the number of the connection's identities after each login.
     assert!(counts.is_sorted(), "{counts:?}");
     assert!(counts[LOGINS - 1] >= Identities::MAX - 1, "{counts:?}");
 }

@@ -1,4 +1,10 @@
 //! Links with a long round trip or little bandwidth.
+//!
+//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
+//! its outgoing connection. With `patient` options no timeout expires. A dialer sends
+//! liveness *probes* on its connection, and closes it if no answer arrives within `silence_max`,
+//! the *silence limit*. The method `probe` instead sends a discovery request, which
+//! `answer_requests` answers with the byte 1.
 
 use std::{net::Shutdown, sync::mpsc};
 
@@ -58,6 +64,7 @@ fn a_snapshot_window_crosses_a_saturated_link_without_loss() {
         let link = Link { delay: Duration::ZERO, pause: Duration::from_millis(5) };
         sender.transport.connect(node(2), relay(&receiver, link)).expect("a valid address");
         until("connected", || sender.peer(2).connected);
+        // These are 10 MiB, which take over 3 s at 16 KiB per 5 ms.
         for number in 0..160 {
             sender.send(2, vec![number; 64 << 10]);
         }
@@ -67,6 +74,8 @@ fn a_snapshot_window_crosses_a_saturated_link_without_loss() {
     });
 }
 
+/// The longest handshake uses both TLS and a secret. It must fit into the default timeouts at the
+/// longest supported round trip.
 #[test]
 #[cfg(feature = "tls")]
 fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
@@ -74,6 +83,8 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
 
     let authority = testkit::certificates::Authority::new();
     let options = |name| {
+        // A certificate for a member of the cluster `tests`, with the subject `name`, valid
+        // until 2040.
         let certificates = Certificates::sample(&authority, &["member.tests"], name, 2040);
         TcpOptions {
             certificates: MemberCertificates::new(certificates, "tests").ok(),
@@ -106,6 +117,8 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
     });
 }
 
+/// A peer that connects to this member shows that it is up, so an unanswered attempt to reach it is
+/// repeated. That must not abort an attempt whose answer may still be on its way.
 #[test]
 #[cfg(target_os = "linux")]
 fn contact_repeats_an_unanswered_attempt_only_after_a_long_round_trip() {

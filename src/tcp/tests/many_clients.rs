@@ -1,4 +1,10 @@
 //! Many clients that connect at once.
+//!
+//! `member(id, options)` starts a transport without a node. An `Initiator` makes a handshake by
+//! hand, as a remote client or with `start(member, to, is_member)`. A member that addresses
+//! `ANY_NODE` makes a discovery request, which `answer_requests` enables. The handshake stays open
+//! after the member's challenge, until `finish` proves the secret and returns the verdict of the
+//! member's *welcome*.
 
 use super::*;
 
@@ -16,6 +22,7 @@ fn clients_beyond_the_limit_are_refused_and_evict_no_handshake() {
     let b = member(2, TcpOptions { handshakes_max: 8, ..patient() });
     answer_requests(&b);
     let start_members = || [node(2), discovery::ANY_NODE].map(|to| Initiator::start(&b, to, true));
+    // Handshakes of members must succeed whether they begin before the clients or after them.
     let mut early = start_members();
     assert!(early.iter().all(Initiator::is_challenged));
     let mut clients = Vec::new();
@@ -65,6 +72,7 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
 
     use crate::tls::{Certificates, MemberCertificates};
 
+    // A certificate for a member of the cluster `tests`, with the subject "one", valid until 2040.
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = Some(MemberCertificates::new(own.clone(), "tests").unwrap());
     let b = member(2, TcpOptions { certificates, secret: None, handshakes_max: 2, ..patient() });
@@ -78,6 +86,7 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
     // Holding the lock keeps the member from seeing a connection before its first bytes.
     let network = b.transport.network.lock();
     let address = network.local_addr();
+    // Ten peers with arbitrary ids, which are five times the limit.
     let started: Vec<_> = (10..20).map(|id| start(address, id)).collect();
     drop(network);
     for (from, mut stream) in started {
@@ -99,7 +108,8 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
 
 #[test]
 fn clients_that_fall_silent_together_are_closed_over_several_turns() {
-    // The member only lends its context.
+    // The test turns its own `RemoteConnections`, and needs the member only for `local`: its
+    // options, clock and event loop.
     let b = member(2, patient());
     let network = b.transport.network.lock();
     let local = network.local();
@@ -118,6 +128,8 @@ fn clients_that_fall_silent_together_are_closed_over_several_turns() {
     }
 
     let late = crate::remote::CLIENT_SILENCE_MAX;
+    // The clients were admitted at time 0, so all have timed out. The second argument supplies the
+    // addresses of peers, and `next` is the time of the next turn.
     let (_, next) = clients.turn(local, Default::default, late);
     assert_eq!(clients.len(), 2);
     assert!(next <= late, "the next turn is due at once");
@@ -127,6 +139,7 @@ fn clients_that_fall_silent_together_are_closed_over_several_turns() {
 
 #[test]
 fn clients_without_credentials_need_a_listed_address_or_a_wildcard() {
+    // The option lists local addresses of the member, and the client connects to 127.0.0.1.
     for (address, verdict) in [
         ("127.0.0.1", Ok(())),
         ("0.0.0.0", Ok(())),

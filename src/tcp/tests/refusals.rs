@@ -1,6 +1,11 @@
 //! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
 //!
 //! A member *returns* small frames on the incoming connection of a peer that it does not dial.
+//!
+//! `member(id, options)` starts a transport without a node. `peer(id)` returns the status of its
+//! outgoing connection, and `inbound` that of the incoming ones. With `patient` options no timeout
+//! expires, and with `short_handshakes` only that of a handshake, after 300 ms. A handshake is
+//! a *hello* from the dialer, and a *welcome* with the verdict in response.
 
 use testkit::log::LogCapture;
 
@@ -54,6 +59,7 @@ fn refuses_connections_that_are_not_from_peers() {
         let answer = speak(&b, bytes);
         assert_eq!(b.inbound().refused.get(&reason), Some(&1), "{reason}");
         if reason == TcpRefusal::Garbage {
+            // The sender speaks another protocol, and could not read a welcome.
             assert!(answer.is_empty(), "{reason}");
         } else {
             let answer: [u8; hello::WELCOME_BYTES] = answer.try_into().expect("one answer");
@@ -62,6 +68,7 @@ fn refuses_connections_that_are_not_from_peers() {
         }
     }
     let impatient = member(2, short_handshakes());
+    // An incomplete hello runs into the timeout.
     assert!(speak(&impatient, &right[..20]).is_empty());
     assert_eq!(impatient.inbound().refused.get(&TcpRefusal::Late), Some(&1));
     assert_eq!(b.arrived.len(), 0);
@@ -84,6 +91,7 @@ fn a_member_without_certificates_says_that_tls_needs_them() {
     assert!(logged.text().contains("only if this member has certificates"), "{}", logged.text());
 }
 
+/// Closing a socket with unread input resets the connection, which can discard the welcome.
 #[test]
 fn a_refused_connection_is_not_reset_before_its_initiator_has_read_the_reason() {
     let b = member(2, patient());
@@ -116,8 +124,8 @@ fn a_dialer_learns_why_it_is_refused() {
     until("the silence is noticed", || a.peer(4).failures > 0);
 }
 
-/// A member whose address is unknown here connects, and could not otherwise learn why it is
-/// refused.
+/// A member has no address for a peer that it does not list, and can tell that peer why it is
+/// refused only on the peer's own connection.
 #[test]
 fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
     let dialer = member(1, patient());
@@ -161,7 +169,7 @@ fn closes_a_member_that_sends_damage_or_too_much() {
         until("the damage is noticed", || b.inbound().damaged == at);
         assert!(matches!(stream.read(&mut [0; 1]), Ok(0) | Err(_)));
     }
-    // A correct member with a different limit drops such frames before sending them.
+    // A correct member with the same limit drops such frames before sending them.
     let mut a = member(1, options);
     a.dial(&b);
     b.dial(&a);

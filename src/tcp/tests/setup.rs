@@ -1,4 +1,7 @@
 //! Transport setup: options, member lists, and mismatches with the host.
+//!
+//! `member(id, options)` starts a transport without a node, and `inbox(capacity)` returns an inbox
+//! and its reader. `patient` options have no timeouts, and a `probe_interval` of 50 ms.
 
 use super::*;
 use crate::{
@@ -10,6 +13,7 @@ use crate::{
 
 #[test]
 fn refuses_an_invalid_configuration() {
+    // `silence_max` must be at least twice `probe_interval`.
     let options = TcpOptions { silence_max: Duration::from_millis(10), ..patient() };
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let refused = TcpTransport::bind_with(node(1), cluster(), listen, inbox(1).0, options);
@@ -47,6 +51,7 @@ fn reads_a_list_of_members() {
     ] {
         assert_eq!(parse_peers(typed).expect("it is plain"), expected, "{typed:?}");
     }
+    // Each of these has at most one entry, so the error quotes the whole text.
     for wrong in [
         "",
         "1",
@@ -67,6 +72,7 @@ fn reads_a_list_of_members() {
         let refused = parse_peers(wrong);
         assert!(matches!(refused, Err(TcpError::Peers { peers }) if peers == wrong), "{wrong}");
     }
+    // A list, and the entry that its error quotes.
     for (list, wrong) in [
         ("1=a:1,1=b:1", "1=b:1"),
         ("1=a:1, 2=, 3=c:3", "2="),
@@ -82,6 +88,7 @@ fn reads_a_list_of_members() {
 #[test]
 fn a_transport_serves_the_host_that_it_was_made_for() {
     let cluster = cluster();
+    // Returns what the host finds to differ in the transport, or `None` if it accepts it.
     let host = |transport: &dyn Fn(Inbox) -> TcpTransport, inbox: Inbox| {
         let config = Config::founding(cluster, node(1), [node(1)])
             .found_at_once(true)

@@ -1,7 +1,14 @@
 //! Tests of the scheduling of chores: scrubs, reading back a new snapshot, and preparing spares.
 //!
-//! The test takes each chore from the log, runs it and reports it with `chore_done`, so it can put
-//! writes between those steps. The parent module defines the terms.
+//! A *chore*, or task, is background work. A *scrub* reads full segments and snapshots back to find
+//! bit rot. A *segment* is a file of the log, and a *spare* is a file that is ready to become one.
+//! A log is *poisoned* after an error that leaves the disk in doubt. The test takes each chore from
+//! the log, runs it and reports it with `chore_done`, so it can put writes between those steps.
+//!
+//! `open_small` uses segments that hold 15 small writes. `entries(indexes, term)` is a write of
+//! entries. `staged(index, term, data)` writes a snapshot, and `installed` also makes it the
+//! current one. `fs.arm` replaces the faults of the disk in memory, and `NoSpace(1)` fails all
+//! writes.
 
 use super::*;
 use crate::wal::{Fault, recover::segment_name};
@@ -19,7 +26,7 @@ fn one_scrub_runs_at_a_time_and_a_poisoned_log_has_no_tasks() {
     assert!(wal.scrub().is_none() && wal.chore().is_none());
 }
 
-/// Storage rule S12.
+/// Storage rule S12 (docs/design/storage.md, "Rules").
 #[test]
 fn a_scrub_reaches_the_end_of_a_segment_that_takes_several_tasks() {
     let fs = MemoryFs::new();
@@ -52,7 +59,7 @@ fn a_snapshot_that_is_dropped_while_it_is_read_back_is_no_error() {
     run_chores(&mut wal);
     wal.persist(&installed(At { index: 1, term: 1 }, b"first", Log::Kept)).expect("a sound disk");
     let verification = wal.chore().expect("the snapshot is new");
-    // The log keeps few snapshots, so these displace the first before its chore has run.
+    // The log keeps two snapshots, so these displace the first before its chore has run.
     for index in 2..=5 {
         wal.persist(&installed(At { index, term: 1 }, b"later", Log::Kept)).expect("a sound disk");
     }
@@ -65,6 +72,7 @@ fn a_snapshot_that_is_dropped_while_it_is_read_back_is_no_error() {
 #[test]
 fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     let fs = MemoryFs::new();
+    // This is never reached. It makes the disk report its free space.
     fs.set_capacity(1 << 30);
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=1, 1)).expect("there is space");
@@ -80,6 +88,7 @@ fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     fs.arm(&[]);
     run_chores(&mut wal);
     let status = wal.status();
+    // The removal of the discarded file has made the log try again.
     assert_eq!((status.spares, status.free_bytes), (1, fs.free_bytes(dir()).expect("known")));
 
     // These fill the first segment, and take the spare. The earlier refusal must not reappear.

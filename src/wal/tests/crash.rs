@@ -1,8 +1,14 @@
 //! Tests that acknowledged writes survive a power failure at every disk operation.
 //!
-//! Each test runs a random `script` of writes until a fault, and then requires the reopened log to
-//! hold one of the states that the model allows. The lower bounds on the number of operations only
-//! check that a script is long enough to prove something. The parent module explains `MemoryFs`.
+//! Each test runs a random `script(seed, count)` of writes until a fault, and then requires the
+//! reopened log to hold one of the states that the `Model` allows. `through` returns the states
+//! that a crash during a write may leave, of which the last has the whole write. The lower bounds
+//! on the number of operations only check that a script is long enough to prove something.
+//!
+//! `MemoryFs` is a disk in memory. `arm` replaces its faults, whose number selects the operation
+//! that is hit, counted from 1. `crash` loses unsynced data as `Keep` says, and `fork` copies the
+//! disk. A *chore* is the log's background work. `draw(state, end)` returns a random number below
+//! `end`. The storage rules are in docs/design/storage.md, "Rules".
 
 use testkit::length;
 
@@ -21,8 +27,8 @@ fn stride() -> usize {
     length::pick(37, 1)
 }
 
-/// Runs the script until the fault occurs, with chores after every third write. Returns the
-/// possible states, or `None` if the script finished first.
+/// Runs the script until the fault occurs, with chores after every third write. Returns the states
+/// that the disk may then hold, or `None` if the script finished without an error.
 fn run_until(fs: &MemoryFs, writes: &[Write], fault: Fault) -> Option<Vec<Model>> {
     fs.arm(&[fault]);
     let mut model = Model::default();
@@ -105,6 +111,8 @@ fn an_error_at_every_operation_loses_nothing() {
         for nth in (1..).step_by(stride()) {
             let fs = MemoryFs::new();
             let Some(states) = run_until(&fs, &writes, Fault::Fail(nth)) else {
+                // Either the fault lies beyond the end of the script, or the log has ignored the
+                // error.
                 if fs.operations() < nth {
                     assert!(nth > 400, "the script ended after {nth} operations");
                     break;
@@ -137,9 +145,11 @@ fn any_prefix_of_unsynced_data_can_be_kept() {
     file.write_at(&[2; 1024], 512).expect("a sound disk");
     file.write_at(&[3; 512], 0).expect("a sound disk");
     fs.create(&other).expect("a sound disk");
+    // After `record`, the disk keeps a copy of itself from after each change, until they are taken.
     assert_eq!(fs.recorded().len(), 7, "one after each change");
     assert!(fs.recorded().is_empty());
     let unsynced = fs.unsynced();
+    // Three sectors of 512 bytes and the name of the second file have not been synced.
     assert_eq!((unsynced.sectors, unsynced.names), (3, 1));
     // The number of unsynced sectors that survive, in the order of writing, and the resulting file
     // as runs of a byte and its count.
@@ -166,6 +176,7 @@ fn power_cut_during_recovery_loses_nothing() {
     let mut random = 5;
     for round in 0..rounds {
         let writes = script(round, 60);
+        // The first power cut hits a random operation of the script.
         let cut = 20 + draw(&mut random, 500);
         let fs = MemoryFs::new();
         let Some(states) = run_until(&fs, &writes, Fault::PowerCut(cut)) else {
@@ -173,6 +184,7 @@ fn power_cut_during_recovery_loses_nothing() {
         };
         let seed = draw(&mut random, u64::MAX);
         fs.crash(Keep::Random { seed });
+        // The second hits each operation of the recovery in turn, until the recovery completes.
         for again in 1.. {
             let fs = fs.fork();
             fs.arm(&[Fault::PowerCut(again)]);
@@ -229,13 +241,15 @@ fn a_disk_that_lies_about_syncs_is_noticed_by_the_test() {
     // able to detect that.
     let writes = script(1, 60);
     let mut lost = 0;
+    // From the `nth` on, all syncs report success without persisting anything.
     for nth in 5..30 {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
         fs.arm(&[Fault::LieSync(nth)]);
         let mut model = Model::default();
         for write in &writes {
-            // A snapshot is read back from the disk before the previous one is deleted.
+            // The log can notice the lie itself, because it reads a snapshot back from the disk
+            // before it deletes the previous one.
             if wal.persist(write).is_err() {
                 break;
             }

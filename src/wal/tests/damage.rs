@@ -1,10 +1,19 @@
 //! Tests that flipped bits, truncated files and arbitrary bytes give a typed error or a safe prefix
 //! of the log.
 //!
-//! A batch is *torn* if a crash has left one of its sectors unwritten. It was never acknowledged,
-//! and is dropped silently. A last batch that is damaged in any other way may have been
-//! acknowledged: it is *cut*, and `tail_cut` reports that until the node has *noted* it by writing
-//! a local record. Damage to anything else is an error. The parent module defines the other terms.
+//! A *batch* is what one write appends to a *segment*, a file of the log. It takes whole sectors of
+//! 512 bytes. A batch is *torn* if a crash has left one of its sectors unwritten. It was never
+//! acknowledged, and is dropped silently. A last batch that is damaged in any other way may have
+//! been acknowledged: it is *cut*, and `tail_cut` reports that until the node has *noted* it by
+//! writing its local record, the member's own unreplicated data. Damage to anything else is an
+//! error. The *manifest* lists the live segments and snapshots.
+//!
+//! `entries(indexes, term)` is a write of entries, and `HardState::new` takes the term, the vote
+//! and the commit index. `staged(index, term, data)` writes a snapshot, and `installed` also makes
+//! it the current one. The last state of `Model::through` is the one after a write. `MemoryFs` is a
+//! disk in memory, which `fork` copies. The number in a `Fault` selects the operation that is hit,
+//! counted from 1. `draw(state, end)` returns a random number below `end`. The storage rules are in
+//! docs/design/storage.md, "Rules".
 
 use testkit::length;
 
@@ -102,7 +111,8 @@ fn every_flipped_bit_is_an_error_or_a_known_cut() {
             cuts += usize::from(check_damaged(&fork, &path, &states, &what));
         }
     }
-    // The last batch has two sectors, of 4096 bits each.
+    // Only a flip in the last batch may cause a cut. That batch has two sectors of 4096 bits each,
+    // and over 5,000 of these bits must cause one.
     assert!((5000 / stride..=8192_usize.div_ceil(stride)).contains(&cuts), "{cuts}");
 }
 
@@ -147,6 +157,8 @@ fn zeros_are_the_end_only_if_nothing_follows() {
             let fork = fs.fork();
             let mut bytes = sound.clone();
             bytes[sector * 512..(sector + 1) * 512].fill(0);
+            // Skip sectors that hold only zeros anyway, and those of the last batch, where zeros
+            // look like a torn write.
             if bytes == sound || sector * 512 >= last_batch(&sound) {
                 continue;
             }
@@ -229,6 +241,7 @@ fn random_bytes_are_errors() {
             let sound = fs.contents(&path).expect("it is there");
             let fork = fs.fork();
             let mut bytes = sound.clone();
+            // Replace the whole file, a range of it, or four single bytes.
             match round % 3 {
                 0 => {
                     let length = match draw(&mut random, 2) {
@@ -276,6 +289,7 @@ fn a_read_error_is_an_error() {
 #[test]
 fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     let home = tempfile::tempdir().expect("a temporary directory");
+    // The log must create both directories.
     let path = home.path().join("a/b");
     let fs: Arc<dyn Fs> = Arc::new(OsFs);
     let (mut wal, first) = open_in(Arc::clone(&fs), &path).expect("a new store");
@@ -309,6 +323,7 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     drop(wal);
     // Now flip a bit in the batch before the one that was torn.
     bytes.truncate(at);
+    // Byte 90 is behind the batch's header.
     let before = last_batch(&bytes) + 90;
     let flipped = [bytes[before] ^ 1];
     file.write_at(&flipped, before as u64).expect("damaged");

@@ -1,9 +1,22 @@
 //! Tests that a temporary lack of space or file descriptors neither stops the log nor loses data.
 //!
 //! Such an error is transient (`is_passing`), and the caller retries the same write. The log leaves
-//! 1 MiB of the disk free for others. On a disk with a capacity it also keeps `MANIFEST.tmp`, the
-//! *reserved manifest*, so that it can replace the manifest when the disk is full. A capacity of 1
-//! GiB is never reached, and only turns that on. The parent module defines the other terms.
+//! 1 MiB of the disk free for others. On a disk with a capacity it also keeps `MANIFEST.tmp`,
+//! the *reserved manifest*, so that it can replace the manifest, its list of live files, when the
+//! disk is full. A capacity of 1 GiB is never reached, and only turns that on. `skip_snapshot`
+//! abandons the snapshot of a failed write, unless the rest of the write depends on it.
+//!
+//! A *segment* is a file of the log, and a *spare* is a file that is ready to become one. With
+//! `open_small`, a segment holds 15 small writes, or *batches*. A *chore* is background work.
+//! `scrub` returns one that reads files back, or first one that has failed for lack of a resource.
+//! `entries(indexes, term)` is a write of entries. `staged(index, term, data)` writes a snapshot,
+//! and `installed` also makes it the current one.
+//!
+//! `MemoryFs::arm` replaces the faults of the disk. `NoSpace(n)` and `NoDescriptors(n)` fail the
+//! nth write or open, and all later ones. After `record`, `recorded` returns a copy of the disk
+//! (a *moment*) from after each change. `script(seed, count)` returns random writes, and
+//! `Model::through` the states that a crash during one may leave. `check` requires a disk to hold
+//! one of those.
 
 use testkit::length;
 
@@ -76,6 +89,7 @@ fn exhaustion_at_every_open_and_write_stops_no_log_and_loses_nothing() {
                 break;
             }
         }
+        // This floor only shows that the faults have hit enough writes.
         assert!(met as usize > 50 / stride, "{met}");
     }
 }
@@ -97,6 +111,7 @@ fn chores_without_file_descriptors_are_retried_later() {
     let segments = wal.status().segments;
     assert_eq!((wal.status().poisoned, wal.status().spares), (None, 0));
     fs.arm(&[]);
+    // With descriptors available again, this resumes the chores that have failed.
     wal.scrub().into_iter().for_each(|it| wal.chore_done(it.run()).expect("it can"));
     run_chores(&mut wal);
     let mut write = entries(201..=201, 1);
@@ -181,6 +196,7 @@ fn a_log_is_as_large_as_it_has_to_be() {
         let write = Write { entries: vec![entry], ..Write::default() };
         wal.persist(&write).expect("a sound disk");
         run_chores(&mut wal);
+        // Segments are allocated in advance, and their size grows with the log.
         assert!(bytes(&fs) <= 5 * written + (4 << 20), "{} for {written}", bytes(&fs));
         most = most.max(bytes(&fs) - written);
     }
@@ -188,8 +204,8 @@ fn a_log_is_as_large_as_it_has_to_be() {
     assert!(most <= 136 << 20, "{most} bytes more than what was written");
 }
 
-/// A member that always stops before its snapshot is read back must still drop the covered
-/// segments.
+/// Segments are normally dropped by the chore that reads a new snapshot back. A member that always
+/// stops before that chore must still drop the covered segments.
 #[test]
 fn open_drops_the_segments_that_the_snapshot_covers() {
     let fs = MemoryFs::new();
@@ -265,7 +281,8 @@ fn a_disk_recovers_from_full_even_if_the_refused_segment_is_no_longer_needed() {
     assert!(status.spares > 0 && !status.no_space, "{status:?}");
 }
 
-/// Otherwise the record would block the member until there is space for an unrelated snapshot.
+/// The local record, a member's own unreplicated data, can share a write with a snapshot. If it
+/// waited for the snapshot, it would block the member until there is space for unrelated data.
 #[test]
 fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     let fs = MemoryFs::new();
@@ -279,7 +296,8 @@ fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     wal.persist(&write).expect_err("it is too large");
     assert!(wal.skip_snapshot());
     wal.persist(&write).expect("the record has room");
-    // With an installation, the record may declare the snapshot's state to be correct.
+    // If the write also installs the snapshot, the record may declare the snapshot's state to be
+    // correct, and must not be written without it.
     write.snapshot.extend(install);
     wal.persist(&write).expect_err("it is too large");
     assert!(!wal.skip_snapshot());

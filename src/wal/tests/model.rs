@@ -1,8 +1,12 @@
 //! A model of the log's contents, and a script of writes that a node could make.
 //!
 //! A write has two parts: the steps of a snapshot, and then a *batch* with the entries, the hard
-//! state and the local record. A crash can fall between any two steps, but keeps a batch whole or
-//! not at all.
+//! state and the *local record*, a member's own unreplicated data. A crash can fall between any two
+//! steps, but keeps a batch whole or not at all.
+//!
+//! `entries(indexes, term)` is a write of entries, and `staged(index, term, data)` the steps that
+//! write a snapshot without installing it. `HardState::new` takes the term, the vote (a member's
+//! id, or 0 for none) and the commit index.
 
 use bytes::Bytes;
 
@@ -82,7 +86,9 @@ impl Model {
         states
     }
 
-    /// Returns whether `restored` matches this state. Entries below the snapshot may be missing.
+    /// Returns whether `restored` matches this state. Entries that the snapshot covers may be
+    /// missing. `tail_cut` reports that a damaged last batch was removed, which a mere crash must
+    /// never cause.
     pub(super) fn is(&self, restored: &Restored) -> bool {
         let floor = self.snapshot_index();
         let above = |entries: &[LogEntry]| {
@@ -140,11 +146,13 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 commit = floor + draw(&mut random, last - floor + 1);
                 write.hard_state = Some(HardState::new(term, draw(&mut random, 4), commit));
             }
+            // Only a local record.
             7 => {
                 let length = draw(&mut random, 900) as usize;
                 write.local = Some(vec![random as u8; length].into());
             }
-            // The member's own snapshot, at the commit index.
+            // The member's own snapshot, at the commit index. If nothing is committed yet, the
+            // write also commits the first entry.
             8 if last > 0 => {
                 commit = floor;
                 let index = floor.max(1);
@@ -152,7 +160,8 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 write.hard_state = Some(HardState::new(term, 1, commit.max(index)));
                 commit = commit.max(index);
             }
-            // A leader's snapshot, beyond the end of the log.
+            // A leader's snapshot, beyond the end of the log, and up to two entries after it. It
+            // discards the log, and is rare so that the log can grow between two of them.
             9 if draw(&mut random, 4) == 0 => {
                 let index = last + 1 + draw(&mut random, 20);
                 write = entries(index + 1..=index + draw(&mut random, 3), term);
@@ -160,6 +169,7 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 commit = index;
                 write.hard_state = Some(HardState::new(term, 0, commit));
             }
+            // A compaction up to the snapshot, or up to two entries short of it.
             10 => {
                 let index = model.snapshot_index();
                 let below = draw(&mut random, 3).min(index);
@@ -170,6 +180,7 @@ pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
                 write.snapshot = staged(last + 5, term, &[3; 1000]);
                 write.snapshot.push(SnapshotWrite::Discard);
             }
+            // The guard of one of the snapshots has failed, so draw again.
             _ => continue,
         }
         write.snapshot.iter().for_each(|step| model.step(step));
@@ -188,7 +199,7 @@ fn with_install(random: &mut u64, index: u64, term: u64, log: Log) -> Vec<Snapsh
     steps
 }
 
-/// Returns a number below `below` (SplitMix64).
+/// Returns a pseudorandom number below `below`, and advances the generator's `state`.
 pub(super) fn draw(state: &mut u64, below: u64) -> u64 {
     let mut random = testkit::random::SplitMix(*state);
     let number = random.below(below);

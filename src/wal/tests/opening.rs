@@ -1,9 +1,18 @@
 //! The checks of `open` on files whose checksums are valid, and what it does with leftover files.
 //!
-//! Batches are numbered from 1 by their log sequence number (LSN). In these stores, the segment's
-//! header and each batch take one sector, so the second batch starts at byte 1024. The *watermark*
-//! records the last synced batch in the lock file. An *ambiguous truncation* (`tail_cut`) removes a
-//! damaged last batch that may have been acknowledged. The parent module defines the other terms.
+//! A *batch* is what one write appends to a *segment*, a file of the log. A *spare* is a file that
+//! is ready to become a segment, and the *manifest* lists the live segments and snapshots. Batches
+//! are numbered from 1 by their log sequence number (LSN). In these stores, the segment's header
+//! and each batch take one sector, so the second batch starts at byte 1024. The *watermark* records
+//! the last synced batch in the lock file. An *ambiguous truncation* (`tail_cut`) removes a damaged
+//! last batch that may have been acknowledged. It is reported until the node has *noted* it by
+//! writing its local record.
+//!
+//! `entries(indexes, term)` is a write of entries. `staged(index, term, data)` writes a snapshot,
+//! and `installed` also makes it the current one. `MemoryFs` is a disk in memory, which `fork`
+//! copies. After `record`, `recorded` returns a copy (a *moment*) from after each change. The
+//! number in a `Fault` selects the operation that is hit, counted from 1. The storage rules are in
+//! docs/design/storage.md, "Rules".
 
 use std::path::PathBuf;
 
@@ -46,7 +55,8 @@ fn a_segment_size_out_of_range_is_refused() {
     }
 }
 
-/// A member would replace a store that is reported as damaged, and wait for one that is locked.
+/// No other kind of error may result: a member would replace a store that is reported as damaged,
+/// and wait for one that is locked.
 #[test]
 fn the_failure_of_any_operation_is_reported_as_an_io_error() {
     let fs = MemoryFs::new();
@@ -92,6 +102,8 @@ fn a_manifest_with_another_layout_is_corrupt() {
 #[test]
 fn a_manifest_with_impossible_numbers_is_corrupt() {
     type Change = fn(&mut Manifest);
+    // Segments and batches are numbered from 1. The store is empty, so it has neither a second
+    // segment nor a durable batch.
     let changes: [(Change, &str); 4] = [
         (|manifest| manifest.first_segment = 0, "out of range"),
         (|manifest| manifest.first_lsn = 0, "out of range"),
@@ -149,6 +161,8 @@ fn an_older_copy_of_the_manifest_is_corrupt() {
 /// Storage rule S4. `MemoryFs` does not keep the watermark in the lock file.
 #[test]
 fn a_zeroed_last_batch_is_corruption_if_a_manifest_was_written_after_it() {
+    // Both an opening and the installation of a snapshot write a manifest, which records the last
+    // durable batch.
     let reopened = store_of(&[entries(1..=1, 1), entries(2..=2, 1)]);
     open_small(&reopened).expect("a sound disk");
     let snapshotted = store_of(&[
@@ -219,7 +233,8 @@ fn a_write_of_any_size_can_follow_a_crash_at_the_start_of_a_segment() {
     fs.record();
     wal.persist(&hard(Hard { term: 1, vote: 1, commit: 0 })).expect("a sound disk");
     for moment in fs.recorded() {
-        // The second size would fill a segment that had no header.
+        // The size of an entry, and the most segments afterwards. The second size would fill a
+        // segment of 8,192 bytes that had no header.
         for (bytes, segments_max) in [(100, 1), (7_800, 2), (20_000, 2)] {
             let fork = moment.fork();
             fork.crash(Keep::Nothing);

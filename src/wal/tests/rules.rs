@@ -1,8 +1,16 @@
 //! Tests of the storage rules (docs/design/storage.md, "Rules").
 //!
-//! A file is *at rest* if the log no longer writes to it: a full segment or a snapshot. Each scrub
-//! reads at most 4 MiB of such files, so a loop of 20 covers them all. *Rot* is a bit that changes
-//! on the disk. The parent module defines the other terms, and explains `MemoryFs`.
+//! A *segment* is a file of the log, a *spare* is a file that is ready to become one, and
+//! the *manifest* lists the live files. A *chore* is background work. A *scrub* is a chore that
+//! looks for *rot*, a bit that has changed on the disk, in the files *at rest*: full segments and
+//! snapshots. Each scrub reads at most 4 MiB, so a loop of 20 covers them all. A log is *poisoned*
+//! after an error that leaves the disk in doubt.
+//!
+//! With `open_small`, a segment holds 15 small writes, or *batches*. `entries(indexes, term)` is a
+//! write of entries, and `HardState::new` takes the term, the vote and the commit index.
+//! `staged(index, term, data)` writes a snapshot, and `installed` also makes it the current one.
+//! `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and `arm` replaces its
+//! faults, whose number selects the operation that is hit, counted from 1.
 
 use std::sync::Arc;
 
@@ -107,6 +115,7 @@ fn old_snapshots_are_deleted_after_the_new_one_was_read_back() {
     }
     assert_eq!(count(&fs), 3, "nothing goes before a chore");
     run_chores(&mut wal);
+    // The log keeps the current snapshot and the one before it.
     assert_eq!(count(&fs), 2);
     wal.persist(&installed(At { index: 4, term: 1 }, &[4; 2000], Log::Kept)).expect("a sound disk");
     // The newest snapshot is corrupted before it is read back. The log keeps the others, and
@@ -171,6 +180,7 @@ fn a_finished_snapshot_survives_and_can_be_installed() {
 /// Storage rule S9.
 #[test]
 fn a_gap_is_refused() {
+    // The log ends at 3 and its snapshot at 2, so a write must start at 3 or 4.
     for wrong in [entries(5..=5, 1), entries(2..=2, 1), entries(0..=0, 1)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -325,6 +335,7 @@ fn compaction_drops_whole_segments_and_uses_them_again() {
     drop(wal);
     let (_, restored) = open_small(&fs).expect("opened again");
     assert_eq!(restored.entries.last().map(|entry| entry.index), Some(800));
+    // The last snapshot is at 795, so all entries after it must remain.
     assert!(restored.entries.first().is_some_and(|entry| entry.index <= 796));
 }
 
@@ -398,7 +409,7 @@ fn reading_back_bypasses_the_page_cache() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");
     run_chores(&mut wal);
-    // The first sync is that of the snapshot's bytes.
+    // The first sync is that of the snapshot's bytes. It reports success without persisting them.
     fs.arm(&[Fault::LieSync(1)]);
     wal.persist(&installed(At { index: 5, term: 1 }, &[5; 9000], Log::Kept))
         .expect("a lie is not noticed");
@@ -436,7 +447,8 @@ fn entries_after_the_last_index_are_a_misuse() {
     }
 }
 
-/// Direct I/O is not simulated. It writes whole blocks into segments that contain older sectors.
+/// This uses a real disk, because `MemoryFs` does not simulate direct I/O. That writes whole blocks
+/// into reused segments, which still contain older sectors.
 ///
 /// Storage rule S8.
 #[test]

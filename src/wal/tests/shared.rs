@@ -1,8 +1,13 @@
 //! Tests of a store in a directory that it shares with other programs and users.
 //!
 //! The log must leave foreign files alone, and must not report a lack of permission, a lock or a
-//! newer format as *damage* (`is_damage`), because a member replaces a damaged store. The parent
-//! module defines the other terms.
+//! newer format as *damage* (`is_damage`), because a member replaces a damaged store.
+//!
+//! A *segment* (`wal-*.log`) is a file of the log, a *spare* is a file that is ready to become one,
+//! and `MANIFEST` lists the live files. With `open_small`, a segment holds 15 small writes,
+//! or *batches*. A *chore* is background work, and a *scrub* is one that reads files back.
+//! `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and after `record`,
+//! `recorded` returns a copy from after each change.
 
 use std::io;
 
@@ -170,6 +175,8 @@ fn a_newer_manifest_of_another_length_is_not_damage() {
     }
 }
 
+/// A chore can finish after its store was set aside and replaced. Its result names the id of the
+/// old store, which is arbitrary here.
 #[test]
 fn a_chore_of_a_replaced_store_does_not_affect_its_successor() {
     use crate::{

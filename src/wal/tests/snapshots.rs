@@ -1,8 +1,12 @@
 //! Snapshot files: their layout, their staging, and those that no manifest lists.
 //!
 //! A file is named `snap-INDEX-TERM-SERIAL.snap`, where the serial number tells snapshots of the
-//! same index apart. The last three arguments of `SnapshotWriter::begin` are these numbers. The
-//! parent module defines the other terms.
+//! same index apart. The last three arguments of `SnapshotWriter::begin` are these numbers. `chunk`
+//! takes an offset and the bytes, and `finish` the total length and the checksum.
+//!
+//! A snapshot is *staged* when its file is complete, and *installed* when the manifest, the log's
+//! list of live files, has it. `staged(index, term, data)` returns the steps of the former, and
+//! `installed` a write that does both. `FailSync(1)` fails the next sync.
 
 use std::path::PathBuf;
 
@@ -65,6 +69,7 @@ fn steps_that_do_not_match_the_staged_data_are_refused() {
     ] {
         let (mut wal, _) = open_small(&MemoryFs::new()).expect("a new store");
         let mut write = uninstalled(7, b"state");
+        // This removes the step `Finish`.
         write.snapshot.pop();
         write.snapshot.push(wrong);
         let refused = wal.persist(&write);
@@ -138,6 +143,7 @@ fn an_unlisted_snapshot_is_removed_if_it_is_obsolete_or_has_another_name() {
         .expect("a sound disk");
     wal.persist(&uninstalled(9, b"renamed")).expect("a sound disk");
     drop(wal);
+    // The serial number in this name differs from the one in the file's header.
     let other = dir().join("snap-0000000000000009-0000000000000001-5.snap");
     renamed.rename(&snapshot_files(&renamed)[1], &other).expect("a sound disk");
 

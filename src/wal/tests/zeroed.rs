@@ -4,6 +4,10 @@
 //! synced batch in the file `LOCK`, tells them apart, and `MemoryFs` does not keep it. An
 //! *ambiguous truncation* (`tail_cut`) removes a damaged last batch that may have been
 //! acknowledged.
+//!
+//! A *batch* is what one write appends to a *segment*, a file of the log. Here the segment's header
+//! and each batch take one sector of 512 bytes. The storage rules are in docs/design/storage.md,
+//! "Rules".
 
 use tempfile::TempDir;
 
@@ -38,6 +42,7 @@ const SEGMENT: &str = "wal-0000000000000001.log";
 /// Storage rule S4.
 #[test]
 fn a_zeroed_last_block_is_corruption() {
+    // The second block, and then the whole segment.
     for (offset, length) in [(4096, 4096), (0, 8192)] {
         let store = Store::new();
         store.zero(SEGMENT, offset, length);

@@ -6,6 +6,10 @@
 //!
 //! Each client's id is its index: see `WATCHERS`, `WRITERS` and `BYSTANDER`. In requests, a version
 //! of -1 matches any, and the create flags are 0 for persistent and 1 for ephemeral.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. Its sessions have
+//! a timeout of 6 s, and `ask` returns ZooKeeper's error code, 0 for success. The flag of `get` is
+//! whether it sets a watch.
 
 use std::ops::Range;
 
@@ -43,6 +47,7 @@ impl Crowd {
         };
         crowd.write_on_another_member();
         for _ in 0..=BYSTANDER {
+            // The client has seen no zxid, and session 0 asks for a new one.
             crowd.world.send_handshake(0, 0, Some(&[0; 16]));
         }
         crowd.world.run(10);
@@ -110,7 +115,7 @@ impl Crowd {
         assert_eq!(header.err, 0);
     }
 
-    /// Commits so many transactions on another member, which must leave a backlog.
+    /// Commits this number of transactions on another member, which must leave a backlog.
     fn lag_behind(&mut self, transactions: usize) {
         (0..transactions).for_each(|_| self.write_on_another_member());
         self.run(COMMIT_TURNS);
@@ -170,6 +175,7 @@ fn writers_that_await_each_write_do_not_outrun_their_notifications() {
         crowd.ask(&get("/config", false));
         let written: usize = WRITERS.map(|id| crowd.responses[id].len()).sum();
         let notified = crowd.notified[0].len() / ZNODES;
+        // Both count transactions. Each writer may be at most two ahead of the notifications.
         assert!(written <= notified + 2 * WRITERS.len(), "{written} writes, {notified} notified");
     }
     assert!(WRITERS.into_iter().all(|id| sent[id] > 2), "{sent:?}");
@@ -203,6 +209,7 @@ fn a_writer_on_another_member_delays_no_request_or_renewal_of_a_bystander() {
         crowd.run(2);
     }
     assert!(!crowd.world.backlog.is_empty());
+    // `until` is the end of a session's lease, which each renewal extends.
     let until = |id: usize| crowd.world.clients[id].connection.session().unwrap().until;
     for id in WATCHERS {
         assert!(until(id).abs_diff(until(BYSTANDER)).as_millis() <= 500, "{id} is renewed late");
@@ -267,8 +274,8 @@ fn a_write_is_held_for_at_most_a_third_of_the_session_timeout() {
     assert!(!crowd.world.backlog.is_empty());
 }
 
-/// Only a few listings run at a time, each in one *place*. A lagging client's listing waits in the
-/// backlog, where it would block the listings of others.
+/// A *listing* is a read that may visit many znodes. Only eight run at a time, each in one *place*.
+/// A lagging client's listing waits in the backlog, where it would block the listings of others.
 #[test]
 fn the_listings_of_lagging_clients_take_no_places() {
     let mut crowd = Crowd::new(usize::MAX);
@@ -280,6 +287,8 @@ fn the_listings_of_lagging_clients_take_no_places() {
     }
     let mut listings = Listings::default();
     let mut started = Vec::new();
+    // Each watcher asks twice, but a lagging client may have only one listing in flight. `notice`
+    // queues a connection, and `next` returns one that may start its listing.
     for id in WATCHERS.chain(WATCHERS).chain([BYSTANDER]) {
         world.send(id, &Request::GetChildren(WatchedRequest { path: "/", watch: false }));
         listings.notice(id as u64, &world.clients[id].connection);

@@ -4,6 +4,9 @@
 //! busy turn *lags*: its later notifications and responses wait in the backlog's queue. All others
 //! are *current*. A writer is *charged* with the queued notifications that it has caused, and above
 //! `BUSY` of them it is *held*: its next write waits. The test plays the member.
+//!
+//! A *listing* is a read that may visit many znodes. `Scripted::serving` returns a connection with
+//! a session of 6 s. In `set`, the version -1 matches any.
 
 use std::time::Duration;
 
@@ -98,6 +101,7 @@ impl Port {
 
     /// Lets `WRITER` cause so many notifications, and send its next write.
     fn write(&mut self, count: usize) {
+        // An earlier call has usually sent the write that this one answers.
         if self.connections.0[WRITER].pending() == 0 {
             self.send(WRITER, &set("/a", -1));
         }
@@ -106,7 +110,8 @@ impl Port {
         self.send(WRITER, &set("/a", -1));
     }
 
-    /// Returns whether the write that follows a call of `write` is waiting.
+    /// Returns whether the next write, which `write` has sent, is held. A held write has not been
+    /// passed to the member, so it does not count as pending.
     fn is_held(&self) -> bool {
         self.connections.0[WRITER].pending() == 0
     }
@@ -114,6 +119,7 @@ impl Port {
     /// Lets the backlog deliver a turn's share. Returns the number of packets that the watcher has
     /// received since the last call.
     fn end_turn(&mut self) -> usize {
+        // The closure says that the turn has time left.
         self.backlog.catch_up(&mut self.connections, &mut self.watches, self.now, || true);
         take_packets(&mut self.connections.0[WATCHER]).len()
     }
@@ -147,13 +153,15 @@ fn a_connection_with_a_few_one_shot_watches_never_lags() {
     port.send(WATCHER, &Request::RemoveWatches(WatchRequest { path: "/a", kind: 3 }));
     for _ in 0..BUSY + FEW {
         let path = Path::new("/a").unwrap();
+        // The pair is the connection, and its limit on watches.
         port.watches.add((WATCHER as u64, 1), watches::Kind::Data, path).unwrap();
         port.change(1);
     }
     assert!(!port.lags());
 }
 
-/// A queued change costs one unit, and each of its notifications another.
+/// A turn has a budget of `2 * BUSY` units, of which the current connections of a busy turn have
+/// used half. A queued change costs one unit, and each of its notifications another.
 #[test]
 fn the_queue_gets_half_of_a_busy_turn_and_all_of_a_quiet_one() {
     let mut port = Port::lagging();
@@ -161,6 +169,7 @@ fn the_queue_gets_half_of_a_busy_turn_and_all_of_a_quiet_one() {
     assert_eq!(port.end_turn(), BUSY / 2);
     let held_bytes = port.backlog.held_bytes();
     assert_eq!(port.end_turn(), BUSY);
+    // Of `3 * BUSY / 2` queued changes, `BUSY / 2` are left.
     assert_eq!(port.backlog.held_bytes(), held_bytes / 3);
     assert_eq!(port.end_turn(), BUSY / 2);
     assert!(port.backlog.is_empty());
@@ -228,6 +237,7 @@ fn a_held_writer_is_released_after_a_third_of_its_timeout() {
 fn the_queue_and_its_charges_are_dropped_when_the_last_lagging_connection_leaves() {
     let mut port = Port::lagging();
     port.write(9 * BUSY);
+    // This is what the listener does when a connection has closed.
     port.watches.leave(WATCHER as u64);
     port.end_turn();
     assert!(port.backlog.is_empty() && !port.is_held());

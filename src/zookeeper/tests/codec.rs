@@ -3,6 +3,9 @@
 //! ZooKeeper's encoding is called Jute, and its numbers are big-endian. The *xid* matches a
 //! response with its request, and is arbitrary here, except that -1 marks a notification. A *multi*
 //! is a transaction, whose operations are its *parts*.
+//!
+//! `requests` and `responses` return samples of every kind. `Response::decode` takes the operation
+//! of the request, or `None` for a notification.
 
 use crate::zookeeper::{
     record::*,
@@ -38,6 +41,7 @@ fn every_response_comes_back_as_it_was() {
     Response::Empty.encode(&header, &mut packet);
     let refused = Response::decode(Some(OpCode::GetData), &packet);
     assert_eq!(refused, Ok((header, Response::Empty)));
+    // Kind 3 is a change of data, and state 3 is "connected".
     let event = Response::Event(WatcherEvent { kind: 3, state: 3, path: "/a" });
     let (mut packet, header) = (Vec::new(), ReplyHeader { xid: -1, zxid: 9, err: 0 });
     event.encode(&header, &mut packet);
@@ -71,6 +75,8 @@ fn connects_with_and_without_the_last_byte() {
             read_only,
         };
         request.encode(&mut asked);
+        // Protocol version (4), zxid (8), timeout (4), session (8), and the password with its
+        // length (20). The response lacks the zxid.
         assert_eq!(asked.len(), 44 + usize::from(read_only.is_some()));
         assert_eq!(ConnectRequest::decode(&asked), Ok(request));
         let response = ConnectResponse { protocol_version, timeout, session, password, read_only };
@@ -80,7 +86,8 @@ fn connects_with_and_without_the_last_byte() {
     }
 }
 
-/// As kazoo writes it: header, path, data, list, flags.
+/// The packet is as the Python client kazoo writes it: the xid 5 and the operation 1, the path, the
+/// data, an ACL with all permissions (31), and the flags (2, sequential).
 #[test]
 fn a_create_has_the_bytes_of_other_clients() {
     let packet = b"\0\0\0\x05\0\0\0\x01\0\0\0\x02/a\0\0\0\x01v\0\0\0\x01\
@@ -94,7 +101,9 @@ fn a_create_has_the_bytes_of_other_clients() {
     assert_eq!(out, packet);
 }
 
-/// Headers of 9 bytes between the parts, and the stat's fields in their order.
+/// Each part has a header of 9 bytes: its operation, a flag for the end of the list, and its error
+/// code. The operations are 2 for a delete, 5 for a write, and -1 for a failed part, whose body
+/// repeats its code. A header with the flag ends the response.
 #[test]
 fn the_answer_to_a_multi_has_the_bytes_of_other_servers() {
     let parts = vec![
@@ -107,6 +116,8 @@ fn the_answer_to_a_multi_has_the_bytes_of_other_servers() {
     let mut expected = b"\0\0\0\x02\0\0\0\0\0\xff\xff\xff\xff\0\xff\xff\xff\xfe\xff\xff\xff\xfe\
         \0\0\0\x05\0\0\0\0\0"
         .to_vec();
+    // The fields of `stat()`: czxid, mzxid, ctime and mtime, then the three versions, the ephemeral
+    // owner, the data's length and the number of children, and last the pzxid.
     for number in [1, -2, i64::MAX, i64::MIN] {
         expected.extend_from_slice(&number.to_be_bytes());
     }

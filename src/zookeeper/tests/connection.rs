@@ -8,6 +8,13 @@
 //! events are 1 created, 2 deleted, 3 data changed and 4 children changed. A version of -1 matches
 //! any, and `perms: 31` grants everything. Sessions have a timeout of 6 s, and the password of the
 //! session of client `id` is `[id + 7; 16]`.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `World::of` takes
+//! the number of members, and `run` a number of turns, of which six are enough for a write.
+//! `connect` returns a client's index and its session. `dial(session, password)` sends a handshake,
+//! in which session 0 asks for a new one. `answer` takes the response to the oldest request in
+//! `waits`, the list of the client's open requests. `set` takes a version, and `get` whether it
+//! sets a watch. While `crashed` is set, the member has no turns.
 
 use std::time::Duration;
 
@@ -106,6 +113,7 @@ fn an_event_comes_once_and_before_the_answer_that_shows_it() {
         }
     }
     assert!(seen);
+    // The loop above has already taken the responses of this client.
     world.clients[id].waits.clear();
     world.clients[other].answer();
     assert_eq!(world.ask(other, &set("/w", -1)), 0);
@@ -174,6 +182,7 @@ fn watches_of_an_earlier_connection_tell_what_was_missed() {
     for _ in 0..4 {
         let packet = world.clients[id].packet().expect("an event");
         let (header, response) = Response::decode(None, &packet.0).expect("before the answer");
+        // The events have no zxid. The client counts the changes as seen only with the response.
         assert_eq!(header.zxid, -1, "all of it is seen with the answer");
         let Response::Event(event) = response else { panic!("{response:?}") };
         told.push((event.kind, event.path.to_string()));
@@ -238,6 +247,8 @@ fn rights_are_those_of_who_has_proved_who_it_is() {
     let make = |path, acl| {
         Request::Create(OpCode::Create, CreateRequest { path, data: None, acl, flags: 0 })
     };
+    // The scheme `auth` stands for the identities with which the client has authenticated. The
+    // scheme `none` does not exist.
     assert_eq!(world.ask(id, &make("/mine", acl("auth", ""))), -114, "nobody has proved anything");
     assert_eq!(world.ask(id, &make("/mine", vec![])), -114);
     assert_eq!(world.ask(id, &make("/mine", acl("none", ""))), -114);
@@ -287,7 +298,8 @@ fn a_session_is_had_back_with_its_password_alone() {
     assert_eq!(connected(&mut world, session, &secret).1, 0, "a closed one is gone");
 }
 
-/// Otherwise the write behind it could overwrite a later one from the new connection.
+/// Authentication attaches a session anew. On the old connection it must not, or the write behind
+/// it could overwrite a later one from the new connection.
 #[test]
 fn auth_on_the_previous_connection_does_not_take_a_resumed_session_back() {
     let mut world = World::new();
@@ -369,7 +381,7 @@ fn a_client_that_has_seen_more_than_the_member_is_not_served() {
     assert_eq!(ConnectResponse::decode(&packet.0).map(|it| it.session), Ok(session));
 }
 
-/// A sync keeps its packet until a majority answers.
+/// A sync keeps its packet, here of 1 MB, until a quorum has answered.
 #[test]
 fn packets_that_wait_are_bounded_by_their_bytes() {
     let mut world = World::new();
@@ -389,6 +401,7 @@ fn packets_that_wait_are_bounded_by_their_bytes() {
     // The fifth packet exceeds the 4 MiB at which the connection stops processing requests.
     assert!(connection.pending() == 5 && connection.held_bytes() > 5_000_000, "{connection:?}");
     for _ in 0..fed {
+        // The packets have bypassed `send`, which would have listed them.
         world.clients[id].waits.push_back((5, OpCode::Sync));
     }
     world.run(20);
@@ -404,6 +417,7 @@ fn a_silent_client_is_let_go_and_its_session_ends_later() {
     let ((id, _), (other, _)) = (world.connect(), world.connect());
     assert_eq!(world.ask(id, &create("/e", 1)), 0);
     let began = world.now;
+    // The client `id` sends nothing more. Its znode must last for the timeout of 6 s.
     while world.now - began < Duration::from_millis(5_900) {
         assert_eq!(world.ask(other, &get("/e", false)), 0, "not before its time");
     }
@@ -434,6 +448,7 @@ fn what_is_no_packet_ends_the_connection_and_what_cannot_be_read_is_answered() {
     world.send(id, &sasl);
     world.run(2);
     let (header, packet) = world.clients[id].answer();
+    // The header has 16 bytes, and the length -1 is a null token.
     assert_eq!((header.err, &packet.0[16..]), (0, &[0xff; 4][..]), "no token: there is no SASL");
     world.clients[id].waits.push_back((8, OpCode::Create));
     // Xid 8 and the unknown operation 99.

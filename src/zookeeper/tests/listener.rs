@@ -71,7 +71,8 @@ pub(super) fn stalled(mut options: ListenerOptions) -> (Host, Listener) {
     (host, listener)
 }
 
-/// Returns a handshake that resumes a session, followed by `pings` pings.
+/// Returns a handshake that resumes a session, followed by `pings` pings. The session and its
+/// password are arbitrary, because the member of `stalled` never checks them.
 pub(super) fn resume_and_ping(pings: usize) -> Vec<u8> {
     let mut packet = Vec::new();
     ConnectRequest {
@@ -256,7 +257,8 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     let mut first = [dial(at), dial(at)];
     first.iter_mut().for_each(|socket| assert_ne!(connect(socket), 0));
     let mut third = dial(at);
-    // This has the length of a handshake, so it is no word.
+    // This has the length of a handshake, so it is not taken for a word, which would be answered
+    // even beyond the limit.
     send(&mut third, &[0; 44]);
     assert!(is_closed(&mut third), "a third one");
     // macOS has only one loopback address.
@@ -264,6 +266,7 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     {
         let mut other = testkit::ports::connect_from([127, 0, 0, 2], at);
         assert_ne!(connect(&mut other), 0, "it is somebody else");
+        // A negative length closes this connection, which must not count as rejected below.
         other.write_all(&[0xff; 4]).expect("it is open");
         let mut word = testkit::ports::connect_from([127, 0, 0, 3], at);
         word.write_all(b"conf").expect("it is open");
@@ -355,6 +358,7 @@ fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
         assert_eq!(packet[..4], i32::to_be_bytes(xid));
         assert!(packet.len() > length);
     }
+    // The connection ends with an orderly close, not with a reset.
     assert_eq!(socket.read(&mut [0]).expect("the end comes in order"), 0);
     // The writer may fail, because the server has stopped reading.
     let _ = writes.join().expect("it ends");
@@ -363,6 +367,7 @@ fn what_comes_behind_the_end_of_a_session_takes_no_answer_back() {
 /// Returns the bytes of a request that creates a sequential znode, which can be sent repeatedly.
 fn writes(path: &str) -> Vec<u8> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+    // The flags 2 are persistent and sequential.
     let create = CreateRequest { path, data: Some(&[7; 1000]), acl, flags: 2 };
     let mut packet = Vec::new();
     Request::Create(OpCode::Create, create).encode(5, &mut packet);
@@ -415,7 +420,7 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
     Request::GetData(WatchedRequest { path: "/large", watch: false }).encode(5, &mut packet);
     let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
     // The timeout starts only when the server has buffered 1 MiB of requests. One write for each
-    // would take too long where system calls are slow.
+    // request would take too long where system calls are slow.
     let requests = [&length[..], &packet].concat().repeat(1_000);
     let ask = |word: &[u8]| {
         let mut other = dial(listener.local_addr());
@@ -485,6 +490,7 @@ fn who_watches_most_is_closed_when_all_hold_too_much() {
     let watch = |socket: &mut TcpStream, number: usize| {
         let path = format!("/{number}{}", "x".repeat(4_000));
         let mut packet = Vec::new();
+        // Mode 0 is a persistent watch.
         Request::AddWatch(WatchRequest { path: &path, kind: 0 }).encode(5, &mut packet);
         let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
         socket.write_all(&[&length[..], &packet].concat())
@@ -555,8 +561,8 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
             rest = &more[packet.len()..];
         }
     }
-    // Every applied write must have been answered. The four other znodes are the root and the
-    // system znodes.
+    // Every applied write must have been answered. The four other znodes are the root,
+    // `/zookeeper`, and its `config` and `quota`.
     let znodes = driver.client().status().wait().expect("it runs").znodes;
     assert_eq!(answered, znodes - 4);
     assert!(answered > clients);

@@ -2,11 +2,15 @@
 //!
 //! A *listing* is a read that may visit many znodes, such as `GetChildren`. Its response can take
 //! long to build, so a connection needs one of eight *places* to have listings in flight.
+//!
+//! A `World` connects clients without sockets to a real member. `send` gives a request to a
+//! connection, and no turn runs here, so every request stays in flight. `Listings::notice` queues a
+//! connection, and `next` returns one that may start its listing.
 
 use super::world::{World, create};
 use crate::zookeeper::{listings::Listings, record::*, *};
 
-/// Returns a world with `count` clients whose listings wait for their turns.
+/// Returns a world with `count` clients, whose listings wait for `start_listing`.
 fn world(count: usize) -> World {
     let mut world = World::new();
     (0..count).for_each(|_| _ = world.connect());
@@ -35,12 +39,15 @@ fn start_listings(world: &mut World) -> Vec<u64> {
 #[test]
 fn listings_behind_writes_take_only_half_of_the_eight_places() {
     let mut world = world(11);
-    // The listings of the clients 0 to 5 have to wait for a write, and hold their places for
-    // longer.
+    // The listings of the clients 0 to 5 have to wait for a write, here the create of a persistent
+    // znode (flags 0), and hold their places for longer. Only four of them start, and the clients 6
+    // to 9 take the other places.
     (0..6).for_each(|id| _ = world.send(id, &create("/a", 0)));
     assert_eq!(start_listings(&mut world), [0, 1, 2, 3, 6, 7, 8, 9]);
 }
 
+/// `GetAcl` is answered from a view too, but visits one znode. If the twelve behind the first
+/// listing took places, the second client could not start.
 #[test]
 fn other_reads_of_a_view_take_no_place() {
     let mut world = world(9);

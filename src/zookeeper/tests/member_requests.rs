@@ -4,6 +4,11 @@
 //! `answer` gives it a response. The session has a timeout of 6 s. A *view* is a copy of the tree
 //! from which the connection builds a response, and a *listing* is a read of one that may visit
 //! many znodes. In `set`, the version -1 matches any.
+//!
+//! `Scripted::new` and `serving` return a connection with a session. After `opening`, the handshake
+//! is unanswered until `attach`. Their number is the connection's id. The flag of `get` is whether
+//! it sets a watch. `Leave` tells the member that a connection has ended, and `Barrier` is the
+//! result of a sync.
 
 use std::time::Duration;
 
@@ -58,6 +63,7 @@ fn activity_after_a_pause_renews_the_session_at_once() {
     client.now = Duration::from_secs(2);
     client.send(&Request::Ping);
     client.responses();
+    // The connection is not idle until its keep-alive has been taken.
     assert!(!client.connection.is_idle());
     assert_eq!(client.asks(), [GatewayRequest::KeepAlive]);
     assert!(client.connection.is_idle());
@@ -95,7 +101,7 @@ fn a_connection_whose_client_has_hung_up_ends_once_its_last_request_is_submitted
     assert!(client.connection.is_over());
 }
 
-/// The client would take its ephemeral znodes for deleted.
+/// A response would make the client believe that its ephemeral znodes have been deleted.
 #[test]
 fn a_close_that_has_failed_is_not_answered() {
     let mut client = Scripted::new();
@@ -107,6 +113,7 @@ fn a_close_that_has_failed_is_not_answered() {
 
 #[test]
 fn a_reconfig_is_refused_without_a_listener_and_not_answered_after_its_session() {
+    // This removes server 2, at any version of the configuration.
     let request = ReconfigRequest { joining: "", leaving: "2", members: "", config_id: -1 };
     let request = Request::Reconfig(request);
     let mut client = Scripted::new();
@@ -115,6 +122,8 @@ fn a_reconfig_is_refused_without_a_listener_and_not_answered_after_its_session()
     let (header, _) = Response::decode(Some(OpCode::Reconfig), &responses[0]).unwrap();
     assert_eq!(header.err, ErrorCode::Unimplemented.number());
 
+    // A listener enables these requests, carries them out, and reports the result to
+    // `reconfigured`.
     client.connection = client.connection.with_reconfig();
     client.send(&request);
     client.answer(GatewayAnswer::Over(Detach::Closed));
@@ -125,7 +134,8 @@ fn a_reconfig_is_refused_without_a_listener_and_not_answered_after_its_session()
 
 #[test]
 fn skipped_acls_take_the_place_of_one_identity() {
-    // The client's address is an identity too.
+    // `expected` is the number of logins that succeed before one ends the connection. The client's
+    // address is an identity too.
     for (skips_acls, expected) in [(false, Identities::MAX - 1), (true, Identities::MAX - 2)] {
         let options = ConnectionOptions { skips_acls, ..ConnectionOptions::default() };
         let mut client = Scripted::serving(0, options);
@@ -155,7 +165,8 @@ fn a_large_response_counts_as_held_until_it_is_sent_and_its_latency_is_recorded(
     assert!(client.connection.held_bytes() < 1_000);
 }
 
-/// The listener starts listings for as long as a connection awaits one, so it would never finish.
+/// With `with_listings_in_turn`, a listing waits until the listener starts it. The listener does so
+/// for as long as a connection awaits one, and would loop for ever if the listing could not start.
 #[test]
 fn a_connection_awaits_a_listing_only_if_it_can_start_one() {
     let in_turn = || {

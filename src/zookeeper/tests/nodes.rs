@@ -8,6 +8,12 @@
 //! everything.
 //!
 //! A client sets the quota of `/a` by writing the znode `LIMITS`, and reads its usage from `STATS`.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
+//! a client's index and its session, and six turns of `run` are enough for a write. `open` is the
+//! ACL for everyone. `set` takes a version, of which -1 matches any, and `get` whether it sets a
+//! watch. The scheme `auth` stands for the identities with which the setter of an ACL has
+//! authenticated.
 
 use std::time::Duration;
 
@@ -154,6 +160,7 @@ fn children_are_listed_with_the_parents_stat_and_within_a_multi_read() {
 fn a_ttl_out_of_range_fails_its_part_of_a_multi() {
     let mut world = World::new();
     let (id, _) = world.connect();
+    // A TTL is in milliseconds, and must be positive and below 2^40.
     for ttl in [-1, 0, 1 << 40] {
         let limited = CreateTtlRequest { path: "/ttl", data: None, acl: open(), flags: 5, ttl };
         let multi = Request::Multi(vec![create("/a", 0), Request::CreateTtl(limited)]);
@@ -173,6 +180,7 @@ fn a_quota_is_set_told_and_taken_away_by_its_nodes() {
     for path in ["/a", "/zookeeper", "/zookeeper/quota", "/zookeeper/quota/a"] {
         assert_eq!(world.ask(id, &create(path, 0)), 0);
     }
+    // This is ZooKeeper's format: the soft limits, and then the hard ones. -1 is no limit.
     let hard = |count: u64| format!("count=1,bytes=-1;byteHardLimit=-1;countHardLimit={count}");
     let (two, three) = (hard(2), hard(3));
     assert_eq!(world.ask(id, &made(LIMITS, Some(b"count"))), -8);
@@ -205,7 +213,7 @@ fn an_ephemeral_znode_sets_no_quota_and_statistics_are_watched_only_on_request()
     for path in ["/a", "/zookeeper", "/zookeeper/quota", "/zookeeper/quota/a", STATS] {
         assert_eq!(world.ask(id, &create(path, 0)), 0);
     }
-    // Its quota would outlive it.
+    // An ephemeral `LIMITS` sets no quota, because the quota would outlive it.
     let data = Some(&b"countHardLimit=1"[..]);
     let ephemeral = CreateRequest { path: LIMITS, data, acl: open(), flags: 1 };
     assert_eq!(world.ask(id, &Request::Create(OpCode::Create, ephemeral)), 0);
@@ -264,6 +272,7 @@ fn a_list_of_children_is_told_of_to_those_who_may_read_it() {
     }
     assert_eq!(world.ask(ann, &create("/p", 0)), 0);
     let children = || Request::GetChildren(WatchedRequest { path: "/p", watch: true });
+    // Mode 0 is a persistent watch.
     let add = Request::AddWatch(WatchRequest { path: "/p", kind: 0 });
     for client in [id, other] {
         assert_eq!(world.ask(client, &children()), 0);
@@ -273,6 +282,7 @@ fn a_list_of_children_is_told_of_to_those_who_may_read_it() {
         let acl = vec![AclEntry { perms: 31, id: Id { scheme, id: name } }];
         Request::SetAcl(SetAclRequest { path: "/p", acl, version: -1 })
     };
+    // From here on, `id`, which is also ann, may read `/p`, and `other` may not.
     assert_eq!(world.ask(ann, &listed("auth", "")), 0);
     assert_eq!(world.ask(ann, &create("/p/open", 0)), 0);
     assert_eq!(world.events(id), [(4, "/p".to_string())]);
@@ -303,6 +313,7 @@ fn containers_and_nodes_with_a_time_to_live_belong_to_nobody() {
     let CreateRequest { data, acl, .. } = request("/", 0);
     let ttl = CreateTtlRequest { path: "/ttl", data, acl, flags: 5, ttl: 60_000 };
     let minute = Lifetime::Ttl(Duration::from_secs(60));
+    // The path, its create, its lifetime in the tree, and the owner that clients see, 0 for none.
     for (path, request, lifetime, owner) in [
         // The operation makes it a container, whatever the flags say.
         (

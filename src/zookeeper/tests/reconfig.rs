@@ -5,6 +5,11 @@
 //! in-memory network, so these addresses are never dialled. A `config_id` of -1 matches any version
 //! of the configuration. The error codes are -8 bad arguments, -13 no quorum for the new
 //! configuration, -102 no permission and -103 bad version.
+//!
+//! The helpers of `listener` start a member and a ZooKeeper port for it on loopback. `settle` waits
+//! for the system znodes, `dial` opens a socket, and `connect` a session on it. `DEADLINE` is 60 s.
+//! In requests, the xid 5 is arbitrary, `perms: 31` grants everything, and the flags 2 are
+//! sequential.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{net::TcpStream, thread, time::Duration};
@@ -32,7 +37,7 @@ fn id(id: u64) -> NodeId {
 fn options(change_max: Duration) -> ListenerOptions {
     let mut options = ListenerOptions::default();
     options.connection.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
-    // A third of it is the longest that a change takes.
+    // A change may take at most a third of the longest session timeout.
     options.connection.timeout_max = 3 * change_max;
     options
 }
@@ -186,6 +191,7 @@ fn a_client_that_removes_its_own_server_gets_the_result_before_the_connection_cl
 
 #[test]
 fn the_leader_is_removed_whichever_other_voter_is_down() {
+    // The voter that is down, and whether the leader knows that before the request.
     for (down, is_noticed) in [(2, true), (4, true), (4, false)] {
         let switchboard = MemoryNetwork::new();
         let (first, _listener, mut socket) = alone(&switchboard, DEADLINE);
@@ -235,6 +241,7 @@ fn a_reconfig_that_cannot_be_changes_nothing() {
     // No member 9 runs, so it never catches up, and stays a learner.
     assert_eq!(reconfig(&mut socket, "server.9=b:1:2;3", ""), Err(-13));
     assert_eq!(members(&driver), [(1, true), (9, false)]);
+    // There is no member 77.
     let text = reconfig(&mut socket, "", "9,77").expect("who is not there is no mistake");
     assert!(text.starts_with("server.1=a:1:0:participant;a:3\nversion="), "{text}");
     assert_eq!(reconfig(&mut socket, observer, ""), Err(-8), "ids are never used again");
@@ -260,6 +267,7 @@ fn the_forms_that_the_shell_of_zookeeper_sends_are_accepted() {
 fn only_a_server_that_does_not_run_gets_another_address() {
     let (_driver, _listener, mut socket) = alone(&MemoryNetwork::new(), Duration::from_secs(1));
     let before = read(&mut socket);
+    // Member 1 runs, and these change its client port, its peer port and its host.
     for line in ["server.1=a:1:0;a:4", "server.1=a:2:0;a:3", "server.1=z:1:0;a:3"] {
         assert_eq!(reconfig(&mut socket, line, ""), Err(-8), "{line}");
     }
@@ -299,10 +307,12 @@ fn servers_on_different_hosts_may_have_the_same_client_port() {
     for client in ["2181", "[::]:2181", "127.0.0.1:2181", "localhost:2181"] {
         assert_eq!([add(client), add(client)], [Ok(()); 2], "{client}");
     }
-    // This address names a host, and is that of member 1.
+    // The addresses above exist on every host. This one names a host, and is that of member 1.
     assert_eq!(add("a:3"), Err(ErrorCode::BadArguments.number()));
 }
 
+/// The test does not wait for the system znodes. Their creation must neither be missed by a
+/// client's first read, nor use up a sequence number of the root.
 #[test]
 fn the_first_requests_see_the_configuration_and_get_the_number_0() {
     let switchboard = MemoryNetwork::new();

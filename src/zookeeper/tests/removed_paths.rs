@@ -3,6 +3,10 @@
 //! A `Service` creates the parents of a lock as transient containers, which go with their last
 //! child. A ZooKeeper client creates parents step by step, and does not expect one that it has just
 //! seen to vanish. So its connection remembers such a path for a short time, and creates it again.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
+//! a client's index and its session, and `ask` returns ZooKeeper's error code, 0 for success. Six
+//! turns of `run` are enough for a write.
 
 use super::world::{World, create, open};
 use crate::{
@@ -46,6 +50,8 @@ fn container(path: &str) -> Request<'_> {
 /// one of them, and releases before a later one.
 #[test]
 fn a_contender_is_created_whenever_a_release_interrupts_the_creation_of_its_parents() {
+    // The client makes at most five requests: an `exists` and a create for each of the two parents,
+    // and the create of its contender.
     for acquires_at in 0..5 {
         for releases_at in acquires_at + 1..6 {
             let mut world = World::new();
@@ -111,7 +117,8 @@ fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
     assert_eq!(world.ask(client, &exists("/locks/a")), 0);
     world.release();
     assert_eq!(world.ask(client, &list(false)), NO_NODE);
-    // This decodes the response.
+    // With a watch, the listing succeeds. `response` asserts that, and that the response can be
+    // decoded.
     world.response(client, &list(true), |_| ());
     world.acquire();
     let children_changed = 4;

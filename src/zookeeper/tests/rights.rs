@@ -7,6 +7,11 @@
 //! `perms: 31` grants everything, and the scheme `auth` stands for the identities with which the
 //! setter of the ACL has authenticated. The flags of a create are 0 persistent, 1 ephemeral, 2
 //! sequential, 4 container and 5 with a TTL.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
+//! a client's index and its session, and six turns of `run` are enough for a write. `open` is the
+//! ACL for everyone, `perms: 1` grants reading, and a version of -1 matches any. The flag of `get`
+//! is whether it sets a watch.
 
 use super::world::{World, create, delete, get, open};
 use crate::zookeeper::{record::*, *};
@@ -84,6 +89,7 @@ fn a_part_that_cannot_be_says_why_to_those_who_may_do_nothing() {
     let closed = SetAclRequest { path: "/", acl, version: -1 };
     assert_eq!(world.ask(owner, &Request::SetAcl(closed)), 0);
     assert_eq!(world.ask(other, &get("/", false)), -102);
+    // An invalid path, unknown flags, and the root, which can be neither created nor deleted.
     for (part, code) in [
         (create("relative", 0), -8),
         (create("/a", 99), -8),
@@ -131,6 +137,7 @@ fn a_list_that_cannot_be_is_refused_whatever_else_is_wrong() {
     let (id, _) = world.connect();
     assert_eq!(world.ask(id, &create("/there", 0)), 0);
     let acl = || vec![AclEntry { perms: 31, id: Id { scheme: "auth", id: "" } }];
+    // The znode exists, lacks its parent, or could be created. The version 7 is wrong.
     for path in ["/there", "/none/below", "/new"] {
         let made = CreateRequest { path, data: None, acl: acl(), flags: 0 };
         assert_eq!(world.ask(id, &Request::Create(OpCode::Create, made)), -114, "{path}");
@@ -139,6 +146,7 @@ fn a_list_that_cannot_be_is_refused_whatever_else_is_wrong() {
     }
     let auth = AuthPacket { kind: 0, scheme: "digest", auth: Some(b"ann:pw") };
     assert_eq!(world.ask(id, &Request::Auth(auth)), 0);
+    // Now that the ACL is valid, the other errors show.
     let made = CreateRequest { path: "/there", data: None, acl: acl(), flags: 0 };
     assert_eq!(world.ask(id, &Request::Create(OpCode::Create, made)), -110);
     let listed = SetAclRequest { path: "/there", acl: acl(), version: 7 };
@@ -150,6 +158,7 @@ fn a_client_is_told_of_all_nodes_that_end_with_it() {
     let mut world = World::new();
     let ((id, _), (other, _)) = (world.connect(), world.connect());
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "digest", id: "ann:hash" } }];
+    // The client owns this ephemeral znode, but its ACL lets only ann read it.
     let hidden = CreateRequest { path: "/hidden", data: None, acl, flags: 1 };
     assert_eq!(world.ask(id, &Request::Create(OpCode::Create, hidden)), 0);
     assert_eq!(world.ask(id, &create("/shown", 1)), 0);

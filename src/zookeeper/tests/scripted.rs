@@ -12,6 +12,7 @@ use crate::{
     zookeeper::*,
 };
 
+/// A connection, with the table of watches and the time that its calls need.
 pub(super) struct Scripted {
     pub(super) connection: Connection,
     pub(super) watches: Watches,
@@ -23,9 +24,12 @@ impl Scripted {
     pub(super) fn opening(id: u64, options: ConnectionOptions) -> Self {
         let who = (id, [127, 0, 0, 1].into());
         let now = Duration::ZERO;
+        // `who` is the connection's id and its client's address. The secret becomes the password of
+        // a new session.
         let connection = Connection::new(Arc::new(options), who, Secret::from_bytes([7; 16]), now);
         let mut scripted = Self { connection, watches: Watches::default(), now };
         let mut packet = Vec::new();
+        // Session 0 asks for a new one, with a timeout in milliseconds.
         ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: 0,
@@ -55,6 +59,8 @@ impl Scripted {
     /// Answers the request to open or attach the session.
     pub(super) fn attach(&mut self) {
         let ttl = Duration::from_secs(6);
+        // The session, its epoch and the lineage are arbitrary. `until` is the end of the lease,
+        // and `last_seq` the number of the session's last write.
         self.answer(GatewayAnswer::Session(Ok(Attachment {
             session: SessionId::new(1).unwrap(),
             epoch: 1,
@@ -93,6 +99,7 @@ impl Scripted {
 /// Takes the output of `connection` in pieces, as a slow socket does, and returns its packets.
 pub(super) fn take_packets(connection: &mut Connection) -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
+    // The size of the pieces is arbitrary, and smaller than any packet.
     while let Some(piece) = connection.output().chunks(7).next() {
         bytes.extend_from_slice(piece);
         connection.sent(piece.len(), &mut Watches::default(), Duration::ZERO);
@@ -107,7 +114,7 @@ pub(super) fn take_packets(connection: &mut Connection) -> Vec<Vec<u8>> {
     packets
 }
 
-/// Returns `request` as it is on the wire.
+/// Returns `request` as it is on the wire. Its xid, which the response repeats, is arbitrary.
 pub(super) fn bytes_of(request: &Request<'_>) -> Vec<u8> {
     let mut packet = Vec::new();
     request.encode(5, &mut packet);

@@ -1,8 +1,14 @@
 //! Tests of the TLS port, over real sockets.
 //!
 //! `Certificates::sample(authority, dns_names, subject, last_year)` issues a certificate, so 2040
-//! gives a valid one and 2021 an expired one. A *record* is TLS's unit of encryption, and a
-//! *packet* is one message of ZooKeeper's protocol. The helpers are those of `listener`.
+//! gives a valid one and 2021 an expired one. A *record* is TLS's unit of encryption, and
+//! a *packet* is one message of ZooKeeper's protocol.
+//!
+//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
+//! and the member of `stalled` never responds. `patient` options have no timeouts. `connect` opens
+//! a session, and returns its id, or 0 if it is refused. `resume_and_ping(n)` is a handshake for an
+//! existing session, and `n` pings. The xid 5 of requests is arbitrary, and `perms: 31` grants
+//! everything.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{
@@ -209,6 +215,7 @@ fn a_shared_port_takes_both_kinds_of_client_and_no_bad_certificate() {
     let authority = Authority::new();
     let driver = driver();
     let certificates = Certificates::sample(&authority, &["localhost"], "server", 2040);
+    // TLS has no address of its own here.
     let mut secure = SecurePort::new([], certificates.clone());
     secure.shares_plain_ports = true;
     let options = ListenerOptions { secure: Some(secure), ..super::listener::patient() };
@@ -233,6 +240,7 @@ fn records_that_the_peer_does_not_read_are_bounded() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = dial_secure(port.local_addr().unwrap(), &certificates);
     let (mut socket, _) = port.accept().unwrap();
+    // The argument is whether a client certificate is optional.
     let mut session = certificates.accept(false).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| client.conn.complete_io(&mut client.sock).unwrap());

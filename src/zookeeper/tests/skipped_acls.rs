@@ -3,6 +3,10 @@
 //! Like ZooKeeper's `skipACL`, the option lets clients ignore ACLs. It must not open the znodes on
 //! which quorate itself relies: those below `/quorate`, and `/zookeeper/config`. SASL is not
 //! supported, and an attempt at it is logged.
+//!
+//! The helpers come from `listener` and `reconfig`. `driver` starts a member, `settle` waits until
+//! it serves, and `patient` options have no timeouts. `connect` opens a session, and `answer`
+//! returns the data of a response or ZooKeeper's error code. A version of -1 matches any.
 
 use testkit::{log::LogCapture, wait};
 
@@ -68,6 +72,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     connect(&mut socket);
     let mut packet = Vec::new();
     assert!(!format!("{:?}", ask(&mut socket, &Request::WhoAmI, &mut packet)).contains("super"));
+    // Adding a learner changes `/zookeeper/config`, but is allowed, unlike a direct write of it.
     let joining = "server.2=b:1:2:observer;3";
     let reconfig = ReconfigRequest { joining, leaving: "", members: "", config_id: -1 };
     let delete = Request::Delete(VersionRequest { path: "/quorate/private", version: -1 });

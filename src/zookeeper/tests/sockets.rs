@@ -1,7 +1,12 @@
 //! The listener's sockets: its addresses, its limits, and the orderly end of a connection.
 //!
 //! A *word* is a four-letter command such as `ruok`, which a client sends in place of a handshake.
-//! A *drain* is the orderly stop of a listener. The helpers are those of `listener`.
+//! A *drain* is the orderly stop of a listener.
+//!
+//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
+//! and the member of `stalled` never responds. `patient` options have no timeouts. `connect` opens
+//! a session, and returns its id, or 0 if it is refused. `resume_and_ping(n)` is a handshake for an
+//! existing session, and `n` pings.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{
@@ -21,6 +26,8 @@ use super::{
 };
 use crate::{Op, Path, Txn, zookeeper::*};
 
+/// A socket on the IPv6 wildcard also accepts IPv4, so an IPv4 address with the same port needs no
+/// socket of its own.
 #[test]
 fn the_ipv6_wildcard_replaces_only_addresses_with_its_own_port() {
     let driver = driver();
@@ -72,14 +79,15 @@ fn an_address_that_opens_all_it_can_leaves_room_for_others() {
 #[test]
 fn the_oldest_silent_connection_beyond_the_limit_gives_way_to_new_ones() {
     let (_host, listener) = stalled(ListenerOptions { connections_max: 0, ..patient() });
-    // At most 32 are kept, however many files the process may open.
+    // A connection beyond the limit is kept in case it sends a word. At most 32 are kept, however
+    // many files the process may open.
     let mut silent: Vec<_> = (0..33).map(|_| dial(listener.local_addr())).collect();
     assert!(is_closed(&mut silent[0]));
     assert_eq!(word(listener.local_addr(), "ruok"), "imok");
 }
 
-/// A reset could discard a response that the client has not read. The time of a stalled member
-/// stands still, so the wait for the client does not end.
+/// A reset could discard a response that the client has not read, so the listener waits for the
+/// client to close. The time of a stalled member stands still, so that wait does not time out.
 #[test]
 fn input_after_the_last_response_does_not_reset_the_connection() {
     let (_host, listener) = stalled(patient());
@@ -125,9 +133,11 @@ fn more_notifications_than_fit_into_a_turn_all_arrive() {
     let mut sockets: Vec<_> = (0..32).map(|_| dial(listener.local_addr())).collect();
     for socket in &mut sockets {
         connect(socket);
+        // Mode 0 is a persistent watch.
         ask(socket, &Request::AddWatch(WatchRequest { path: "/a", kind: 0 }), &mut Vec::new());
     }
-    // A turn is busy after 65,536 notifications, and each connection lags after 32 more.
+    // A turn of the listener is *busy* after 65,536 notifications. After 32 more, a
+    // connection *lags*: its further notifications are queued for later turns.
     let changes = 65_536 / sockets.len() + 40;
     let put = |_| Op::Put { path: Path::new("/a").unwrap(), data: Bytes::new() };
     driver.client().txn(Txn::all((0..changes).map(put))).wait().unwrap();

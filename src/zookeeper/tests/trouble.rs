@@ -4,6 +4,11 @@
 //! `world.others.clear()` cuts the clients' member off from the two others. `world.ask` returns
 //! ZooKeeper's error code: 0 success, -5 marshalling error, -101 no node. The flags of `create` are
 //! 0 persistent and 1 ephemeral, and a version of -1 matches any.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `World::of` takes
+//! the number of members, and `connect` returns a client's index and its session. `dial(session,
+//! password)` sends a handshake, in which session 0 asks for a new one. A client whose `reads` is
+//! false leaves its responses unread. The flag of `get` is whether it sets a watch.
 
 use std::time::Duration;
 
@@ -34,8 +39,8 @@ fn a_member_that_is_cut_off_lets_its_clients_go_before_their_sessions_end() {
     assert!(world.now - cut > Duration::from_secs(3), "a short outage cuts nobody off");
 }
 
-/// Otherwise the client would take its ephemeral znodes for deleted, although they may last until
-/// the session times out.
+/// An earlier response would make the client believe that its ephemeral znodes have been deleted,
+/// although they may last until the session times out.
 #[test]
 fn the_end_of_a_session_is_answered_only_when_it_has_ended() {
     let mut world = World::of(3, Limits::default());
@@ -142,12 +147,14 @@ fn a_client_that_is_not_read_lives_as_long_as_it_takes_answers() {
     let large = CreateRequest { path: "/large", data: Some(&data), acl: open(), flags: 0 };
     assert_eq!(world.ask(id, &Request::Create(OpCode::Create, large)), 0);
     world.clients[id].reads = false;
+    // The first round fills the connection's output, and the second its input.
     for _ in 0..2 {
         while world.clients[id].connection.wants_input() {
             world.send(id, &get("/large", false));
         }
         world.run(20);
     }
+    // The client reads 1,000 bytes per second.
     let took = |world: &mut World| {
         world.run(20);
         let World { clients, watches, now, .. } = world;
@@ -253,6 +260,7 @@ fn a_clock_at_its_end_ends_no_more_than_a_session() {
     let World { clients, watches, .. } = &mut world;
     let connection = &mut clients[id].connection;
     let mut ping = Vec::new();
+    // The protocol fixes the xid of a ping at -2.
     Request::Ping.encode(-2, &mut ping);
     let length = u32::try_from(ping.len()).expect("short").to_be_bytes();
     let late = Duration::MAX - Duration::from_secs(3);

@@ -4,10 +4,16 @@
 //! or -101 no node, with which `exists` still sets its watch. The modes of `AddWatch` are 0
 //! persistent and 1 recursive. The types of events are 1 created, 3 data changed and 4 children
 //! changed.
+//!
+//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
+//! a client's index and its session, and `events` the type and the path of its events. `get` takes
+//! whether it sets a watch, `create` its flags (0 is persistent), and `set` a version (-1 matches
+//! any).
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};
 
+/// The error code of a request that would exceed the limit.
 const FULL: i32 = ErrorCode::QuotaExceeded.number();
 
 fn exists(path: &str) -> Request<'_> {

@@ -3,7 +3,11 @@
 //! A client sends a *word*, such as `ruok`, in place of a handshake. The server answers with text
 //! and closes the connection. Tools parse that text, so the expected strings are in ZooKeeper's
 //! formats. A tree starts with four znodes: the root, `/zookeeper`, and its `config` and `quota`.
-//! The helpers are those of `listener`.
+//!
+//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
+//! and the member of `stalled` never responds. `connect` opens a session, and returns its id. In
+//! requests, `perms: 31` grants everything, the flags 1 are ephemeral, and the mode 1 of a watch is
+//! recursive.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
@@ -72,6 +76,8 @@ fn words_tell_of_the_server_its_sessions_and_their_watches() {
     let at = listener.local_addr();
     let (socket, session) = busy_client(at);
     let peer = socket.local_addr().expect("it is open");
+    // `isro` asks whether the server is read-only, `gtmk` for its trace mask, and `dirs` for its
+    // use of the disk. The words `wch*` list the data watches: in sum, by connection and by path.
     for (asked, expected) in [
         ("ruok", "imok".to_owned()),
         ("isro", "rw".to_owned()),
@@ -93,6 +99,8 @@ fn words_tell_of_the_server_its_sessions_and_their_watches() {
     let clients = word(at, "stat");
     assert!(clients.contains(&format!("\nClients:\n /{peer}[1](queued=0,recved=6,sent=6)\n")));
     let connections = word(at, "cons");
+    // `lop` is the last operation, `to` the timeout in milliseconds, and `lcxid` the last xid,
+    // which is 5 for all requests of `ask`.
     let begin = format!(" /{peer}[1](queued=0,recved=6,sent=6,sid={session:#x},lop=ADDW,est=");
     assert!(connections.starts_with(&begin), "{connections}");
     assert!(connections.contains(",to=40000,lcxid=0x5,lzxid=0x") && connections.ends_with("\n\n"));
@@ -130,6 +138,7 @@ fn what_monitors_read_is_in_zookeepers_names_and_units() {
         ("global_sessions", "1".to_owned()),
         // The paths `/a` and `/a/eph`, and five bytes of data in each.
         ("approximate_data_size", (bytes + 2 + 6 + 10).to_string()),
+        // The opening of the session, and the two creates.
         ("cnt_updatelatency", "3".to_owned()),
     ] {
         assert_eq!(value(&text, key), expected, "{key}");
@@ -341,11 +350,13 @@ fn the_config_follows_the_members_and_tells_who_watches() {
 /// Returns a connection without a member, which has received the bytes `sent`.
 fn opened(options: ConnectionOptions, sent: &[u8]) -> Connection {
     let (peer, secret) = ([127, 0, 0, 1].into(), Secret::from_bytes([1; 16]));
+    // The connection's id, 2, and the secret for the password of a session are arbitrary.
     let mut connection = Connection::new(Arc::new(options), (2, peer), secret, Duration::ZERO);
     connection.receive(sent, &mut Watches::default(), Duration::ZERO);
     connection
 }
 
+/// A length is a signed number, so one with the highest bit is invalid whatever the limit.
 #[test]
 fn a_negative_length_ends_a_connection_without_a_bound_for_packets() {
     let packet_bytes_max = usize::MAX;

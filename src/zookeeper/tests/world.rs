@@ -2,8 +2,8 @@
 //!
 //! The `World` does a listener's work by hand. All connections go to member 1, and a client is
 //! known by its index. A *turn* is one iteration of each member's loop, and usually takes one tick
-//! of 50 ms. Sessions have a timeout of 6 s. The password of the session of client `id` is `[id +
-//! 7; 16]`, and the superuser authenticates as `super:test`.
+//! of 50 ms. Sessions have a timeout of 6 s. The password of the session of client `id` is 16 bytes
+//! with the value `id + 7`, and the superuser authenticates as `super:test`.
 //!
 //! Numbers are ZooKeeper's own: see `ErrorCode`, `EventType` and `code::flag`. The *xid* of a
 //! packet matches a response with its request.
@@ -34,6 +34,8 @@ pub(super) struct World {
     gateway: Gateway,
     pub(super) now: Duration,
     pub(super) watches: Watches,
+    /// The notifications and responses that did not fit into a turn. All events of the gateway pass
+    /// through it.
     pub(super) backlog: Backlog,
     /// The limit on the watches of each later connection.
     pub(super) watches_max: usize,
@@ -75,7 +77,9 @@ impl World {
             let boot = Boot { counter: 1, nonce: 1 };
             let restored = Restored::new(StoreId::from_bytes([id.as_u64() as u8; 16]), boot);
             let host = Host::new(config, Log::Memory, restored, line, inbox).expect("it opens");
-            // On a busy machine the real clock would run ahead of the turns, and count as a delay.
+            // The handles get a clock that stands still. On a busy machine the real clock would run
+            // ahead of the turns, and count as a delay. `draws` replaces random bytes, and differs
+            // between members.
             let mut draws = u128::from(id.as_u64()) << 64;
             host.simulated(crate::task::Clock::new(|| Duration::ZERO), move || {
                 draws += 1;
@@ -84,6 +88,7 @@ impl World {
         });
         let host = hosts.next().expect("there is one");
         let others = hosts.collect();
+        // The closure would wake a listener, but `run` looks for events in every turn.
         let gateway = host.client().gateway(|| {});
         let (clients, told) = (Vec::new(), Vec::new());
         let (now, watches) = (Duration::ZERO, Watches::default());
@@ -124,6 +129,7 @@ impl World {
                 continue;
             }
             let turn = self.host.turn(Now { mono: self.now, wall_ms: 1_000 });
+            // Time passes only when the member has no work left.
             if !turn.more {
                 self.now = turn.next_tick;
             }
@@ -131,6 +137,7 @@ impl World {
             for told in std::mem::take(&mut self.told) {
                 self.tell(told);
             }
+            // The closure says that the turn always has time left.
             self.backlog.catch_up(
                 &mut ById(&mut self.clients),
                 &mut self.watches,
@@ -151,6 +158,7 @@ impl World {
         let clients = &mut ById(&mut self.clients);
         let watches = &mut self.watches;
         match told {
+            // A response of the member for the connection `id`.
             GatewayEvent::Guest(id, answer) => {
                 self.backlog.answer(id, answer, clients, watches, self.now);
             }
@@ -187,6 +195,7 @@ impl World {
         let id = self.clients.len();
         let (peer, secret): (IpAddr, _) = ([127, 0, 0, 1].into(), [id as u8 + 7; 16]);
         let options = ConnectionOptions {
+            // The digest of `super:test`.
             super_digest: Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into()),
             watches_max: self.watches_max,
             ..ConnectionOptions::default()

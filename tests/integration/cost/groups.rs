@@ -1,7 +1,11 @@
 //! Large groups of workers that share partitions.
 //!
 //! A *group* is the set of callers of `Service::partitions` at one path. Ten times the workers may
-//! make a join cost at most ten times the bytes. `World::run` takes seconds, and returns bytes.
+//! make a join cost at most ten times the bytes.
+//!
+//! A `World` is one member and its workers, in virtual time. `run` takes seconds, and returns the
+//! bytes that were sent meanwhile. `set_step_ms` sets the time between two turns. `length::pick`
+//! takes the value for an ordinary run, and the one for a run of full length.
 
 use quorate::service::Partitioning;
 use testkit::length;
@@ -34,6 +38,7 @@ fn bytes_of_a_join(workers: u32) -> u64 {
     for number in 0..workers {
         join(&mut world, number);
     }
+    // The first ten seconds let the group settle.
     world.run(10);
     let idle = world.run(10);
     let starts = join(&mut world, workers);

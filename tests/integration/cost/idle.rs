@@ -1,7 +1,10 @@
 //! The closing of unused sessions.
 //!
-//! A service closes its session when it has been idle for a while, and opens another on demand.
-//! `World::run` takes seconds; 40 of them are enough for that closing.
+//! A service closes its session 15 to 30 s after its last use, and opens another on demand.
+//!
+//! A `World` is one member and its workers, in virtual time. `local` returns a service on the
+//! member, and `worker` one on a remote client. `run` takes seconds, and `set_step_ms` sets the
+//! time between two turns.
 
 use std::path::Path;
 
@@ -30,6 +33,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
     let status = world.wait(world.local().client().status()).unwrap();
     assert_eq!((status.sessions, status.disk.is_full), (0, true));
 
+    // Each service has to open a new session for this, which the full disk must not prevent.
     let deletes = services.each_ref().map(|(service, path)| world.wait(service.delete(*path)));
     assert_eq!(deletes, [Ok(()), Ok(())]);
     for (service, path) in &services {

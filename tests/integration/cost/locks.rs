@@ -4,6 +4,11 @@
 //! leaves it. In Curator's layout the parents are containers, which the cluster deletes once they
 //! have been empty for a while. A *turn* is one acquisition. `World::run` takes seconds, and
 //! returns bytes.
+//!
+//! A `World` is one member and its workers, in virtual time. `warm_services` returns a service on
+//! the member and one on a worker, which have made their one-time writes. `set_step_ms` sets the
+//! time between two iterations of their loops. A *layout* is the arrangement of a lock's znodes, as
+//! the ZooKeeper clients Curator or kazoo have it.
 
 use quorate::{Service, recipes::Layout, service::Lock};
 use testkit::length;
@@ -39,6 +44,7 @@ fn an_unused_lock_stays_in_the_layout_of_kazoo_which_creates_its_path_only_once(
     let large = service.with_layout(Layout::Kazoo).lock("/orders/large").data(vec![0; 600_000]);
     writes_of(&mut world, &large);
     let before = world.wait(service.list("/orders")).unwrap();
+    // This is longer than the 60 s after which the cluster deletes an empty container.
     world.run(70);
     assert_eq!(world.wait(service.list("/orders")).unwrap(), before);
 }
@@ -54,6 +60,7 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     }
     // An idle service would close its session, and pay for the next one.
     let _registration = world.wait(service.register("/instances", "")).unwrap();
+    // Each level of containers is deleted 60 s after it has become empty.
     world.run(200);
     assert!(!world.wait(service.list("/")).unwrap().contains(&"orders".to_owned()));
     for lock in &locks {
@@ -79,7 +86,7 @@ fn a_worker_that_has_waited_for_ten_minutes_still_hears_of_the_release() {
     world.spawn(waiter.with_lock("/lock", |_| async move { counted.add(1) }));
     world.set_step_ms(50);
     world.run(600);
-    // The periodic check would find the release too, but later.
+    // A waiter's check every 5 s would find the release too, but not within these 20 ms.
     world.set_step_ms(1);
     world.wait(held.release()).unwrap();
     for _ in 0..20 {
@@ -120,6 +127,7 @@ fn all_kinds(service: &Service, path: impl Fn(&'static str) -> String) -> [Lock;
     ]
 }
 
+/// Returns the number of writes that one acquisition and release of `lock` take.
 fn writes_of(world: &mut World, lock: &Lock) -> u64 {
     world.cost(|world| world.wait(lock.run(|_| async {})).unwrap()).writes
 }

@@ -3,6 +3,9 @@
 //! A *record* is the znode below `/quorate/sessions` in which a service describes its jobs to
 //! operators. A line `failed` reports a failure. A line `held` has the age of a claim at a lock for
 //! which the service has had to wait. `World::run` takes seconds.
+//!
+//! A `World` is one member and its workers, in virtual time. `local` returns a service on the
+//! member, and `warm_services` one on the member and one on a worker, which both have a record.
 
 use std::{io, time::Duration};
 
@@ -21,8 +24,10 @@ fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
             term.fail(io::Error::other("broken"));
         }
     }));
+    // The job fails after 2 s, so this is within the minute.
     world.run(55);
     assert!(records(&mut world).contains("\nfailed "));
+    // The minute is over, and the idle service has closed its session, which deletes the record.
     world.run(45);
     assert_eq!(records(&mut world), "");
 }
@@ -47,6 +52,7 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
         for index in 0..100 {
             let service = service.clone();
             world.spawn(async move {
+                // The jobs start at different times, so that many claims exist at every moment.
                 service.sleep(Duration::from_millis(7 * index)).await.unwrap();
                 let lock = service.read_lock(busy);
                 while lock.run(|_| service.sleep(Duration::from_millis(800))).await.is_ok() {}

@@ -1,7 +1,11 @@
 //! The runs and the handovers of schedules.
 //!
-//! One instance leads a schedule and makes its runs. After a turn of 32 runs, it hands the schedule
-//! over to another instance. Each instance here is a worker, and `World::run` takes seconds.
+//! One instance leads a schedule and makes its runs. It hands the schedule over to another instance
+//! after 32 runs, or earlier if it leads more than its share of the schedules.
+//!
+//! A `World` is one member and its workers, in virtual time, and each instance here is a worker.
+//! `run` takes seconds, and `cost` returns the requests during an action. `length::pick` takes the
+//! value for an ordinary run, and the one for a run of full length.
 
 use std::time::Duration;
 
@@ -36,7 +40,8 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
             world.run(gap_seconds);
             runs
         });
-        // Counting takes time too, so it starts midway between two due times.
+        // Eight periods let the schedules spread. Counting takes time too, so the further seconds
+        // make it start midway between two due times.
         world.run(8 * PERIOD_SECONDS + 4);
         let before = runs.each_ref().map(Count::get);
         let cost = world.cost(|world| world.run(PERIOD_SECONDS));
@@ -57,6 +62,7 @@ pub(super) fn writes_of_runs(instances: usize, count: u64) -> u64 {
         let service = world.worker();
         schedule(&mut world, &service, 0, &runs);
     }
+    // This skips the writes of the start, and ends between two due times.
     world.run(2 * PERIOD_SECONDS + 3);
     let before = runs.get();
     let cost = world.cost(|world| world.run(count * PERIOD_SECONDS));

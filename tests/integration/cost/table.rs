@@ -3,6 +3,11 @@
 //! For each row, the test runs the recipe that the first column names, counts the requests that the
 //! member receives, and formats the counts in the words of the manual. Where a cost has a fixed and
 //! a variable part, it measures two sizes and takes the difference.
+//!
+//! A `World` is one member and its workers, in virtual time. `run` takes seconds, and `set_step_ms`
+//! sets the time between two turns. The second service of `warm_services` is on a new worker, and
+//! has made its one-time writes. `writes_of_runs(instances, count)` returns the writes of `count`
+//! runs of one schedule.
 
 use std::time::Duration;
 
@@ -18,6 +23,7 @@ use super::{
 fn every_cost_in_the_manual_is_the_measured_one() {
     let manual = include_str!("../../../docs/recipes.md");
     let table = manual.lines().skip_while(|line| !line.ends_with("| cost |"));
+    // Skip the heading and the line below it. In a row, cell 1 is the need, and cell 4 the cost.
     let rows: Vec<_> = table.skip(2).take_while(|line| line.starts_with('|')).collect();
     assert!(!rows.is_empty());
     let mut wrong = Vec::new();
@@ -44,7 +50,8 @@ impl Scene {
         world.set_step_ms(100);
         let [_, service] = world.warm_services();
         let [_, other] = world.warm_services();
-        // Each measurement ends before the services look up their records again.
+        // A service looks up the record of its session every 5 s, which would count as a read.
+        // After this wait, each measurement ends before the next lookup.
         world.run(6);
         world.set_step_ms(1);
         Self { world, service, other }
@@ -82,6 +89,7 @@ impl Scene {
             }
             "a periodic job" => {
                 let run = writes_of_runs(1, 1);
+                // Among several instances, a schedule is handed over once in 32 runs.
                 let handover = writes_of_runs(5, 32) - 32 * run;
                 format!("{run} writes per run; up to {handover} per [handover]({TURNS})")
             }
@@ -148,6 +156,7 @@ impl Scene {
 
     fn semaphore(&mut self) -> String {
         let lock = self.service.semaphore("/a", 1);
+        // `permits` takes the semaphore's limit, and the number of permits to acquire.
         let free = self.locks([lock.clone(), self.service.permits("/b", 3, 1)]);
         let permits = self.service.permits("/c", 3, 2);
         let further = self.writes(|| permits.run(|_| async {})) - free;
@@ -187,6 +196,7 @@ impl Scene {
         let [two, three] = [2, 3].map(|size| {
             let round =
                 || try_join_all((0..size).map(|_| service.barrier(format!("/{size}"), size)));
+            // The first round is not measured, so that the creation of the path does not count.
             self.wait(round());
             self.cost(round)
         });
@@ -208,6 +218,7 @@ impl Scene {
         });
         let delete = self.cost(|| service.delete_tree("/a"));
         let requests = [list, scan, delete].map(|cost| cost.reads + cost.writes);
+        // The tree has 2,000 znodes.
         format!("{} request per 1,000 znodes", requests.iter().max().unwrap().div_ceil(2))
     }
 
@@ -229,4 +240,5 @@ impl Scene {
     }
 }
 
+/// The target of the link in the manual's row for schedules.
 const TURNS: &str = "design/schedules.md#terms-and-turns";

@@ -3,6 +3,10 @@
 //! A *turn* is one iteration of the member's loop, and `World::step` makes one. Its work has a
 //! budget, so that a large fan-out cannot delay heartbeats. The tests check the most work of any
 //! turn, and that all workers still get every change.
+//!
+//! A `World` is one member and its workers, in virtual time. `bytes` is the size of all messages to
+//! and from workers so far. `length::pick` takes the value for an ordinary run, and the one for a
+//! run of full length.
 
 use testkit::length;
 
@@ -44,8 +48,9 @@ fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() 
     for _ in 0..50 {
         let before = [built(), sent()];
         world.step();
-        // Each of the two takes more than a microsecond for an event, and has a budget of 16 ms.
-        // A turn after a disk write drains the node twice.
+        // Building an event and sending it each count as more than a microsecond, and each of the
+        // two has a budget of 16 ms. A turn after a disk write drains the node twice, and so builds
+        // up to twice as many.
         let events = [built() - before[0], sent() - before[1]];
         assert!(events[0] < 2 * 16_000 && events[1] < 16_000, "one turn has handled {events:?}");
     }

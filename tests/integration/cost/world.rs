@@ -21,6 +21,7 @@ use quorate::{
 };
 use testkit::executor::Task;
 
+/// The hosts, and the background tasks of a test, which run for as long as they are kept here.
 pub(super) struct World {
     hosts: world::World,
     tasks: Vec<Task<()>>,
@@ -45,6 +46,7 @@ impl World {
     /// Returns a world whose member has its files in `dir` on `disk`.
     pub(super) fn on_disk(disk: &MemoryFs, dir: &Path) -> Self {
         let mut options = WalOptions::default();
+        // Small segments leave little space allocated in advance, so that a full disk shows soon.
         options.segment_bytes = 64 << 10;
         let opened = Wal::open_with(Arc::new(disk.clone()), dir, cluster(), member_id(), options);
         Self::with_storage(opened.unwrap().into())
@@ -79,6 +81,7 @@ impl World {
 
     /// Starts a worker, and returns a new service on it.
     pub(super) fn worker(&mut self) -> Service {
+        // The last argument is the limit on the size of a message.
         let host = ClientHost::new(cluster(), [member_id()], usize::MAX).unwrap();
         let host = host.simulated(self.hosts.clock(), self.hosts.entropy());
         let service = Service::new(host.client());
@@ -86,8 +89,9 @@ impl World {
         service
     }
 
-    /// Returns services on the member and on a worker that have written the records of their
-    /// sessions, which each does once.
+    /// Returns a service on the member and one on a new worker. Each has run a job for long enough
+    /// to write the record of its session, the znode that describes it to operators. A service does
+    /// that once, and it must not count towards a measurement.
     pub(super) fn warm_services(&mut self) -> [Service; 2] {
         [self.local(), self.worker()].map(|service| {
             let job = service.with_lock("/warm-up", |_| service.sleep(Duration::from_secs(2)));
@@ -120,7 +124,8 @@ impl World {
         Cost { writes: after.writes - before.writes, reads: after.reads - before.reads }
     }
 
-    /// Returns all requests so far. It asks through the first worker, which must exist.
+    /// Returns all requests so far. Only a remote client can ask for them, so the first worker must
+    /// exist.
     fn total(&mut self) -> Cost {
         // Requests that no call waits for may still be on their way.
         for _ in 0..3 {

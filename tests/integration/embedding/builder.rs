@@ -44,6 +44,7 @@ impl Store for Stalling {
 
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
         self.started.fetch_add(1, Ordering::SeqCst);
+        // This waits for as long as the test holds the lock.
         drop(self.gate.lock());
         self.store.commit(batch)
     }
@@ -93,6 +94,7 @@ fn a_closed_host_starts_no_commit_and_reports_when_its_store_is_free() {
         let _stalled = create(&hosts[0], "/stalled");
         run_until(&mut hosts, 0, |_| started() > before);
         let _queued = create(&hosts[0], "/queued");
+        // One more turn queues the second write behind the stalled commit.
         let [mut host] = hosts;
         host.turn(host.now());
         let before = started();
@@ -125,7 +127,9 @@ fn a_driver_that_has_given_up_on_its_disk_starts_no_further_commit() {
     let _stalled = write();
     wait::until("a commit stalls", || started() > before);
     let _queued = write();
+    // Calls are handled in order, so this response shows that the host has taken the write.
     driver.client().status().wait().unwrap();
+    // The commit is still stalled, so the stop gives up its wait for the disk.
     driver.stop();
     let before = started();
     drop(stall);
@@ -161,6 +165,7 @@ fn a_simulated_host_takes_its_time_and_its_store_id_only_from_the_application() 
             assert_eq!((host.now().mono, host.now().wall_ms), (now, 1_000_000));
             host.node().status().incarnation
         });
+        // An *incarnation* is the id of a store and its boot.
         assert_eq!(one, same);
         assert!(one.store != other.store && one.boot.nonce != other.boot.nonce);
     }
@@ -213,6 +218,7 @@ fn drivers_on_tcp_replace_a_lost_disk_and_answer_probes() {
 
 #[test]
 fn invalid_numbers_and_limits_are_refused() {
+    // This is too large for the number of a self-healing server.
     let id = NodeId::new(1_000_000_000_000).unwrap();
     let config = Config::founding(ClusterId::named("a"), id, [id]).build().unwrap();
     let error = Host::builder(config).self_healing().open(MemoryStore::new()).unwrap_err();

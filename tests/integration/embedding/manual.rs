@@ -24,7 +24,8 @@ use quorate::{
 };
 use testkit::wait;
 
-/// Returns the configuration of member `id` in a cluster of the founders 1 to `members`.
+/// Returns the configuration of member `id` in a cluster of the founders 1 to `members`. Its
+/// request timeout is 60 s, so that a busy machine fails no call.
 pub(super) fn config(id: u64, members: u64) -> ConfigBuilder {
     let ids = (1..=members).filter_map(NodeId::new);
     let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
@@ -40,9 +41,12 @@ pub(super) fn run_until(
     let deadline = hosts[0].now().mono + wait::DEADLINE;
     while !is_done(hosts) {
         assert!(hosts[0].now().mono < deadline, "timed out: {:?}", hosts[0].node().status());
+        // Only the first host can end the wait below, so the wait is short for the sake of the
+        // others.
         let mut timeout = Duration::from_millis(5);
         for at in 0..hosts.len() {
             let turn = hosts[at].turn(hosts[at].now());
+            // A manual host never leaves background tasks to its loop.
             assert!(turn.housework.is_empty());
             timeout = timeout.min(turn.timeout);
             for Message { to, bytes, .. } in turn.messages {
@@ -66,6 +70,7 @@ pub(super) fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion
 #[tokio::test]
 async fn calls_and_completed_writes_wake_an_async_loop() {
     for has_threads in [false, true] {
+        // With ticks and renewals a minute apart, no timer can complete a write.
         let minute = Duration::from_secs(60);
         let mut limits = Limits::default();
         limits.session_ttl_min = minute * 10;
@@ -123,6 +128,7 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
     }
     let burst: Vec<_> = (0..300).map(|at| service.put(format!("/burst/{at}"), "x")).collect();
     burst.into_iter().for_each(|put| finish(&mut hosts, LIMIT, put));
+    // The log had five large writes, so it can be this small only after a compaction.
     let has_compacted = |host: &Host| host.node().status().disk.log_bytes < 3 * 70_000;
     run_until(&mut hosts, LIMIT, |hosts| hosts.iter().all(has_compacted));
 
@@ -197,6 +203,7 @@ fn disk_threads_keep_a_stalled_commit_off_the_loop_and_a_failed_one_stops_the_me
 
     let stalled = store.gate.lock().unwrap();
     let put = service.put("/value", "2");
+    // The loop keeps turning, and the status reports that the member waits for its disk.
     run_until(&mut hosts, 0, |hosts| hosts[0].node().status().waiting.is_some());
     assert!(!put.is_done());
     store.fails.store(true, Ordering::SeqCst);
@@ -221,6 +228,7 @@ fn a_store_that_panics_stops_the_member_and_is_named() {
             self.0.commit(batch)
         }
     }
+    // The one commit that succeeds is that of the opening.
     let host = Host::manual(config(1, 1).build().unwrap(), Panics(MemoryStore::new(), 1));
     let mut hosts = [host.unwrap().with_disk_threads().unwrap()];
     run_until(&mut hosts, 0, |hosts| hosts[0].node().ended().is_some());
@@ -234,6 +242,7 @@ fn a_leader_that_prepares_to_stop_transfers_its_leadership() {
     let service = Service::new(hosts[0].client());
     finish(&mut hosts, usize::MAX, service.put("/value", "1"));
     let at = hosts.iter().position(|it| it.node().is_leader()).unwrap();
+    // `prepare_to_stop` returns `true` for as long as it needs further turns.
     run_until(&mut hosts, usize::MAX, |hosts| !hosts[at].prepare_to_stop());
     assert!(!hosts[at].node().is_leader());
 }
@@ -272,6 +281,7 @@ fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
     let drivers = start();
     let service = Service::new(drivers[0].client().clone());
     wait::until_ok("a write", || service.put("/large", large.clone()).wait());
+    // All three stop at the same time, and then restart on the same stores.
     thread::scope(|scope| drivers.map(|driver| drop(scope.spawn(|| driver.stop()))));
 
     let drivers = start();

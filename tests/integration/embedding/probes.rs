@@ -6,6 +6,12 @@
 //!
 //! `may_stop` asks for the permission to stop, which the cluster gives to one voter at a time, so
 //! that a rolling restart keeps the quorum. The last two tests cover the end of a session.
+//!
+//! The permission lasts a minute, or until its holder has restarted. A voter whose disk hangs
+//! cannot record a permission. Once the disk has hung for 5 s, the voter may stop if the others are
+//! a quorum, and then takes no part for a minute. Here a disk counts as hanging only from its next
+//! write, which the first, refused request makes. `finish` runs the world until a call has its
+//! result.
 
 use fixtures::world::{World, numbers};
 use quorate::{
@@ -36,6 +42,7 @@ fn a_request_that_has_failed_leaves_no_permission_behind() {
     let [_, first, second] = world.roles();
     world.servers.values_mut().for_each(|server| server.is_disk_hung = true);
     world.may_stop(first).unwrap_err();
+    // The write of the refused request may still commit once the disks have recovered.
     world.run_for(15 * SECOND);
     world.servers.values_mut().for_each(|server| server.is_disk_hung = false);
     world.run_for(4 * SECOND);
@@ -57,7 +64,7 @@ fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
         world.server(hung).is_disk_hung = false;
         world.run_for(5 * SECOND);
         world.may_stop(healthy).unwrap_err();
-        // It has not stopped after all.
+        // The voter has not stopped after all, and takes part again after the minute.
         world.run_for(60 * SECOND);
         world.may_stop(healthy).unwrap();
     }
@@ -87,6 +94,7 @@ fn asking_again_does_not_keep_a_voter_out_whose_disk_has_recovered() {
     world.may_stop(hung).unwrap_err();
     world.may_stop(hung).unwrap();
     world.server(hung).is_disk_hung = false;
+    // This request falls within the minute, and must not extend it.
     world.run_for(45 * SECOND);
     assert!(world.may_stop(hung).unwrap_err().contains("takes no part for"));
     world.run_for(20 * SECOND);
@@ -115,6 +123,7 @@ fn no_member_is_ready_while_no_write_commits() {
         let cause = world.status(number).check_ready().unwrap_err();
         assert!(matches!(cause, NotReady::Unconfirmed { stalled_bytes: Some(100_000..), .. }));
         let text = world.server(number).probes.health().ready.unwrap_err();
+        // The text names the option to set, and the size of the entry, a little over 100,000 bytes.
         assert!(text.contains("frame_bytes_max") && text.contains("has 1000"), "{text}");
     }
     world.drops_above = None;
@@ -127,6 +136,7 @@ fn no_member_is_ready_while_no_write_commits() {
 fn a_server_that_has_healed_is_found_by_its_number() {
     let mut world = World::ready();
     let [leader, healed, _] = world.roles();
+    // The server restarts without its store.
     world.stores.remove(&healed);
     world.start(healed);
     world.until(|world| world.status(healed).id != healed);
@@ -140,6 +150,7 @@ fn a_server_that_has_healed_is_found_by_its_number() {
         );
         assert_eq!(status.member_id(leader), Some(leader));
     }
+    // `remove` takes a member id, and the server's number is only that of its former member.
     world.finish(world.client(leader).remove(healed)).unwrap_err();
     world.finish(world.client(leader).remove(member)).unwrap();
     assert_eq!(world.status(leader).member_id(healed), None);

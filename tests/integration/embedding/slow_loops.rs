@@ -8,6 +8,9 @@
 //! which clients could not renew their leases, so it counts as one second. `Session::leave`
 //! abandons a session without closing it, so that it expires. Each `phase` shifts a pause against
 //! the ticks and renewals.
+//!
+//! `until` returns the time that it took. `length::pick` takes the value for an ordinary run, and
+//! the one for a run of full length.
 
 use std::{
     collections::BTreeMap,
@@ -74,6 +77,7 @@ fn a_lease_ends_even_if_every_turn_is_as_long_as_a_pause() {
 #[ignore = "slow"]
 fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it() {
     const TTL: Duration = Duration::from_secs(10);
+    // A *batch* is other work that keeps all servers from turning. Between two, they turn normally.
     for (batch_ms, between_ms) in [(900, 100), (1_100, 100), (1_100, 1_500), (2_000, 200)] {
         let batch = Duration::from_millis(batch_ms);
         let between = Duration::from_millis(between_ms);
@@ -86,6 +90,7 @@ fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it()
         let has_expired =
             |world: &World| world.servers[&leader].host.node().view().lease(lease).is_none();
 
+        // The time that the hosts are expected to have counted so far.
         let mut counted = Duration::ZERO;
         while !has_expired(&world) {
             // An expiry waits for the last two batches, and for a renewal interval.
@@ -144,7 +149,7 @@ fn slow_followers_notice_a_silent_leader_in_real_time() {
 
 #[test]
 fn a_pause_of_all_processes_expires_no_session() {
-    // The last two are longer than a slow turn can be.
+    // The last two exceed the second up to which a gap counts as a slow turn.
     for pause in [Duration::from_millis(950), Duration::from_millis(1_100), 60 * SECOND] {
         for phase in 0..length::pick(1, 8) {
             let mut world = World::ready();
@@ -162,7 +167,8 @@ fn a_pause_of_all_processes_expires_no_session() {
     }
 }
 
-/// A store whose next commit takes `commit_us`, at whose end a request arrives.
+/// A store whose next commit after `request` is set takes `commit_us` of the virtual time in
+/// `micros`. It then runs `request`, which stands for a call that arrives at the end of the commit.
 #[derive(Clone)]
 struct Blocking {
     store: MemoryStore,
@@ -193,7 +199,8 @@ fn a_ttl_does_not_include_the_commit_that_preceded_its_request() {
     }
 }
 
-/// Returns the time for which a znode with a TTL of 5 s exists.
+/// Returns the time from the request for a znode with a TTL of 5 s until its deletion. The request
+/// arrives at the end of a commit that has blocked the loop for `commit_us`.
 fn lifetime_after_a_commit_of(commit_us: u64) -> Duration {
     let world = World::default();
     let [id, ..] = numbers();
@@ -210,7 +217,7 @@ fn lifetime_after_a_commit_of(commit_us: u64) -> Duration {
             host.turn(host.now());
         }
     };
-    // Its session makes the cluster's clock run.
+    // While a session exists, the leader regularly logs its time. That supplies the commit below.
     let service = Service::new(client.clone());
     let _first = service.put("/first", "");
     run_until(&|_| world.now() >= 3 * SECOND);

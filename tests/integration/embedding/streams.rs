@@ -35,6 +35,8 @@ impl Overlay {
         let overlay = self.clone();
         Streams::new(move |address, socket| {
             let peer = overlay.members.lock().unwrap().get(&address).cloned();
+            // `None` is the caller's IP address, which is unknown. Without a peer, dropping the
+            // socket fails the connection.
             if let Some(Ok(accepted)) = peer.map(|it| it.accept(None)) {
                 forward(
                     socket.try_clone().unwrap(),
@@ -58,6 +60,7 @@ impl Overlay {
 fn forward(mut from: LocalSocket, mut to: LocalSocket, byte_time: Duration) {
     thread::spawn(move || {
         let mut block = [0; 8 << 10];
+        // The time at which the connection has carried all blocks so far.
         let mut free_at = Instant::now();
         while let Ok(count @ 1..) = from.read(&mut block) {
             // The next blocks make up for a late wakeup, so the rate holds with coarse timers.
@@ -147,6 +150,7 @@ fn streams_belong_to_one_running_member() {
 #[test]
 fn a_dialer_that_fails_or_panics_is_named_and_retried() {
     let dir = tempfile::tempdir().unwrap();
+    // The dial to `b` panics, without a message. The one to `c` drops its socket.
     let streams = Streams::new(|address, _| {
         if address.starts_with('b') {
             std::panic::resume_unwind(Box::new(()));

@@ -4,6 +4,10 @@
 //! *route* is the closure through which a server replies to it. A `World` turns three servers and
 //! the workers on virtual time. A *gateway* is the handle through which a protocol server, such as
 //! the ZooKeeper listener, submits the requests of its own clients.
+//!
+//! `World::ready` starts the servers, and `World::default` has none. `finish` runs the world until
+//! a call has its result. A worker's `status` is that of the server that it uses, and
+//! `client_loads` lists that server's clients with their requests.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -66,6 +70,7 @@ fn the_load_of_a_server_still_counts_the_clients_of_a_gateway_that_has_ended() {
         identities: Identities::none(),
         seen: Zxid::ZERO,
     };
+    // The gateway's client 1 opens a session, which is one write.
     gateway.send(vec![(1, open)]);
     world.run_for(SECOND);
     assert_eq!(writes_of(&mut world, ClientKind::Gateway), 1);
@@ -90,12 +95,13 @@ fn a_server_replies_through_the_latest_connection_of_a_worker() {
 
 #[test]
 fn a_worker_has_its_own_logger_and_request_timeout() {
+    // The timeout, and the whole seconds after which the read fails.
     for (timeout, expected) in [(2 * SECOND, 2), (30 * SECOND, 30), (Duration::ZERO, 0)] {
         // This world has no servers, so the read can only time out.
         let mut world = World::default();
         let log = LogCapture::default();
         let host = world.new_worker().logger(log.logger()).request_timeout(timeout);
-        // The options survive a later call.
+        // `simulated` must keep the options that were set before it.
         let host = host.simulated(world.clock(), world.entropy());
         let read = host.client().get(&Path::root(), Consistency::Linearizable);
         world.workers.insert("worker".to_owned(), host);
@@ -108,6 +114,7 @@ fn a_worker_has_its_own_logger_and_request_timeout() {
 
 #[test]
 fn a_remote_client_has_its_own_request_timeout() {
+    // Nothing listens at this address.
     let addresses: [String; 1] = ports::addresses();
     let patient = Client::connect(addresses.clone()).start().unwrap();
     let mut earlier = patient.get(&Path::root(), Consistency::Linearizable);

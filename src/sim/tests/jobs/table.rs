@@ -4,9 +4,14 @@
 //! A blocking job has a thread of its own. The cluster waits for each of its steps, so that virtual
 //! time applies to it too.
 //!
-//! The holder of each cell runs on machine 0, and its rival waits on machine 1. A test gives all
-//! holders one `Order`, or causes one event, and checks all cells together. Every step also checks
-//! that no holder overlaps with its rival.
+//! The *holder* of each cell runs on machine 0, and its *rival* waits for the same claim on
+//! machine 1. A test gives all holders one `Order`, or causes one event, and checks all cells
+//! together. Every step also checks that no holder overlaps with its rival.
+//!
+//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
+//! `outside` makes its clients remote. Dropping a `Task` cancels its call. A *policy* is a
+//! `FailurePolicy`, which restarts a failed job and reports the failure. `PROMPT` is 90 ms, which
+//! is enough for the round trips of a handover.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 
@@ -26,7 +31,7 @@ use crate::{
     service::{FailureCause, Schedule},
 };
 
-/// A kind of job. `Run` is a run of a schedule.
+/// A kind of job. `Permit` is the job of a semaphore, and `Run` is a run of a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Lead,
@@ -42,7 +47,8 @@ enum Kind {
     Candidate,
 }
 
-/// The way in which a row makes its calls. Only the full length includes blocking calls.
+/// The way in which a row makes its calls: async on a member, async on a remote client, or blocking
+/// on a member. Blocking calls are tested only with `QUORATE_TEST_LENGTH=full`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
     Member,
@@ -87,7 +93,7 @@ struct Seen {
     steps: u64,
     /// Whether a job has seen its notice while its term was held.
     had_notice: bool,
-    /// The last deadline that a job was promised.
+    /// The end of the lease, as a job last saw it, on its client's clock.
     promised: Duration,
 }
 
@@ -148,6 +154,7 @@ impl Kind {
         match self {
             Self::ReadLock => service.read_lock(path),
             Self::WriteLock => service.write_lock(path),
+            // With a single permit, the holder excludes its rival.
             Self::Permit => service.semaphore(path, 1),
             _ => service.lock(path),
         }
@@ -164,6 +171,7 @@ impl Kind {
         };
         let mut call = match self {
             Self::Lead => service.lead_with(path, "", job).boxed_local(),
+            // With a single partition, the rival gets no share while the holder runs.
             Self::Partition => service.partitions(path, 1, |_, term| job(term)).boxed_local(),
             Self::Run => service.schedule(path, every_second(), |_, term| job(term)).boxed_local(),
             Self::Guard => run_with_guard(service.lock(path), job).boxed_local(),
@@ -199,6 +207,8 @@ impl Kind {
                 loop {
                     let term = candidate.elected().wait()?;
                     job(term.clone());
+                    // A job that returns without a notice has finished. After a notice, the
+                    // candidate waits for its next term.
                     if !term.is_stopping() {
                         return candidate.resign().wait();
                     }
@@ -232,7 +242,8 @@ impl Probe {
         Running(self.clone())
     }
 
-    /// Returns whether the job goes on. An order that ends it applies only once.
+    /// Carries out the order for one step, and returns whether the job goes on. `Return`, `Panic`
+    /// and `Fail` apply only once, so that a restarted job keeps running.
     fn step(&self, term: &Term) -> bool {
         let mut seen = self.0.lock();
         seen.steps += 1;
@@ -277,6 +288,7 @@ impl Call {
             self.task = Some(fleet.spawn(kind.call(&service, &path, probe)));
             return;
         }
+        // The handles of a simulation would otherwise panic on a blocking call.
         service.client().signal().allow_blocking();
         let (sender, ended) = oneshot::channel();
         thread::spawn(move || {
@@ -298,6 +310,7 @@ impl Call {
         self.probe.0.lock().terms[0].clone()
     }
 
+    /// Returns whether a job exists and its term is held.
     fn is_working(&self) -> bool {
         let seen = self.probe.0.lock();
         seen.running > 0 && seen.terms.last().is_some_and(Term::is_held)
@@ -320,7 +333,8 @@ impl Drop for Call {
 }
 
 impl Row {
-    /// Runs `test` in each way, once every kind of job runs with `order`, and has a rival.
+    /// Runs `test` in each `Way`, on a row in which every holder runs with `order` and has a
+    /// waiting rival. With `has_policy`, all services have a policy.
     fn each(order: Order, has_policy: bool, test: impl Fn(&mut Self)) {
         let blocking = testkit::length::is_full().then_some(Way::Blocking);
         for way in [Way::Member, Way::Remote].into_iter().chain(blocking) {
@@ -352,6 +366,7 @@ impl Row {
         }
         self.until("the job starts", |cell| cell.holder.is_working());
         for cell in &mut self.cells {
+            // A rival never makes a blocking call.
             cell.rival.start(
                 &mut self.fleet,
                 cell.kind.rival(),
@@ -404,7 +419,9 @@ impl Row {
         self.assert(what, condition);
     }
 
-    /// Like `until`, without waiting for a lease. A blocking call is not timed between its jobs.
+    /// Like `until`, but `condition` must hold within half a second, long before a lease could run
+    /// out. A blocking call has no such limit, because virtual time does not wait for its thread
+    /// between its jobs.
     #[track_caller]
     fn at_once(&mut self, what: &str, condition: impl Fn(&Cell) -> bool) {
         let start = self.fleet.cluster.now();
@@ -444,7 +461,7 @@ fn a_job_returns() {
     });
 }
 
-/// A partition must always have an owner, so its job has no reason to return.
+/// A partition must always have an owner, so a policy treats the return of its job as a failure.
 #[test]
 fn a_job_returns_under_a_policy() {
     Row::each(Order::Heed, true, |row| {
@@ -522,7 +539,9 @@ fn a_job_hangs() {
     });
 }
 
-/// A guard has no output that the notice could make doubtful, and a candidate steps down at once.
+/// The job of a lock that returns on its notice may not have finished, so its call fails with
+/// `LockLost`. The release of a guard has no such result to report. A candidate steps down at once,
+/// so it never sees a notice while it leads.
 #[test]
 fn a_job_heeds_the_notice_of_a_shutdown() {
     Row::each(Order::Heed, false, |row| {
@@ -539,7 +558,8 @@ fn a_job_heeds_the_notice_of_a_shutdown() {
     });
 }
 
-/// A leader that has never looked at its notice would only delay the handover.
+/// A job may finish during the 5 s of its notice. A leader that has never looked at its notice
+/// would only delay the handover, so its term ends at once.
 #[test]
 fn a_job_completes_during_a_shutdown() {
     Row::each(Order::Work, false, |row| {
@@ -560,8 +580,10 @@ fn a_job_completes_during_a_shutdown() {
 #[test]
 fn a_job_outlasts_the_notice_of_a_shutdown() {
     Row::each(Order::Heed, false, |row| {
+        // The jobs have looked at their notice under `Heed`, so the leader gets the full 5 s too.
         row.order(Order::Work);
         row.close();
+        // The jobs are checked two steps before the end of the notice, and two steps after it.
         row.run_for(5 * SECOND - 2 * STEP);
         row.assert("it holds", |cell| match cell.kind {
             Kind::Candidate => !cell.holder.is_working() && cell.rival.starts() == 1,
@@ -603,7 +625,9 @@ fn the_future_of_a_job_is_dropped() {
     });
 }
 
-/// The job of a lock would not run elsewhere. A remote client uses another member instead.
+/// A member with a full disk gives up its repeating jobs, so that they run elsewhere. It keeps the
+/// job of a lock, which no other instance would repeat. A remote client keeps all its jobs, because
+/// it can use another member.
 #[test]
 fn the_instance_of_a_job_cannot_write() {
     Row::each(Order::Heed, false, |row| {
@@ -629,6 +653,8 @@ fn the_cluster_of_a_job_is_restored() {
         let backup = row.fleet.backup();
         row.order(Order::Return);
         row.until("the next job starts", |cell| cell.holder.starts() + cell.rival.starts() == 2);
+        // The second jobs have tokens that the backup does not know. The restored cluster must
+        // still exceed them.
         let tokens = row.cells.iter().flat_map(|cell| [cell.holder.tokens(), cell.rival.tokens()]);
         let newest = tokens.flatten().max().unwrap();
         row.cells.clear();
@@ -642,4 +668,5 @@ fn the_cluster_of_a_job_is_restored() {
 const STEP: Duration = Duration::from_millis(50);
 /// The real time between two steps of a blocking job.
 const PAUSE: Duration = Duration::from_micros(500);
+/// The time after which the policy counts a scheduled run as failed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(8);

@@ -3,12 +3,18 @@
 //! A *fast takeover* gives a session a TTL below the cluster's minimum of 2 s. The session is
 //! opened with that minimum and then shortened, so its first deadline is still 2 s away. Machine 0
 //! is a follower, and machine 2 the Raft leader.
+//!
+//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
+//! `Fleet::lead` starts a job that logs its term and never returns, and dropping its task cancels
+//! it. `until` returns the time that it took, and `expect` asserts that this time is in a range.
+//! `length::pick` takes the value for an ordinary run, and the one for a run of full length.
 
 use testkit::{length, log::LogCapture};
 
 use super::*;
 use crate::{client::LeaseState, release::Release};
 
+/// The short TTLs under test. The first is the shortest allowed: ten ticks of 50 ms.
 const TTLS: [Duration; 2] = [Duration::from_millis(500), SECOND];
 
 fn builder(ttl: Duration, seed: u64) -> Builder {
@@ -16,7 +22,8 @@ fn builder(ttl: Duration, seed: u64) -> Builder {
     builder.config(move |config| config.fast_takeover(ttl))
 }
 
-/// Starts a leader's job, and waits until the promise of its first TTL has run out.
+/// Starts a leader's job, and waits until the session's first deadline, from its TTL of 2 s, has
+/// passed. From then on, only the short TTL protects the job.
 fn hold(fleet: &mut Fleet, service: &Service, path: &str) -> (Term, Task<Result<(), Error>>) {
     let terms = Log::new();
     let call = fleet.lead(service, path, &terms);
@@ -49,6 +56,7 @@ fn takeover(ttl: Duration, index: usize, fault: fn(&mut Cluster, NodeId)) -> Dur
 
 /// Ends a process, which its peers notice at once.
 fn kill(cluster: &mut Cluster, node: NodeId) {
+    // `None` is a crash without a loss of power. The process stays down for the rest of the test.
     cluster.crash(node, None, 60 * SECOND);
 }
 
@@ -101,6 +109,7 @@ fn no_healthy_job_is_interrupted_while_raft_leaders_are_killed() {
         let mut phase = Duration::ZERO;
         while fleet.cluster.now() < end {
             let leader = fleet.cluster.leader().unwrap();
+            // This keeps the current Raft leader at index 2, so that the jobs run on the survivors.
             fleet.nodes.sort_by_key(|node| *node == leader);
             let jobs = [0, 1].map(|index| {
                 let service = fleet.service(index);
@@ -133,8 +142,11 @@ fn only_a_session_that_asks_is_short_and_only_then_does_the_leader_write_more() 
     let regular = Service::with_ttl(fleet.client(0), TTLS[0]);
     let (term, _job) = hold(&mut fleet, &regular, "/regular");
     assert_eq!(term.ttl(), 2 * SECOND);
-    // The leader logs its time twice a second, and ten times per TTL for a short session.
+    // The leader appends an entry with its time twice a second. While a short session exists, it
+    // does so ten times per TTL.
     assert!((9..=12).contains(&entries_in_5_s(&mut fleet)));
+    // The TTL that the service asks for, the one that it gets, and the entries in 5 s. A TTL below
+    // ten ticks is raised to that.
     for (asked, granted, entries) in [(MS, TTLS[0], 100), (SECOND, SECOND, 50)] {
         let short = Service::with_fast_takeover(fleet.client(1), asked);
         let (term, _job) = hold(&mut fleet, &short, "/short");
@@ -155,6 +167,7 @@ fn a_shorter_ttl_keeps_the_promise_of_the_first_one() {
     let _holder = fleet.lead(&service, "/job", &terms);
     fleet.until(|| terms.len() == 1 && terms.last().ttl() == TTLS[0]);
     let LeaseState::Held { until } = terms.last().state() else { panic!("it was interrupted") };
+    // The deadline is still that of the TTL of 2 s. The next job must not start before it.
     assert!(until > service.now() + SECOND);
     let _next = fleet.lead(&fleet.service(1), "/job", &terms);
     fleet.isolate(0);
@@ -165,6 +178,8 @@ fn a_shorter_ttl_keeps_the_promise_of_the_first_one() {
 #[test]
 #[ignore = "slow"]
 fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on_another() {
+    // The clients are remote, and no member has the option `fast_takeover` at first. The session
+    // therefore keeps the TTL of 2 s, and the client warns once.
     let mut fleet = Fleet::of(Cluster::builder().outside(true).commit_latency(5 * MS));
     let log = LogCapture::default();
     fleet.client(0).shared().set_logger(log.logger());
@@ -177,6 +192,7 @@ fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on
     fleet.cluster.machine_mut(fleet.nodes[1]).unwrap().config.fast_takeover = Some(SECOND);
     fleet.restart(1);
     fleet.until(|| term.ttl() == SECOND);
+    // The restarts make the client change its member. Its TTL must stay short.
     for index in [2, 1] {
         fleet.run_for(3 * SECOND);
         fleet.restart(index);
@@ -187,6 +203,7 @@ fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on
     let next = Log::new();
     let _next = fleet.lead(&fleet.service(1), "/job", &next);
     fleet.run_for(SECOND);
+    // This also ends the remote client of that machine. Its job moves after about one TTL.
     kill(&mut fleet.cluster, fleet.nodes[0]);
     fleet.expect(SECOND / 2..=SECOND * 3 / 2, || next.len() == 1);
 }
@@ -194,6 +211,8 @@ fn a_remote_client_gets_a_short_ttl_once_a_member_has_allowed_it_and_keeps_it_on
 #[test]
 #[ignore = "slow"]
 fn a_running_job_gets_its_short_ttl_when_the_upgrade_is_finished() {
+    // The rules of release 0.4 have no short TTLs. The leader activates the current rules one
+    // second after all members support them.
     let builder = Cluster::builder().config(|config| {
         config.fast_takeover(TTLS[0]).release(Release::V0_4).upgrade_delay(SECOND)
     });

@@ -1,9 +1,17 @@
-//! The documented times of the recipes, from both sides, and each way in which a waiter is woken.
-//! Those of wrong clocks are in `schedule_clocks`, and those of failures in `failures`.
+//! Tests that the documented times of the recipes are neither too short nor too long, and each way
+//! in which a waiter is woken. The times under wrong clocks are in `schedule_clocks`, and those of
+//! failed jobs in `failures`.
 //!
-//! An instance that has failed recently is on *probation*, and must wait for its share of the
-//! partitions. A *turn* is the time for which one instance leads a schedule. It ends after 32 runs,
-//! and lasts at least 5 s. A *distant* waiter of a semaphore has over 16 others ahead of it.
+//! A *group* is the set of instances that share the partitions at one path, and its *plan* assigns
+//! each its share. An instance that has failed recently is on *probation*, and must wait for its
+//! share. A *turn* is the time for which one instance leads a schedule. It ends after 32 runs, or
+//! earlier if the instance leads more than its share of the schedules, and lasts at least 5 s.
+//! A *distant* waiter of a semaphore has over 16 others ahead of it.
+//!
+//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
+//! `expect` asserts that a condition first holds within a range of time, and `about` is a narrow
+//! range around a time. `PROMPT` is 90 ms, which is enough for the round trips of a handover.
+//! Dropping a `Task` cancels its call. A `Polled` call runs only when the test polls it.
 
 use std::{future::ready, time::SystemTime};
 
@@ -23,7 +31,7 @@ pub(super) fn hold(fleet: &mut Fleet, lock: &Lock, terms: &Log<Term>) -> Task<Re
     }))
 }
 
-/// Joins a group with jobs that ignore their notice, or else return on it.
+/// Joins the group `/group`. With `heeds`, its jobs return on their notice, and otherwise never.
 fn join(
     fleet: &mut Fleet,
     service: &Service,
@@ -35,12 +43,12 @@ fn join(
     }))
 }
 
-/// Returns the number of partitions of `/group` that `service` owns.
+/// Returns how many of the two partitions of `/group` are owned by `service`.
 fn share(service: &Service) -> usize {
     (0..2).filter_map(|partition| service.partition_term("/group", partition)).count()
 }
 
-/// Runs a schedule that logs its machine and its lateness.
+/// Runs a schedule on machine `index`. Each run logs that index, and its delay after the due time.
 fn schedule(
     fleet: &mut Fleet,
     index: usize,
@@ -65,6 +73,7 @@ fn a_lock_that_is_taken_during_a_shutdown_gets_its_own_5_s_and_no_later_one_star
     let _early = hold(&mut fleet, &service.lock("/early"), &terms);
     fleet.until(|| terms.len() == 1);
     let closed = fleet.spawn(service.close());
+    // The two further calls begin 200 ms before the notice of the first job ends.
     fleet.run_for(4_800 * MS);
     let late = hold(&mut fleet, &service.lock("/late"), &terms);
     let waiter = hold(&mut fleet, &service.lock("/early"), &terms);
@@ -86,6 +95,7 @@ fn a_shutdown_waits_5_s_more_for_a_job_whose_term_has_ended() {
         has_started.set(true);
         pending::<()>()
     });
+    // The call is not polled once its job has started, like one whose job blocks its thread.
     let mut blocked = Polled::new(blocked);
     fleet.until(|| blocked.poll().is_pending() && has_started.get());
     let closed = fleet.spawn(service.close());
@@ -116,6 +126,7 @@ fn a_probation_lasts_two_ttls_and_four_after_a_repeated_failure() {
     let healthy = fleet.service(1);
     let _healthy = join(&mut fleet, &healthy, Partitioning::new(2), true);
     fleet.until(|| share(&healthy) == 2);
+    // The length of the probation, in TTLs, after no failure, one failure and two failures.
     for ttls in [0, 2, 4] {
         let sick = Service::with_ttl(fleet.client(0), ttl);
         let call = join(&mut fleet, &sick, Partitioning::new(2).identity("sick"), true);
@@ -129,6 +140,8 @@ fn a_probation_lasts_two_ttls_and_four_after_a_repeated_failure() {
 #[test]
 #[ignore = "slow"]
 fn a_failure_is_remembered_for_ten_minutes() {
+    // The seconds since the failure, and the length of the probation in TTLs. Only a run of full
+    // length tests both sides of the ten minutes.
     let cases = testkit::length::pick(&[(30, 2)][..], &[(590, 2), (610, 0)]);
     for &(seconds, ttls) in cases {
         let mut fleet = Fleet::of(Cluster::builder());
@@ -148,6 +161,7 @@ fn a_failure_is_remembered_for_ten_minutes() {
     }
 }
 
+/// The oldest member of a group revises the plan. The next one does so if it has not within 2 s.
 #[test]
 #[ignore = "slow"]
 fn the_second_member_plans_after_2_s() {
@@ -171,11 +185,13 @@ fn an_instance_with_a_full_disk_gives_notice_after_2_s_and_returns_after_5_s_wit
     let node = fleet.nodes[0];
     let set_full = |fleet: &mut Fleet, is_full| {
         fleet.set_full(0, is_full);
+        // A member notices a change of its free space only when it writes.
         drop(fleet.service(2).put("/fills-the-disk", vec![0; 100_000]));
         fleet.run(60 * SECOND, |cluster| cluster.status(node).unwrap().disk.is_full == is_full);
     };
     set_full(&mut fleet, true);
     let term = terms.last();
+    // The disk must be full for 1.5 s, or have space for 5 s, and is checked every 500 ms.
     fleet.expect(1_500 * MS..=2 * SECOND + 2 * PROMPT, || term.is_stopping());
     fleet.expect(about(5 * SECOND), || !term.is_held());
     set_full(&mut fleet, false);
@@ -202,6 +218,8 @@ fn a_time_is_run_up_to_its_max_delay_and_skipped_after_it() {
     }
 }
 
+/// With `at_most_once`, a run is recorded in the cluster before it starts. That write may delay the
+/// start by a second beyond `max_delay`, so 2 s of delay are the limit here.
 #[test]
 #[ignore = "slow"]
 fn an_outage_during_the_record_extends_the_max_delay_by_a_second() {
@@ -213,7 +231,8 @@ fn an_outage_during_the_record_extends_the_max_delay_by_a_second() {
         fleet.until(|| runs.len() == 1);
         // The pause begins 20 ms before the next due time, and so delays the write before its run.
         fleet.run_for(10 * SECOND - runs.last().1 - 20 * MS);
-        // With every member paused, there is no election.
+        // Both other members are paused, so the write has no quorum, and no election disturbs the
+        // test.
         let pause = 20 * MS + stall_ms * MS;
         [1, 2].into_iter().for_each(|index| fleet.cluster.pause(fleet.nodes[index], pause));
         fleet.until(|| runs.len() == 2);
@@ -233,15 +252,19 @@ fn schedules_are_shared_among_the_instances() {
         }
         fleet.run_for(PROMPT);
     }
+    // Machine 0 has started first, and leads all three schedules until its shortest turn is over.
     let took = fleet.until(|| runs.entries().iter().any(|(index, _)| *index != 0));
     assert!((5 * SECOND..7 * SECOND).contains(&took), "{took:?}");
     fleet.run_for(60 * SECOND);
     let runs = runs.entries();
     assert!(runs.iter().all(|(_, lateness)| *lateness < PROMPT));
     let shares = [0, 1, 2].map(|own| runs.iter().filter(|(index, _)| *index == own).count());
+    // Each machine has made over a quarter of the runs, where a third would be an even share.
     assert!(shares.iter().all(|share| *share * 4 > runs.len()), "{shares:?}");
 }
 
+/// Each run lasts a whole interval, so a handover would delay the next one. The shortest turn is
+/// then a minute.
 #[test]
 #[ignore = "slow"]
 fn a_schedule_that_is_always_behind_moves_after_a_minute() {
@@ -278,6 +301,7 @@ fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
         }
         fleet.run_for(15 * SECOND);
         let runs = runs.entries();
+        // 28 runs, and one for each of the 16 s since, with a margin of one.
         assert!(runs.len() > 42, "{runs:?}");
         assert!(runs.iter().all(|(index, lateness)| *index == 0 && *lateness < PROMPT), "{runs:?}");
     }
@@ -320,6 +344,8 @@ fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
             let _waiter = hold(&mut fleet, &awaited, &terms);
             fleet.run_for(PROMPT);
             let path = terms.last().fence().path;
+            // A deletion is *hidden* if the waiter may not read the znode, so that its watch
+            // reports nothing. This ACL lacks the right to read.
             if is_hidden {
                 let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]);
                 let hide = Op::SetAcl { path: path.clone(), acl: acl.unwrap(), version: None };
@@ -338,6 +364,8 @@ fn a_waiter_is_woken_by_a_deletion_or_else_by_its_own_check() {
 #[test]
 #[ignore = "slow"]
 fn a_waiter_for_a_permit_follows_a_raised_limit_and_the_queue_from_any_distance() {
+    // The number of callers ahead of the waiter, and whether the limit is raised. If it is not, the
+    // holder and those callers leave.
     for (ahead, raises) in [(1, true), (20, true), (20, false)] {
         let mut fleet = Fleet::new();
         let [stalled, own] = [0, 1].map(|index| fleet.service(index));
@@ -346,6 +374,7 @@ fn a_waiter_for_a_permit_follows_a_raised_limit_and_the_queue_from_any_distance(
         fleet.until(|| terms.len() == 1);
         let queue = |_| stalled.semaphore("/slots", 1).run(|_| pending::<()>());
         let mut others: Vec<_> = (0..ahead).map(queue).map(Polled::new).collect();
+        // The others are polled just long enough to join the queue.
         let end = fleet.cluster.now() + PROMPT;
         fleet.run(SECOND, |cluster| {
             others.iter_mut().all(|other| other.poll().is_pending()) && cluster.now() >= end
@@ -374,12 +403,14 @@ fn a_distant_waiter_looks_for_a_raised_limit_once_a_second() {
     fleet.until(|| terms.len() == 1);
     let queue = |_| stalled.semaphore("/slots", 1).run(|_| pending::<()>());
     let mut others: Vec<_> = (0..20).map(queue).map(Polled::new).collect();
+    // The 20 others are polled just long enough to join the queue, which makes the waiter distant.
     let end = fleet.cluster.now() + PROMPT;
     fleet.run(SECOND, |cluster| {
         others.iter_mut().all(|other| other.poll().is_pending()) && cluster.now() >= end
     });
     let _waiter = hold(&mut fleet, &own.semaphore("/slots", 1), &terms);
     fleet.run_for(200 * MS);
+    // This limit covers all callers. It is raised 200 ms into the waiter's interval of a second.
     fleet.wait(stalled.set_semaphore_limit("/slots", 30)).unwrap();
     fleet.expect(about(800 * MS), || terms.len() == 2);
 }
@@ -387,6 +418,8 @@ fn a_distant_waiter_looks_for_a_raised_limit_once_a_second() {
 #[test]
 #[ignore = "slow"]
 fn a_shutdown_does_not_drop_the_job_of_a_lock_with_the_job_around_it() {
+    // Whether the outer job is a leader's rather than a partition's, and whether its lock is from
+    // the service that closes.
     for (is_leader, is_own_lock) in [(true, true), (true, false), (false, true)] {
         let mut fleet = Fleet::new();
         let service = fleet.service(0);
@@ -420,6 +453,8 @@ fn a_shutdown_does_not_drop_the_job_of_a_lock_with_the_job_around_it() {
     }
 }
 
+/// At the end of its turn, the leader of a schedule asks the next instance for its times before it
+/// hands over. Waiting for an instance that does not answer must not cost a run.
 #[test]
 #[ignore = "slow"]
 fn the_search_for_a_successor_skips_no_time() {

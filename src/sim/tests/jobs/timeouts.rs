@@ -2,6 +2,10 @@
 //!
 //! Waiters whose timeouts end at about the same time give up in one batch, whose period depends on
 //! the time that a write takes (`service/recipes/timeout.rs`).
+//!
+//! A `Fleet` is a simulated cluster, whose methods take a machine's index. `isolate` cuts all links
+//! of a machine until `heal`, and `expect` asserts that a condition first holds within a range of
+//! time. `step` polls a `Polled` call once, and then gives its request a little time.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +34,7 @@ fn count_departures(fleet: &mut Fleet, service: &Service, lock: &Lock) -> usize 
         call
     });
     fleet.expect(Duration::ZERO..=2 * SECOND, || calls.iter().all(Task::is_finished));
+    // Times within the same 20 ms count as one.
     let times = calls.iter().map(|call| call.take().as_millis() / 20);
     times.collect::<BTreeSet<_>>().len()
 }
@@ -38,6 +43,8 @@ fn count_departures(fleet: &mut Fleet, service: &Service, lock: &Lock) -> usize 
 fn waiters_give_up_in_batches_unless_their_timeout_is_zero() {
     let (mut fleet, service, _guard) = held_on_a_slow_disk();
     let reader = service.read_lock("/lock");
+    // The ten calls begin within 200 ms. A period lasts at least four writes, which is as long, so
+    // the timeouts fall into at most two batches.
     assert!(count_departures(&mut fleet, &service, &reader.clone().timeout(SECOND)) <= 2);
     assert!(count_departures(&mut fleet, &service, &reader.timeout(Duration::ZERO)) > 2);
 }
@@ -47,7 +54,8 @@ fn a_write_that_a_cut_has_delayed_does_not_set_the_period_of_the_batches() {
     let mut fleet = Fleet::of(Cluster::builder());
     let service = fleet.service(0);
     let _guard = fleet.wait(service.lock("/lock").acquire()).unwrap();
-    // The rounds end at different phases of a long period.
+    // If the write that waits for the cut to heal set the period, that would be several seconds. A
+    // round could then still end just before a batch by chance, so there are three.
     for _ in 0..3 {
         fleet.wait(service.put("/value", "")).unwrap();
         fleet.isolate(0);
@@ -73,6 +81,7 @@ fn a_free_lock_is_acquired_after_the_request_timeout_while_slow_writes_succeed()
     step(&mut fleet, &mut call);
     // The call is not polled meanwhile, so it joins the queue only after its request timeout.
     fleet.run_for(service.client().call_timeout());
+    // A recent successful write gives the call further time.
     fleet.wait(service.put("/value", "")).unwrap();
     assert!(fleet.wait(call.into_inner()).is_ok());
 }
@@ -81,6 +90,7 @@ fn a_free_lock_is_acquired_after_the_request_timeout_while_slow_writes_succeed()
 #[ignore = "slow"]
 fn without_a_quorum_a_write_that_waits_for_a_session_is_not_applied_and_no_close_succeeds() {
     let mut fleet = Fleet::of(Cluster::builder());
+    // Two services on one machine. Only `open` gets a session before the quorum is lost.
     let [new, open] = [0, 0].map(|index| fleet.service(index));
     fleet.wait(open.put("/value", "")).unwrap();
     fleet.isolate(0);

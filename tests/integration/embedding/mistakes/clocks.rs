@@ -2,6 +2,9 @@
 //!
 //! These run in real time: a host compares the time that its loop passes to `turn` with the
 //! machine's clock. A fast clock expires leases early, which can give a lock two holders.
+//!
+//! A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes". `config(0, 1)`
+//! is that of the only member, and `TICK` is 50 ms.
 
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ fn a_fast_clock_is_reported() {
     let log = LogCapture::default();
     let mut host = open(&log);
     let probes = host.probes();
-    // Any origin is allowed.
+    // `lead` is the time by which the loop's clock is ahead. A constant offset is no mistake.
     let mut lead = Duration::from_secs(3_600);
     let mut turn = |host: &mut Host, gain| {
         lead += gain;

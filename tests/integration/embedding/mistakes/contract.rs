@@ -4,6 +4,11 @@
 //! which the loop returns once the write is durable; some writes *block* the node until then.
 //! *Credit* is the number of events that a watch may still deliver. `Nodes::new` and `Nodes::ready`
 //! take the number of members, and the other methods a member's index.
+//!
+//! `Nodes` runs bare nodes on a correct loop, in virtual time. After `new` they have had no input,
+//! and after `ready` they serve. `run` takes ticks, and `ask` runs until a request has its
+//! response. `WriteOut` is the error of a blocked node. A line that starts with `Mistake:` names a
+//! row of docs/embedding.md, "Mistakes".
 
 use quorate::{
     Now, Path,
@@ -59,6 +64,7 @@ fn a_blocked_node_refuses_input() {
 #[test]
 fn the_token_of_another_node_is_refused() {
     let mut nodes = Nodes::new(3);
+    // Both nodes wait for their first write, so only the origin of the token is wrong.
     let _own = first_token(nodes.node(0));
     let other = first_token(nodes.node(1));
     assert_eq!(nodes.node(0).confirm(other), Err(Misuse::ForeignToken));

@@ -2,6 +2,9 @@
 //!
 //! A test breaks the transport by replacing `route`, or the timing through `sleep` and `pass`.
 //! Messages are delivered at once. Hosts are identified by their index.
+//!
+//! `config(index, count)` is that of one of `count` founders, and `index` returns a member's index
+//! from its id. `TICK` is 50 ms.
 
 use std::{
     sync::{
@@ -23,9 +26,11 @@ use super::{Packet, Route, TICK, config, index};
 
 pub(super) struct Hosts {
     pub(super) hosts: Vec<Host>,
+    /// The transport, which may change or drop each message. `Some` delivers all of them unchanged.
     pub(super) route: Route,
     pub(super) log: LogCapture,
     pub(super) clock: Clock,
+    /// The virtual time, which `clock` reads.
     micros: Arc<AtomicU64>,
     probes: Vec<Probes>,
 }

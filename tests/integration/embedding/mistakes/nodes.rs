@@ -2,6 +2,9 @@
 //!
 //! A test breaks the transport by replacing `route`, the timing through `pass`, or one member
 //! through its flags. Time is virtual, and members are identified by their index.
+//!
+//! `config(index, count)` is that of one of `count` founders, and `id` returns the id for an index.
+//! `TICK` is 50 ms.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,6 +20,7 @@ use super::{CLUSTER, Packet, Route, TICK, config, id};
 
 pub(super) struct Nodes {
     pub(super) members: Vec<Member>,
+    /// The transport, which may change or drop each message. `Some` delivers all of them unchanged.
     pub(super) route: Route,
     pub(super) now: Duration,
     pub(super) log: LogCapture,
@@ -26,6 +30,7 @@ pub(super) struct Nodes {
 
 pub(super) struct Member {
     pub(super) node: Node,
+    /// All responses and events that the node has produced.
     pub(super) outputs: Vec<Output>,
     /// Whether writes are confirmed without being persisted.
     pub(super) skips_writes: bool,
@@ -108,6 +113,7 @@ impl Nodes {
                 continue;
             }
             self.drain(index);
+            // A broken route causes errors here, which the tests read from the node's status.
             let _ = self.node(index).step(from, bytes);
             self.drain(index);
         }
@@ -150,7 +156,8 @@ impl Nodes {
         find(self).unwrap()
     }
 
-    /// Opens the one session of the test. On a second node, this attaches it there.
+    /// Opens the one session of the test. The secret is always the same, so a further call attaches
+    /// that session to the node `index`.
     pub(super) fn open_session(&mut self, index: usize, ttl: Duration) -> Attachment {
         let secret = Secret::from_bytes([7; 16]);
         let request = Request::OpenSession { secret, ttl, identities: Identities::none() };

@@ -3,6 +3,11 @@
 //! The loop numbers the writes of a session from 1, without gaps. The cluster applies each number
 //! once, and keeps its reply for a retry until the loop acknowledges it in `acked`. `Nodes::ready`
 //! takes the number of members, and the other methods a member's index.
+//!
+//! `Nodes` runs bare nodes on a correct loop, in virtual time. Its `route` may drop each message,
+//! and `Some` delivers all. `ask` runs until a request has its response. There is only one session,
+//! so a further `open_session` attaches it anew. A line that starts with `Mistake:` names a row of
+//! docs/embedding.md, "Mistakes".
 
 use std::time::Duration;
 
@@ -57,10 +62,11 @@ fn a_true_retry_gets_the_original_reply_on_any_node() {
     let txns = [
         put("/a"),
         create(CreateMode::PersistentSequential),
-        // The log has whole milliseconds.
+        // The log keeps a TTL in whole milliseconds. The retry must match although this one is
+        // rounded.
         create(CreateMode::SequentialTtl(Duration::from_micros(90_000_500))),
         Txn::all([Op::Get { path: "/a".parse().unwrap() }]),
-        // The node adds guards to this one.
+        // The node adds guards to this transaction, which must not make its retry look different.
         Txn::new(Op::DeleteTree { path: Path::root() }),
     ];
     let mut nodes = Nodes::ready(3);

@@ -3,6 +3,11 @@
 //! A *pass* is one iteration of the application's loop, and `pass` takes the virtual time since the
 //! previous one. A node counts its timeouts in ticks of 50 ms. It ignores ticks that come too
 //! early, but does not make up for missing ones. `Nodes` and `Hosts` take the number of members.
+//!
+//! Both run a correct loop in virtual time, around bare nodes or hosts. After `Nodes::ready`, the
+//! nodes serve. `run` takes ticks, `sleep` passes time without a turn, and a `route` that returns
+//! `None` drops all messages. A line that starts with `Mistake:` names a row of docs/embedding.md,
+//! "Mistakes".
 
 use std::time::Duration;
 
@@ -105,6 +110,7 @@ fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
         // The loop of a game at 25 frames per second.
         nodes.pass(Duration::from_millis(40));
     }
+    // It must not expire early either. `opened_at` is read only after the response has arrived.
     assert!(nodes.now + 2 * TICK >= opened_at + ttl);
 }
 
@@ -112,7 +118,7 @@ fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
 #[test]
 fn turns_on_every_pass_shorten_no_timeout() {
     let mut hosts = Hosts::new(1);
-    // A founder first listens for an existing cluster, for 3 s.
+    // A founder first listens for an existing cluster, for at least 3 s.
     while hosts.clock.now() < Duration::from_millis(2_900) {
         hosts.pass(Duration::from_millis(1));
         assert!(!hosts.hosts[0].node().is_leader());
@@ -140,6 +146,7 @@ fn rare_ticks_make_leases_expire_late() {
 fn a_host_that_is_not_turned_is_not_alive() {
     let mut hosts = Hosts::new(1);
     hosts.run_until(Hosts::are_ready);
+    // A probe gives its node one second to respond.
     hosts.sleep(Duration::from_secs(2));
     assert!(hosts.health(0).alive.is_err());
     hosts.pass(TICK);

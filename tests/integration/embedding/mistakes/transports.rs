@@ -3,6 +3,10 @@
 //! Each test replaces the `route` of `Nodes` or `Hosts`, a function that may change or drop each
 //! message. `Some` is the correct route. Members are identified by their index, and `run` takes
 //! ticks of 50 ms.
+//!
+//! `Nodes` and `Hosts` run a correct loop in virtual time, around bare nodes or hosts, and take the
+//! number of members. `id` and `index` convert between a member's index and its id. A line that
+//! starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
 
 use std::sync::{Arc, Mutex};
 
@@ -28,6 +32,7 @@ fn assert_reported(faulty: Route, cause: &str) {
 
     let mut nodes = Nodes::new(3);
     nodes.route = faulty;
+    // The nodes get 5 s to notice, and must then report the cause for 30 s without a gap.
     nodes.run(100);
     for _ in 0..600 {
         nodes.run(1);
@@ -42,6 +47,7 @@ fn assert_reported(faulty: Route, cause: &str) {
     hosts.route = faulty;
     hosts.run_until(|hosts| hosts.health(0).ready.is_err_and(|why| why.contains(cause)));
     let health = hosts.health(0);
+    // The cause replaces the general advice for unreachable peers, which mentions certificates.
     assert!(!health.ready.unwrap_err().contains("certificates"));
     assert!(health.warnings.iter().any(|warning| warning.contains(cause)));
     assert!(hosts.log.text().contains(cause));
@@ -122,6 +128,7 @@ fn a_worker_reports_a_wrong_sender() {
     let service = Service::new(worker.client());
     let mut call = service.get("/a");
     let replies = Arc::new(Mutex::new(Vec::new()));
+    // These are 20 s, which is more than the request timeout.
     for _ in 0..400 {
         for message in worker.turn(worker.now()).messages {
             let replies = Arc::clone(&replies);
@@ -131,7 +138,7 @@ fn a_worker_reports_a_wrong_sender() {
         }
         hosts.pass(TICK);
         for bytes in replies.lock().unwrap().drain(..) {
-            // The replies come from `id(0)`.
+            // This is the mistake: the replies come from `id(0)`.
             worker.step(id(1), bytes);
         }
     }

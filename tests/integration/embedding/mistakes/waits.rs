@@ -1,7 +1,10 @@
 //! Blocking calls on the thread that turns a host. They take real time, so they run side by side.
 //!
 //! Such a call could never complete, because only a turn of the host can complete it. It must panic
-//! instead of hanging, while a thread that waits for a host on another thread must not.
+//! after 10 s without a turn, while a thread that waits for a host on another thread must not.
+//!
+//! `config(0, 1)` is that of the only member, and `patient_limits` have a request timeout of 60 s.
+//! A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
 
 use std::{
     sync::{
@@ -34,11 +37,13 @@ fn turn_until(host: &mut Host, is_done: impl Fn(&Host) -> bool) {
 /// Mistake: blocks on a call
 #[test]
 fn a_blocking_call_on_the_thread_of_the_loop_panics_with_the_cause() {
+    // The client is created only after the host's last turn.
     let after_another_client = || {
         let mut host = open();
         host.turn(host.now());
         let _ = Service::new(host.client()).put("/a", "x").wait();
     };
+    // The host has moved to another thread than the one that created it and its client.
     let call = || {
         let host = open();
         let service = Service::new(host.client());
@@ -75,7 +80,8 @@ fn a_blocking_call_on_the_thread_of_the_loop_panics_with_the_cause() {
     }
 }
 
-/// The wait is longer than the time after which one on the thread of the loop panics.
+/// The test's thread has turned the host, and then waits for an event while another thread turns
+/// it. That wait takes 11 s, longer than the 10 s after which a wait on the loop's thread panics.
 #[test]
 fn a_thread_that_has_handed_the_host_over_may_block_for_any_time() {
     let mut host = open();
@@ -93,6 +99,7 @@ fn a_thread_that_has_handed_the_host_over_may_block_for_any_time() {
             turn_until(&mut host, |_| is_done.load(Relaxed));
         });
         scope.spawn(|| {
+            // The other thread begins to turn only after the wait below has begun.
             thread::sleep(Duration::from_millis(100));
             start.send(()).unwrap();
             thread::sleep(Duration::from_secs(11));
