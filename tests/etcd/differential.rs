@@ -200,7 +200,7 @@ impl Run {
         Ok(())
     }
 
-    /// Sends puts at once, of which the first is too large for both stores.
+    /// Sends puts to the adapter at once. One is too large, and must not affect the others.
     async fn refuse_one_of_many(&mut self) -> Outcome {
         let oversized = [Request::Put(self.key(), vec![0; 2 << 20].into(), None)];
         let puts = Vec::from_iter((0..20).map(|_| [self.put()]));

@@ -282,7 +282,6 @@ fn a_leader_without_a_quorum_does_not_block_an_election() {
     // The majority gets ten election timeouts to elect a leader.
     let asked = cluster.submit(3, &Identities::none(), set("/a", "other", None));
     cluster.run(100);
-    let done = cluster.answer(3, asked).is_some_and(|it| it.is_ok());
     let led = (2..=4).any(|n| cluster.node(n).is_leader());
     assert!(led && !cluster.node(1).is_leader(), "2, 3 and 4 are a majority");
     let term = cluster.node(3).status().term;
@@ -291,7 +290,8 @@ fn a_leader_without_a_quorum_does_not_block_an_election() {
         cluster.run(10);
     }
     assert_eq!(cluster.node(3).status().term, term, "nobody disturbs it");
-    assert!(done || cluster.answer(3, asked).is_some());
+    // The write may have timed out during the election, but it must not wait forever.
+    assert!(cluster.answer(3, asked).is_some());
     cluster.cut.clear();
     cluster.run(60);
     cluster.assert_agreement();

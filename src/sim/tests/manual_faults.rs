@@ -98,8 +98,7 @@ fn a_member_that_is_cut_off_answers_nothing_linearizable_until_it_heals() {
     let away = cluster.client(next).expect("it runs");
     let write = away.create(&path("/a"), "", CreateMode::Persistent);
     answer(&mut cluster, write).expect("it has a majority");
-    // If the follower has not applied the write yet, this gives it the time.
-    assert!(cluster.agree(&others) || cluster.run_for(LONG).is_ok());
+    cluster.run_until(LONG, |it| it.agree(&others).then_some(())).expect("both apply the write");
     assert!(!cluster.agree(&cluster.nodes()));
     cluster.heal();
     let nodes = cluster.nodes();

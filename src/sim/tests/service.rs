@@ -36,6 +36,8 @@ struct Seen {
     /// The newest term in which a job was polled, anywhere.
     newest: Zxid,
     terms: BTreeSet<Zxid>,
+    /// How often any job was polled.
+    polls: u64,
     /// The first violation.
     broken: Option<String>,
     /// The registered members and the followed value, as seen by each member.
@@ -51,6 +53,7 @@ impl Seen {
         }
         self.newest = self.newest.max(token);
         self.terms.insert(token);
+        self.polls += 1;
     }
 
     /// Records a violation if `value` is older than `least`, which the member has read or written
@@ -168,9 +171,9 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
     cluster.run_for(Duration::from_secs(40))?;
     cluster.heal();
     let all: Vec<Bytes> = cluster.nodes().iter().map(|it| it.to_string().into()).collect();
-    let before = seen.borrow().newest;
-    // Only observations from after the faults count. Each member must list all registrations, and
-    // show a value that a leader has written.
+    let polls_before = seen.borrow().polls;
+    // Only observations from after the faults count. A job must run, and each member must list all
+    // registrations, and show a value that a leader has written.
     seen.borrow_mut().now.clear();
     cluster.run_until(Duration::from_secs(60), |_| {
         let seen = seen.borrow();
@@ -179,7 +182,7 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
             living.sort();
             living == all && value.as_ref().is_some_and(|it| !it.is_empty())
         };
-        let again = seen.newest >= before && seen.now.len() == all.len();
+        let again = seen.polls > polls_before && seen.now.len() == all.len();
         (again && seen.now.values().all(whole)).then_some(())
     })?;
     let terms = seen.borrow().terms.len();
