@@ -21,6 +21,8 @@ impl NodeId {
     /// assert_eq!(NodeId::new(3).map(NodeId::as_u64), Some(3));
     /// ```
     pub const fn new(id: u64) -> Option<Self> {
+        // Peers reject every number from 2^62 on, because raft-rs can panic on large numbers
+        // (docs/design/raft.md).
         if id >= 1 << 62 {
             return None;
         }
@@ -329,7 +331,8 @@ impl Lineage {
         lineages.iter().flat_map(|lineage| lineage.0).collect()
     }
 
-    /// Decodes a list of predecessors. Returns `None` if it is malformed or too long.
+    /// Decodes a list of predecessors, of 16 bytes each. Returns `None` if it is malformed or too
+    /// long, or if it has `NONE`, which is the lineage of no cluster.
     pub(crate) fn decode_list(bytes: &[u8]) -> Option<Vec<Self>> {
         if bytes.len() > Self::PREDECESSORS_MAX * 16 {
             return None;

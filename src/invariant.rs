@@ -79,11 +79,13 @@ mod tests {
         for length in [2, 3, 10 * SCAN_MAX as u64] {
             let mut numbers: Vec<u64> = (5..5 + length).collect();
             assert_eq!(check_consecutive("numbers", numbers.iter().copied()), Ok(()));
+            // This opens a gap in the middle, which in the longest sequence lies beyond `SCAN_MAX`.
             for number in &mut numbers[length as usize / 2..] {
                 *number += 1;
             }
             assert!(check_consecutive("numbers", numbers.into_iter()).is_err(), "{length}");
         }
+        // Both ends are right here, so only the scan finds the error.
         assert!(check_consecutive("numbers", [1, 3, 2, 4].into_iter()).is_err());
     }
 }

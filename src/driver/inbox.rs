@@ -324,6 +324,9 @@ impl Default for Inbox {
 mod tests {
     use super::*;
 
+    // The arguments of `Inbox::bounded` are the limits on frames, on their total bytes, and on
+    // calls. The argument of `has_work` is whether the host is blocked by its disk.
+
     /// A host that waits for its disk takes no frames. Queued frames must not wake it, or it would
     /// spin until the write completes.
     #[test]
@@ -332,6 +335,7 @@ mod tests {
         let signal = inbox.signal();
         assert!(inbox.deliver(NodeId::new(2).expect("not 0"), "x".into()));
         assert!(signal.has_work(false) && !signal.has_work(true));
+        // A request for a turn does wake a blocked host, until `poll_stopped` clears that request.
         signal.request_turn();
         assert!(signal.has_work(true));
         assert!(!signal.poll_stopped() && !signal.has_work(true));
@@ -362,6 +366,7 @@ mod tests {
         assert_eq!(deliver(11), 1, "or it would never arrive");
         assert_eq!(deliver(1), 0);
         inbox.take(&mut Arrivals::default());
+        // Of the limit of 10 bytes, the first frame leaves room for 1 byte, but not for 2.
         assert_eq!([9, 2, 1].map(deliver), [1, 0, 1]);
     }
 
@@ -372,7 +377,9 @@ mod tests {
         let deliver = |bytes: usize| {
             inbox.deliver_from_client(peer, Identities::none(), vec![1; bytes].into())
         };
+        // A frame uses up the 10 bytes for frames, and packets still have their own 10.
         assert!(inbox.deliver(peer, vec![1; 10].into()));
+        // The second round shows that taking the packets frees their bytes.
         for _ in 0..2 {
             assert_eq!([9, 2, 1].map(deliver), [true, false, true]);
             inbox.take_all();
@@ -394,6 +401,7 @@ mod tests {
             inbox.deliver(peer, report.encode());
         }
         let reports = inbox.take_reports();
+        // There was one report too many, so the first, with the nonce 0, is gone.
         assert_eq!((reports.len(), reports[0].nonce), (MEMBERS_MAX, 1));
     }
 }

@@ -4,7 +4,11 @@
 //! link between the turns.
 //!
 //! The [`Link`] talks to one member at a time, and fails over. The [`Dispatcher`] is the same as in
-//! a member: it turns the calls of handles into requests, and routes the responses back.
+//! a member: it turns the calls of handles into requests, and routes the responses back. Each step
+//! of `HandleLoop` returns whether it has left work for another turn.
+//!
+//! The loop is never blocked by a disk, so it passes `false` to `has_work`, which then counts every
+//! kind of work.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -141,6 +145,9 @@ impl LinkLoop {
             while let Some(event) = self.link.next_event() {
                 self.deliver_event(event);
             }
+            // The removal of a claim is no event of the link, so it is collected separately. `pump`
+            // then submits the requests that recipes and followers have prepared, and returns
+            // whether there were any.
             self.dispatcher.deliver_claim_updates(&mut self.link);
             if !self.dispatcher.pump(&mut self.link) {
                 return false;
@@ -168,10 +175,13 @@ impl LinkLoop {
             LinkEvent::Armed { watch, zxid, lineage } => {
                 self.dispatcher.armed(watch, zxid, lineage)
             }
+            // These are the znodes that the watch covers, which precede its first event.
             LinkEvent::Content { watch, zxid, nodes } => {
                 self.dispatcher.content(watch, zxid, nodes)
             }
+            // The watch could not be registered.
             LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
+            // A member has no room for an established watch, and the link looks for another.
             LinkEvent::NoRoom(watch, error) => self.dispatcher.lacks_room(watch, error),
         }
     }

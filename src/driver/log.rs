@@ -145,7 +145,8 @@ impl Log {
     pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {
             Self::Wal(wal) => wal.persist(write).map_err(|error| {
-                // A passing error has left the durable data intact.
+                // `is_passing` means that the error is transient, and has left the durable data
+                // intact.
                 if error.is_passing() {
                     WriteError::Transient
                 } else {
@@ -178,9 +179,9 @@ impl Log {
         }
     }
 
-    /// Returns the chore that retries work that has failed transiently. If there is none and
-    /// `reads` is set, returns one that verifies part of a file. A log in a `Store` removes its
-    /// obsolete records instead.
+    /// Returns the next chore of an idle log: the retry of work that has failed transiently or, if
+    /// there is none and `reads` is set, a *scrub*, which rereads part of a file to detect damage.
+    /// A log in a `Store` removes its obsolete records instead.
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),

@@ -144,6 +144,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
         *shared.request_timeout.lock() = *request_timeout;
         // This fails the writes of services whose deadlines have passed.
         shared.writes.give_up(&error);
+        // No work remains for another turn.
         false
     }
 }

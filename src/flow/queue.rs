@@ -258,6 +258,7 @@ mod tests {
         Flow::Session(SessionId::new(number).unwrap())
     }
 
+    /// Returns a queue with these items, each of which is (flow number, cost, name).
     fn queue(items: &[(u64, u64, &'static str)]) -> FairQueue<&'static str> {
         let mut queue = FairQueue::default();
         for &(number, cost, name) in items {
@@ -270,6 +271,7 @@ mod tests {
         std::iter::from_fn(|| queue.pop(|_, _| Admission::Take)).collect()
     }
 
+    /// Three items of flow 1, named `a`, and then three of flow 2, named `b`.
     const MIXED: [(u64, u64, &str); 6] =
         [(1, 10, "a1"), (1, 1, "a2"), (1, 10, "a3"), (2, 4, "b1"), (2, 4, "b2"), (2, 4, "b3")];
 
@@ -281,8 +283,11 @@ mod tests {
     #[test]
     fn flows_that_wait_get_equal_shares_and_keep_their_own_order() {
         let mut queue = queue(&MIXED);
+        // The refusal makes all items wait.
         assert_eq!(queue.pop(|_, _| Admission::Stop), None);
         assert_eq!((queue.len(), queue.len_of(flow(1))), (6, 3));
+        // The items finish at the sums of their flow's costs: `a` at 10, 11 and 21, and `b` at 4, 8
+        // and 12.
         assert_eq!(take_all(&mut queue), ["b1", "b2", "a1", "a2", "b3", "a3"]);
         assert!(queue.is_empty());
     }
@@ -302,6 +307,7 @@ mod tests {
         queue.push_front(flow(1), "a0");
         assert_eq!(queue.extract(|name| name.starts_with('b') || *name == "a2").len(), 4);
         queue.push(flow(2), 4, "b4");
+        // `a0` costs nothing, and `b4` finishes at 4, before `a1` at 10.
         assert_eq!(take_all(&mut queue), ["a0", "b4", "a1", "a3"]);
     }
 

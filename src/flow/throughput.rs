@@ -118,6 +118,7 @@ mod tests {
         let mut throughput = Throughput::default();
         throughput.record(100 * MS, 1_000);
         throughput.record(200 * MS, 500);
+        // The usual horizon is 300 ms, so the first arrival counts until 400 ms.
         throughput.expire(400 * MS, QueueTime::default());
         assert_eq!(throughput.window(), WINDOW_BYTES_MIN + 1_500);
         throughput.expire(401 * MS, QueueTime::default());
@@ -130,8 +131,10 @@ mod tests {
     fn only_a_delay_that_the_own_queue_cannot_explain_lengthens_the_horizon() {
         let mut throughput = Throughput::default();
         throughput.observe(2 * MS, 100);
+        // 500 kB take 800 ms on two links of 10 Mbit/s, which explains the whole delay.
         throughput.observe(800 * MS, 500_000);
         assert_eq!(throughput.horizon(QueueTime::default()), HORIZON_USUAL);
+        // 125 kB explain only 200 ms. The latency is therefore 600 ms, and the horizon twice that.
         throughput.observe(800 * MS, 125_000);
         assert_eq!(throughput.horizon(QueueTime::default()), 1_200 * MS);
         throughput.observe(2 * MS, 100);
@@ -145,6 +148,7 @@ mod tests {
             throughput.observe(latency_ms * MS, 0);
             throughput.horizon(QueueTime::for_ttl(ttl_ms * MS))
         };
+        // The queue time is an eighth of the TTL, here 100 ms.
         assert_eq!(horizon(2, 800), 100 * MS);
         assert_eq!(horizon(250, 800), 350 * MS, "the link must stay busy for a round trip");
         for latency_ms in [0, 100, 200, 1_200, 5_000] {

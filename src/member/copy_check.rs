@@ -51,7 +51,7 @@ pub(super) enum Verdict {
 impl CopyCheck {
     /// Begins the check of the store of member `id`. Returns `None` if no check is needed: no other
     /// process can have the addresses that are recorded for `id`, and the instance has no anchor.
-    /// With one, the node must also wait until that external record shows that its cluster still
+    /// With an anchor, the node must also wait until the record shows that its cluster still
     /// exists.
     pub(super) fn new(
         id: NodeId,
@@ -81,6 +81,7 @@ impl CopyCheck {
     /// Decides from the probes so far whether the store is a copy.
     pub(super) fn verdict(&self, peers: &Peers, directory: &Directory, now: Duration) -> Verdict {
         for address in &self.addresses {
+            // `may_share` is true unless the peer is known to have another lineage.
             let has_original = peers
                 .responders(address)
                 .any(|peer| peer.id == Some(self.id) && peer.may_share(directory.lineage()));

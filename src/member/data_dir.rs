@@ -157,8 +157,9 @@ impl DataDir {
         // `set_aside` takes the lock itself.
         drop(lock);
 
-        // The marker is written twice: here with the number of the subdirectory, and as an empty
-        // file within that subdirectory.
+        // The marker is written twice: in the data directory with the number of the subdirectory,
+        // and as an empty file within that subdirectory. The second file proves later that the
+        // subdirectory still has this store.
         let number = self.free_number()?;
         self.write(marker, number.to_string().as_bytes())?;
         let target = self.set_aside()?;
@@ -377,12 +378,15 @@ mod tests {
             let target = if is_removed { dir.set_aside_removed() } else { dir.set_aside() };
             target.expect("the disk works")
         };
+        // A store that is set aside as damaged is kept, while each removed one reuses the
+        // subdirectory of the previous removed one.
         let damaged = replace(false);
         let removed = replace(true);
         assert_ne!(removed, damaged);
         assert_eq!([replace(true), replace(true)], [removed.clone(), removed.clone()]);
 
-        // An operator deletes it, and a damaged store takes its name.
+        // An operator deletes the removed store, and a damaged store takes its subdirectory, which
+        // the next removed store must then leave alone.
         for name in fs.list(&removed).expect("the disk works") {
             fs.remove(&removed.join(name)).expect("the disk works");
         }
@@ -396,6 +400,7 @@ mod tests {
     #[test]
     fn setting_aside_survives_a_power_cut_and_leaves_other_files_alone() {
         let id = NodeId::new(1).expect("not 0");
+        // The power is cut at each operation of the move in turn, until the move completes first.
         for operations in 1.. {
             let fs = MemoryFs::new();
             let mut dir = DataDir {
@@ -410,11 +415,13 @@ mod tests {
 
             fs.arm(&[Fault::PowerCut(operations)]);
             let is_complete = dir.set_aside().is_ok();
+            // The restart loses all unsynced changes, and has no further fault.
             fs.crash(Keep::Nothing);
             fs.arm(&[]);
             dir.prepare().expect("the move is completed");
             assert_eq!(dir.read_text(MOVING).expect("readable"), None);
             let moved = fs.list(&dir.aside(1)).expect("the disk works");
+            // Either the move had not begun, or all files have moved.
             match dir.open_store().expect("no store is left in pieces") {
                 Some(_) => assert!(moved.is_empty() && !is_complete),
                 None => assert_eq!(moved, files),
@@ -442,6 +449,7 @@ mod tests {
         assert!(fs.contents(&dir.aside(1).join(wal::MANIFEST)).is_some());
 
         dir.write(JOINS, b"").expect("the disk works");
+        // The next operation on the file system fails.
         fs.arm(&[Fault::Fail(1)]);
         assert!(dir.remove(JOINS).is_err());
     }

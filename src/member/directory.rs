@@ -79,7 +79,8 @@ impl Directory {
 
     /// Records a second-hand report, if it is newer than the known location.
     pub(super) fn merge(&mut self, id: NodeId, location: Location) {
-        // A later boot is newer. Within one boot, a report with `leaves` is the newer one.
+        // A later boot is newer. Within one boot, a report with `leaves` is the newer one, because
+        // an instance never takes that request back.
         let is_newer = match self.locations.get(&id) {
             Some(known) => (known.boot, known.leaves) < (location.boot, location.leaves),
             None => true,
@@ -148,7 +149,8 @@ impl Directory {
         }
     }
 
-    /// Formats the `MEMBERS` file. Release 0.2 reads the first three words of each member's line.
+    /// Formats the `MEMBERS` file. Each member's line has its id, its boot counter, its address,
+    /// and any founder address. Release 0.2 reads the first three of these.
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
         for (id, location) in &self.locations {
@@ -204,7 +206,7 @@ fn lineage_line(lineage: Lineage) -> String {
 pub(super) const LOCATIONS_MAX: usize = 256;
 /// The number of addresses of one instance beside its preferred one.
 pub(super) const ALTERNATES_MAX: usize = 3;
-/// The longest DNS name, and a port.
+/// The limit on an address, which has room for the longest DNS name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 /// The time for which a former member is still dialed.
 const RETENTION: Duration = Duration::from_secs(60);
@@ -225,6 +227,7 @@ mod tests {
     fn a_report_from_a_later_boot_wins() {
         let mut directory = Directory::default();
         directory.merge(id(1), location("a:1", 2));
+        // Neither an earlier boot nor the same one replaces the report of boot 2.
         directory.merge(id(1), location("b:1", 1));
         directory.merge(id(1), location("c:1", 2));
         assert_eq!(directory.get(id(1)), Some(&location("a:1", 2)));
@@ -252,6 +255,7 @@ mod tests {
             let mut loaded = Directory::default();
             loaded.load(&String::from_utf8_lossy(&bytes));
             assert!(loaded.lineage().is_none_or(|it| it == lineage), "bit {bit}");
+            // The report of boot 2 must win, even if the flip has raised the counter in the file.
             loaded.merge(id(1), location("moved:1", 2));
             assert_eq!(loaded.get(id(1)), Some(&location("moved:1", 2)), "bit {bit}");
         }

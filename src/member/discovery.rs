@@ -7,6 +7,11 @@
 //! further addresses at which to look for members. An instance *probes* these addresses, which
 //! exchanges *introductions*: descriptions of the two processes. A *lineage* identifies one history
 //! of the cluster, and each bootstrap, restore or rescue starts a new one.
+//!
+//! A peer's `Stage` says whether it is empty, is bootstrapping, only joins, or is a member with
+//! data. Its `succeeded` lists the clusters that its own has replaced in a rescue, and
+//! `descends_from` also covers a restore. The *listening period* is the time for which empty
+//! founders look for an existing cluster before they bootstrap.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
@@ -38,7 +43,7 @@ pub(super) enum Decision {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Cluster {
     /// `None` if no member has named it: one of release 0.2 never does, and one that is starting
-    /// not yet.
+    /// has not done so yet.
     pub(super) lineage: Option<Lineage>,
     /// The ids that the members list.
     pub(super) members: BTreeSet<NodeId>,
@@ -263,8 +268,9 @@ impl Discovery<'_> {
     /// Joins a cluster if one is reachable, and otherwise follows the bootstrap check.
     pub(super) fn decide(&self) -> Decision {
         match find_cluster(self.settings, self.peers, self.now) {
-            // A member names no lineage and no members until its node's first status. Every cluster
-            // of this name would add an instance that applied without a lineage.
+            // A member names no lineage and no members until its node's first status. This instance
+            // waits for them, because if it applied without a lineage, any cluster of this name
+            // could add it.
             Ok(Some(cluster)) if cluster.lineage.is_none() && cluster.members.is_empty() => {
                 Decision::Wait("waiting for a member of the cluster that is starting".to_owned())
             }

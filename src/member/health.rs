@@ -182,7 +182,8 @@ impl Prober {
     }
 
     fn may_stop(&self) -> Result<(), String> {
-        // The store is still being checked, so no status shows yet that it is a voter's.
+        // The instance is still checking that its store is no copy. Its node has not started, so no
+        // status shows yet whether it is a voter.
         if self.controller.lock().is_verifying() {
             return Err("the instance is starting: retry".to_owned());
         }
@@ -259,9 +260,9 @@ pub(crate) fn readiness(
         Some(reason) => reason.to_owned(),
         None => controller.describe(cause),
     });
-    // A node is stalled if its cluster commits nothing. With an anchor, it may be one of two voters
-    // that still hear each other. The node would then blame an election or the transport, and the
-    // controller knows the real reason.
+    // A node is stalled if its cluster commits nothing. With an anchor, the stalled node may be one
+    // of two voters that still hear each other. The node would then blame an election or the
+    // transport, and the controller knows the real reason.
     let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
     if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
         if let Some(reason) = controller.waiting() {

@@ -56,6 +56,8 @@ impl Host {
         inbox: Inbox,
         heals: bool,
     ) -> Result<Self, HostError> {
+        // Until a driver takes over, the handles' clock follows the time that the application
+        // passes to each turn.
         let turn_clock = TurnClock::new(config.logger.clone());
         let shared = Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle());
         let host_context = HostContext::of(inbox, shared, SystemClock::start());
@@ -104,7 +106,7 @@ impl Host {
             return Err(HostError::InboxTaken);
         }
 
-        // The ZooKeeper listener finds the member's logger there.
+        // The ZooKeeper listener takes the member's logger from the mailbox.
         #[cfg(feature = "zookeeper")]
         inbox.mailbox.set_logger(Some(config.logger.clone()));
         log.warn_if_exposed(&config.logger);
@@ -123,8 +125,8 @@ impl Host {
         } else {
             (None, Node::open(config, restored)?)
         };
-        // The node leaves the scheduling of ticks to its host, and gives it outputs that a bare
-        // node has no interface for.
+        // A hosted node leaves the scheduling of ticks to its host. It also emits outputs for which
+        // a bare node has no interface, such as lists of events that several watches share.
         node.set_hosted();
         // The handles may have read from an earlier host, and must not see an older tree now.
         node.set_read_floor(*shared.read_position.lock());
@@ -149,7 +151,7 @@ impl Host {
             inbox: inbox.clone(),
             arrivals: Arrivals::default(),
             calls: Calls::new(),
-            // `standalone` clears this.
+            // Another host may take over the handles, as in a `Member`. `standalone` clears this.
             has_successor: true,
             sockets: made_for.sockets,
             background_tasks: Vec::new(),

@@ -1,5 +1,5 @@
 //! The steps in which a host's turn takes input, and serves the handles. [`HandleLoop`] has their
-//! order.
+//! order. Each step returns whether it has left work for another turn.
 //!
 //! A node is *blocked* while it waits for its disk, and takes no input meanwhile. An *address* is
 //! the name that the transport has for a peer. With self-healing that is a server number, which can
@@ -36,7 +36,9 @@ impl HandleLoop for Host {
 
         // A node takes a tick only when drained, so a new one is drained here. Until its first
         // tick, it would date requests at zero, and an application's clock may be far from zero.
-        // `turn_clock` exists while the application supplies the time.
+        // `turn_clock` exists while the application supplies the time, and hosts from the builder
+        // set `drains_before_first_tick`, which also covers a simulated clock. `next_tick` is zero
+        // until the first tick.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
         if self.handle_disk_results() || awaits_first_tick {
@@ -58,15 +60,16 @@ impl HandleLoop for Host {
         }
 
         let frame_count = self.step_frames();
-        // Packets are from remote clients on the host's transport. All input is counted, because a
-        // write of an otherwise idle member may run on the loop's own thread.
+        // Packets are from remote clients on the host's transport. The disk is told the amount of
+        // input, because only an otherwise idle member writes its log on the loop's own thread.
         let packets = self.arrivals.packets.drain(..);
         self.disk.count_inputs(packets.len());
         self.server.receive(packets, &mut self.node, &mut self.dispatcher.routes);
 
         let call_count = self.calls.len().min(CALLS_PER_TURN);
         // Some calls are answered at once, and their handles must not read an older tree
-        // afterwards.
+        // afterwards, so the view is renewed first. `woke_handles` records that this turn may have
+        // notified a handle.
         if call_count > 0 || has_writes {
             self.woke_handles = true;
             self.renew_view();
@@ -132,6 +135,9 @@ impl Host {
         let error = Error::Submit(refusal.clone());
         let GivenUp { status, failed } =
             self.shared.mailbox.give_up(&mut self.calls, cutoff, &error);
+        // Handles are notified by each failed call, by each answer to a status request, and
+        // possibly by a write queue that has asked for a turn (`has_woken`), whose overdue writes
+        // fail next.
         self.woke_handles |= failed > 0 || !status.is_empty() || self.shared.writes.has_woken();
         let failed_writes = self.shared.writes.give_up(&error);
         self.meter.count_blocked_refusals(&refusal, failed + failed_writes);

@@ -39,7 +39,9 @@ impl Host {
         idle_until.max(next_tick)
     }
 
-    /// Returns the time from `now` to [`sleep_until`](Self::sleep_until).
+    /// Returns the time from `now` to [`sleep_until`](Self::sleep_until). It is at most
+    /// `HOST_SLEEP_MAX`, because a handle that sets a timer for a later time does not wake the
+    /// host.
     pub(in crate::driver) fn sleep_for(&mut self, next_tick: Duration, now: Duration) -> Duration {
         self.sleep_until(next_tick).saturating_sub(now).min(HOST_SLEEP_MAX)
     }

@@ -145,6 +145,7 @@ impl Meter {
     /// Counts requests that the host has refused with `error`, because the node was waiting for its
     /// disk and never saw them.
     pub(super) fn count_blocked_refusals(&mut self, error: &SubmitError, requests: usize) {
+        // A node waits for its disk only if that is full or hangs.
         let reason = if *error == SubmitError::DiskFull { "disk_full" } else { "disk_hangs" };
         *self.blocked_refusals.entry(reason).or_default() += requests as u64;
     }
@@ -194,7 +195,7 @@ impl Meter {
     fn count(&mut self, output: &Output) {
         let (kind, outcome) = match output {
             Output::Reply { result, .. } => (KIND_WRITE, outcome(result)),
-            // A missing znode is an answer, as it is for `exists`.
+            // A read of a missing znode counts as a success, as the same answer to `exists` does.
             Output::Read { result: Err(RequestError::Op(OpError::NoNode { .. })), .. } => {
                 (KIND_READ, OUTCOME_OK)
             }

@@ -187,7 +187,8 @@ mod tests {
         NodeId::new(number).unwrap()
     }
 
-    /// Returns the actions at this second, if server 2 is a member with this recorded address.
+    /// Updates `dialer` at the time `seconds`, and returns its actions. Server 2 is a member with
+    /// the recorded `address`, or has been removed if that is `None`.
     fn connect(dialer: &mut Dialer, address: Option<&str>, seconds: u64) -> Vec<Action> {
         let mut recorded = Addresses::new();
         if let Some(address) = address {
@@ -205,6 +206,7 @@ mod tests {
         assert_eq!(connect(&mut dialer, Some("a:1"), 0), [Action::Dial(id(2), "a:1".into())]);
         assert_eq!(connect(&mut dialer, Some("a:1"), 1), []);
         assert_eq!(connect(&mut dialer, Some("b:1"), 2), [Action::Dial(id(2), "b:1".into())]);
+        // The server was last a member at second 2, so `REMOVAL_GRACE` ends at second 62.
         assert_eq!(connect(&mut dialer, None, 61), []);
         assert_eq!(connect(&mut dialer, None, 62), [Action::Disconnect(id(2))]);
         assert_eq!(connect(&mut dialer, None, 63), []);

@@ -54,6 +54,7 @@ impl Ensemble {
             Role::Founder => Config::founding(cluster, id, self.voters.iter().copied()),
         };
 
+        // The node is told the servers that should vote (`configured`), and their number.
         let mut configured = self.voters.clone();
         let mut voter_count = configured.len();
         if role == Role::Founder && has_state {

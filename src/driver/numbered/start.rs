@@ -118,6 +118,7 @@ mod tests {
         let founder = Deployment { has_peer_address: true, joins: false };
         let joiner = Deployment { has_peer_address: true, joins: true };
         let standalone = Deployment { has_peer_address: false, joins: false };
+        // Each row has a store, a cause, and the starts of `founder`, `joiner` and `standalone`.
         let table = [
             (Empty, Process, [Found, Join, Found]),
             (Waiting, Process, [DiscardAndFound, Join, DiscardAndFound]),

@@ -172,7 +172,8 @@ impl Supervisor {
                 || self.was_removed,
         };
 
-        // This is used only if the store is given up.
+        // This is a new random member id for the same server, which is used only if the store is
+        // given up.
         let new_id = replacement(server, random);
         let (action, id, role) = match choose_start(store.state, self.cause, deployment) {
             Start::Found => (StoreAction::Keep, store.id, Role::Founder),

@@ -265,7 +265,9 @@ impl Probes {
 
 impl Voters for Probes {
     /// A voter is up if it has answered, and the leader has reported it as synced. The leader's
-    /// report alone would count a crashed voter for up to an election timeout.
+    /// report alone would count a crashed voter for up to an election timeout. The result says
+    /// whether the voters that remain without this member are a quorum. It rests only on the
+    /// leader's reports since `reported_since`, and on answers since `probed_since`.
     fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder {
         // The leader's report and the other voters' answers come from the same round of requests,
         // so that round must be later than both times.
@@ -374,7 +376,8 @@ impl Shared {
         waiting.describe(|ids| self.name(ids))
     }
 
-    /// Returns the texts for [`Health::warnings`].
+    /// Returns the texts for [`Health::warnings`]. The status has the misuses of the node that it
+    /// has detected (`mistakes`), and the peers that belong to another cluster (`strangers`).
     fn warnings(&self, status: &Status) -> Vec<String> {
         let mut warnings = status.certificate_warnings.clone();
         warnings.extend(status.mistakes.iter().map(Mistake::to_string));

@@ -92,9 +92,12 @@ mod tests {
         let check = SharedCheck::default();
         let mut reporter = None;
         let first = check.run(|new| reporter = Some(new));
+        // The run outlives the future of the caller that has started it.
         drop(first);
         let second = check.run(|_| panic!("a run is in progress"));
         reporter.unwrap().report(1);
+        // The next caller starts a new run, while `second` keeps the result of the first run. The
+        // outer `Some` says that the future is ready, and the inner one that the run has a result.
         assert_eq!(check.run(|new| new.report(2)).now_or_never(), Some(Some(2)));
         assert_eq!(second.now_or_never(), Some(Some(1)));
     }
@@ -102,6 +105,7 @@ mod tests {
     #[test]
     fn an_abandoned_run_has_no_result_and_does_not_block_the_next() {
         let check = SharedCheck::default();
+        // `drop` discards the reporter without a report.
         assert_eq!(check.run(drop).now_or_never(), Some(None));
         assert_eq!(check.run(|new| new.report(1)).now_or_never(), Some(Some(1)));
     }

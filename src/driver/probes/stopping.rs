@@ -38,7 +38,7 @@ pub(crate) struct StopRequest<V> {
 /// A member's knowledge of the other voters.
 pub(crate) trait Voters {
     /// Judges the other voters by the leader's reports since `reported_since`, and by the probes
-    /// since `probed_since`.
+    /// since `probed_since`. A *report* is the leader's list of the synced voters.
     fn remainder(&self, reported_since: Duration, probed_since: Duration) -> Remainder;
 
     /// Asks the other voters for their state.
@@ -100,7 +100,7 @@ impl<V: Voters> StopRequest<V> {
         }
 
         let result = self.obtain(id, permission).await;
-        // A stalled disk shows as a timeout, so name the actual cause.
+        // A stalled disk shows as a timeout, so the error names the actual cause.
         if result.is_err() && self.is_disk_stalled().await {
             return Err(format!("{}; retry", Waiting::Disk));
         }

@@ -154,6 +154,7 @@ impl RunLoop {
             });
         };
         context.shared.end(&why);
+        // This frees the frames that are still queued, which no host will take.
         context.inbox.take_all();
         false
     }

@@ -188,6 +188,7 @@ impl RunLoop {
                 Some(queue) if has_lone_write => queue.write_lone(self),
                 _ => Some(self),
             };
+            // `None` means that the other thread has the loop, so this one becomes the disk thread.
             let Some(kept) = kept else { return queue };
             self = kept;
         }
@@ -211,7 +212,7 @@ impl RunLoop {
             host.background_task_done(finished);
         }
         let turn = host.turn(self.clock.now());
-        // These are the background tasks.
+        // `housework` has the background tasks that the turn has produced.
         for task in turn.housework {
             if let Some(finished) = self.tasks.submit(task) {
                 host.background_task_done(finished);

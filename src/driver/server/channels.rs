@@ -233,6 +233,8 @@ impl Channels {
 
         let deadline = channel.deadline();
         self.deadline = self.deadline.min(deadline.unwrap_or(Duration::MAX));
+        // The channel has nothing to retransmit and no unread request, so turns can skip it until
+        // new input or output arrives.
         if deadline.is_none() && !channel.is_readable() {
             self.active.remove(&token);
         }
@@ -391,6 +393,9 @@ mod tests {
         remote::{ServerMessage, ServerPayload},
     };
 
+    // In these tests, 1,200 is the size limit of packets. `Channels::new` gets the boot nonce 0, so
+    // the first connection has the token 0. `accept` gets the client's nonce 1.
+
     const NOW: Duration = Duration::ZERO;
 
     /// A transport that keeps the packets.
@@ -416,14 +421,17 @@ mod tests {
     fn after_frame(frame: Bytes) -> Channels {
         let mut channels = Channels::new(1_200, 0);
         channels.accept(route(1), 1, 1_200, NOW);
+        // This drops the `Accept`, so that the tests see only later packets.
         channels.outgoing.clear();
         let mut frame = Some(frame);
+        // This is the client's end of the channel, with the token 0 and a round trip of zero.
         for bytes in Channel::new(0, 1_200, NOW).transmit(NOW, || frame.take()) {
             receive(&mut channels, 1, bytes);
         }
         channels
     }
 
+    /// Returns channels with one working connection, on which client 1 has sent a valid message.
     fn established() -> Channels {
         let mut frame = Vec::new();
         ClientMessage { number: 1, what: crate::remote::ClientPayload::More }.put(&mut frame);
@@ -432,6 +440,7 @@ mod tests {
         channels
     }
 
+    /// Takes the events, and returns whether they report the end of the connection with token 0.
     fn is_disconnected(channels: &mut Channels) -> bool {
         let disconnected = (0, ConnectionEvent::Disconnected);
         channels.take_events(NOW).is_some_and(|(_, events)| events.contains(&disconnected))
@@ -459,6 +468,7 @@ mod tests {
             let identities = Identities::none();
             channels.receive(ClientPacket { from, identities, bytes: packet.encode() }, NOW);
         }
+        // This sends the queued `Accept` by the first route, and a `Close` by the latest.
         channels.end(&mut Sent::default());
         assert_eq!(Vec::from_iter(replies.try_iter()), ["first", "second"]);
     }
@@ -477,6 +487,7 @@ mod tests {
         let mut channels = established();
         let response = ServerMessage { number: 1, what: ServerPayload::Renewed };
         channels.queue.outgoing.deliver(&mut vec![(0, response)]);
+        // With a budget of zero, the turn queues no packet, and reports that work remains.
         assert!(channels.queue_packets(NOW, Duration::ZERO));
         assert!(channels.outgoing.is_empty());
 
@@ -506,6 +517,7 @@ mod tests {
             channels.accept(client, 1, 1_200, Duration::ZERO);
             channels
         };
+        // Each case has a part of the expected error, and a change that breaks an invariant.
         assert_detected::<Channels>(
             valid,
             Channels::check_invariants,

@@ -215,6 +215,8 @@ impl Gateways {
             Output::Reply { zxid, result, .. } => {
                 let result = match result {
                     Ok(Some(outcome)) => Ok(outcome),
+                    // Only a membership change has no outcome, and gateways make none. `true` says
+                    // that the request was submitted, and so may have been applied.
                     Ok(None) => Err(Error::unexpected_response(true)),
                     Err(error) => Err(Error::from(error)),
                 };
@@ -368,7 +370,7 @@ impl Gateways {
             return true;
         }
         // The gateway serves its clients' watches itself, so it needs all changes, whatever the
-        // ACLs.
+        // ACLs. The watch gets the highest possible credit, `u32::MAX`.
         let kinds = vec![EventKind::Created, EventKind::DataChanged, EventKind::Deleted];
         let caller = Caller::Plain(Identities::superuser());
         let filter = Filter::Subtree(Path::root());
@@ -461,7 +463,8 @@ impl Gateways {
         match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
-                // Responses are in the order of the requests, so the request number is always 0.
+                // The gateway matches responses with requests by their order, so the waiter's
+                // request number is unused, and 0.
                 routes.expect(ticket, write, Waiter::Connection(id, 0));
             }
             // `Over` says that the client has no session here. It is no response to the request, so
@@ -535,7 +538,8 @@ impl Client {
             Some(session) => Flow::Session(session),
             None => Flow::Openings(id.source()),
         };
-        // The encoded command is larger than its paths and data, so this is a generous bound.
+        // The reserve is measured in encoded bytes, and `bytes` counts only paths and data. The
+        // command is not encoded yet, so four times that plus 1 KiB serves as a generous bound.
         let encoded_bytes_max = 4 * bytes + (1 << 10);
         self.answered == self.requested && node.has_reserve_for(flow, encoded_bytes_max)
     }
@@ -649,7 +653,8 @@ impl Client {
         }
     }
 
-    /// Forgets the client's session, unless another client has attached it. The session stays open.
+    /// Forgets the session of a client that has disconnected, unless another client has attached
+    /// it. The session stays open.
     fn leave(self, id: ConnectionId, routes: &mut Routes) {
         if let Some(session) = self.session() {
             routes.sessions.release(session, id);

@@ -35,7 +35,8 @@ pub(in crate::member) struct Activity {
     has_schedules: bool,
     /// The wall-clock time at which the last such call has stopped, if none runs.
     schedules_stopped_at: Option<Duration>,
-    /// Whether an earlier turn has found the instance leaving, which freezes `own_active_at`.
+    /// Whether an earlier turn has found the instance leaving its cluster, which freezes
+    /// `own_active_at`.
     is_leaving: bool,
 }
 
@@ -88,9 +89,9 @@ impl Activity {
         let mut startup_ends_at = match self.startup {
             Some((known, startup_ends_at)) if known == lineage => startup_ends_at,
             // A cluster that dies before its schedules have reported the previous downtime must
-            // pass that on to its successor. The startup therefore lasts for `RESTART_MAX`, the
-            // time after a founding within which a schedule must start in order to report the
-            // downtime.
+            // pass that on to its successor. The startup therefore lasts for `RESTART_MAX` (five
+            // minutes), the time after a founding within which a schedule must start in order to
+            // report the downtime.
             Some(_) | None if self.recorded_active_at.is_some() => {
                 facts.now + Downtime::RESTART_MAX
             }
@@ -124,8 +125,9 @@ impl Activity {
 
     /// Returns the time for a record in this `state` that the instance writes now.
     pub(super) fn time_for(&self, state: State) -> Option<Duration> {
-        // Only a running or closed record gets this instance's own time. In the other states, the
-        // cluster runs no jobs, so the recorded time stays.
+        // Only the record of a running cluster, or of one that its last member has closed, gets
+        // this instance's own time. In the other states, the cluster runs no jobs, so the recorded
+        // time stays.
         if self.own_active_at.is_none() || !matches!(state, State::Running | State::Closed) {
             return self.recorded_active_at;
         }

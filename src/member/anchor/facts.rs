@@ -110,13 +110,14 @@ pub(in crate::member) enum Step {
     /// Ask the leading node for a [`PermitRequest`], which says what the next renewal of the record
     /// must contain so that the node may serve. Pass that to the protocol.
     RequestPermit(PermitNeeds),
-    /// Tell the node with this boot that it has won the offer in the record, and may go on without
-    /// the other of two voters.
+    /// Tell the node with this boot that it has won the *offer* in the record, which is the
+    /// permission for one of two voters to go on without the other.
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once it has confirmed that.
     Suspend,
-    /// Let the suspended node promote its successor, which makes two voters.
+    /// Let the suspended node promote its successor, which becomes its *partner*: the other of two
+    /// voters.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,
@@ -130,7 +131,8 @@ pub(in crate::member) struct Decision {
     pub(in crate::member) step: Option<Step>,
     /// The read or the compare-and-set to send to the anchor.
     pub(in crate::member) call: Option<Call>,
-    /// A request of the node for which the record has been renewed.
+    /// A request of the node for which the record has been renewed. The node may serve for the time
+    /// that the request names.
     pub(in crate::member) granted: Option<PermitRequest>,
     /// The reason why the instance cannot serve, with the remedy.
     pub(in crate::member) waiting: Option<String>,
@@ -179,7 +181,7 @@ impl Rank {
 
 impl Facts<'_> {
     /// Returns the leader of the cluster `lineage`, if this instance or a peer follows one that
-    /// commits.
+    /// commits. The `anchored` part of a peer's introduction names that leader and the peer's data.
     pub(super) fn leader_of(&self, lineage: Option<Lineage>) -> Option<NodeId> {
         let lineage = lineage?;
         if let Standing::Member(MemberFacts { status, .. }) = self.standing {
@@ -198,7 +200,8 @@ impl Facts<'_> {
     pub(super) fn best_possible_rank(&self, record: &Record) -> Option<Rank> {
         let mut best = self.best_peer(record).map(|(rank, _)| rank);
         let mut lineages = self.restarting.clone();
-        // Such a peer may have data of the record's own cluster, which is the newest.
+        // A peer that is still reading its directory may have data of the record's own cluster,
+        // which is the newest.
         if self.has_starting_peer {
             lineages.extend(record.lineage());
         }

@@ -20,6 +20,9 @@
 //! - `protocol/positions.rs` and `activity.rs` carry the schedules to the next cluster.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
+//!
+//! An *offer* in the record permits one of two voters to go on without the other. The *position* of
+//! a schedule says how far it has run.
 
 mod activity;
 mod facts;

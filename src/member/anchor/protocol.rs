@@ -23,6 +23,14 @@
 //! `recovery` is `Some` under automatic recovery, and `tie` is `Some` while this member is one of
 //! two voters and has lost the other. `self.register` allows one write of the record after each
 //! read, and drops any other. A later turn then decides again.
+//!
+//! The record also has an *offer*, which one of two voters can claim in order to go on alone, an
+//! *invitation*, which pauses the renewals for new applicants, and the *position* of each schedule,
+//! which says how far that has run. A *closed* record is that of a cluster whose last member has
+//! stopped in an orderly way, and a *blank* one stands in for a missing record. `Relation` says
+//! whether the record describes this instance's cluster as running (`Current`) or marked
+//! (`Rescuing`), as closed or succeeded (`Replaced`), or names a predecessor or no cluster
+//! (`Outdated`), or a cluster that knows nothing of this one (`Unrelated`).
 
 mod departure;
 mod founding;
@@ -97,9 +105,11 @@ pub(in crate::member) struct Protocol {
     kept: Option<KeptData>,
     /// The cluster that this instance has tried to found. The write may take effect at any time.
     intent: Option<Lineage>,
-    /// The cluster that this instance has won the right to found, while it is starting that.
+    /// The cluster that this instance has won the right to found, while it is starting that
+    /// cluster.
     founding: Option<Lineage>,
-    /// The last time at which the founder of the record's cluster was known to be starting that.
+    /// The last time at which the founder of the record's cluster was known to be still starting
+    /// that cluster.
     founder_heard_at: Option<Duration>,
     /// The zxid of the vacant record that this instance has last tried to replace as the founder. A
     /// record with a higher zxid shows the outcome of that attempt.
@@ -117,7 +127,8 @@ pub(in crate::member) struct Protocol {
     idling: Idling,
     /// The last time at which the node may have been idle.
     idled_at: Option<Duration>,
-    /// The latest state of the schedules, and the cluster from whose tree it was taken.
+    /// The latest *survey*, which has the positions of all schedules, and the cluster from whose
+    /// tree it was taken.
     survey: Option<(Lineage, Survey)>,
     /// An operator's request that this instance has received.
     rescue: Option<Rescue>,
@@ -315,6 +326,7 @@ impl Protocol {
         }
         let mut own = running_record(status);
         own.members.clone_from(&member.addresses);
+        // The record keeps the latest commit, so that a store whose log ends before it cannot lead.
         own.commit = Commit { term: status.commit_term, index: status.commit };
         let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
         // The renewals of a cluster that cannot commit would prevent a recovery or a rescue.
@@ -409,6 +421,7 @@ impl Protocol {
                 self.register.replace(record)
             }
             // The write changes nothing, and must not count as a sign that the cluster is alive.
+            // Unlike `replace`, `amend` is no renewal.
             Some(record) => self.register.amend(record),
             None => self.register.replace(blank_record()),
         };
@@ -679,6 +692,7 @@ impl Protocol {
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
         let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
+        // A member without a leader, or in a rescue or an idle state, must notice changes promptly.
         let is_in_trouble = status.working_leader().is_none() || status.tie.is_some();
         if is_in_trouble || self.rescue.is_some() || self.is_idling() {
             return POLL_INTERVAL;
@@ -711,6 +725,7 @@ impl Protocol {
     }
 
     /// Returns the rank of this instance's data, if the cluster of `record` could continue from it.
+    /// More recent data ranks higher.
     fn own_rank(&self, record: &Record, facts: &Facts<'_>) -> Option<Rank> {
         let status = match &facts.standing {
             Standing::Member(member) => Some(member.status),
@@ -770,7 +785,8 @@ pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 const OVERDUE: Duration = RENEWAL_INTERVAL.saturating_mul(2);
 /// The interval at which an instance without a leader reads the record.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time that a cluster has to write its deleted record again: an interval and two calls.
+/// The time that a cluster has to write its deleted record again: one `RENEWAL_INTERVAL`, and a
+/// read and a write of the record, each of which may take 5 s.
 const BLANK_WAIT: Duration = Duration::from_secs(15);
 const READING: &str = "reading the anchor";
 const FOUNDING: &str = "founding a new cluster";

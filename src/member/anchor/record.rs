@@ -178,7 +178,8 @@ impl Record {
 
     /// Returns the wait of a founding or running cluster that may be replaced without an operator.
     pub(super) fn recovery_wait(&self) -> Option<Duration> {
-        // No release writes a shorter wait, so the cluster would not stop within it.
+        // No release writes a wait below `RecoveryWait::MIN`. Such a value is damaged, and the
+        // cluster would not stop serving within it.
         if self.is_vacant() { None } else { self.wait.filter(|wait| *wait >= RecoveryWait::MIN) }
     }
 
@@ -187,7 +188,8 @@ impl Record {
         if self.state == State::Running { self.idle } else { None }
     }
 
-    /// Marks all positions as inexact, because the schedules may run, or may have run, beyond them.
+    /// Marks the positions of all schedules as inexact, because the schedules may run, or may have
+    /// run, beyond them.
     pub(super) fn put_positions_in_doubt(&mut self) {
         for position in &mut self.positions {
             position.is_exact = false;
@@ -338,7 +340,8 @@ impl Record {
             invitation: fields.one("invited", parse_invitation).ok(),
             idle: idle.as_ref().map(|(wait, _)| *wait),
             idle_voter: idle.and_then(|(_, numbers)| NodeId::new(*numbers.first()?)),
-            // A schedule without a position reports the time between two clusters instead.
+            // Positions that cannot be parsed are dropped. Their schedules then report the due
+            // times between two clusters as unknown.
             positions: fields
                 .list("schedules", StoredPosition::PLACES, parse_position)
                 .unwrap_or_default(),
@@ -413,7 +416,7 @@ fn parse_offer(line: &str) -> Option<Offer> {
 
 fn parse_listed(line: &str) -> Option<ListedVoters> {
     let (wait, numbers) = parse_seconds_and_numbers(line)?;
-    // No release writes a shorter wait, so the cluster would not stop within it.
+    // As in `Record::recovery_wait`, a wait below the minimum is damaged, and unsafe to obey.
     if wait < RecoveryWait::MIN {
         return None;
     }
@@ -427,7 +430,8 @@ fn parse_invitation(line: &str) -> Option<Invitation> {
     if pause > PAUSE_MAX { None } else { Some(Invitation { pause, nonces }) }
 }
 
-/// Returns the key and the data in Base64, after a question mark unless the position is exact.
+/// Returns the key that identifies the schedule, and the data of its position, in Base64, after a
+/// question mark unless the position is exact.
 fn format_position(position: &StoredPosition) -> String {
     let mut word = String::from(if position.is_exact { "" } else { IN_DOUBT });
     let bytes = [&position.key.to_be_bytes()[..], &position.data].concat();
@@ -471,6 +475,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 const HEADER: &str = "quorate-anchor 1";
 const ENDLESS: &str = "endless";
 const OPEN: &str = "open";
+/// The prefix of a position that is not exact.
 const IN_DOUBT: &str = "?";
 const STATES: [(&str, State); 6] = [
     ("blank", State::Blank),
@@ -490,8 +495,8 @@ const LINEAGES_MAX: usize = 1 + Lineage::PREDECESSORS_MAX;
 /// The number of addresses in a record. It leaves room for members that have restarted at new
 /// addresses while there is no leader.
 const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
-/// The highest valid zxid in a record: half of the 62 bits' range. Each founding adds 2^40 to the
-/// zxid, so this lasts for two million foundings.
+/// The highest valid zxid in a record: half of 2^62, the limit on the numbers that members
+/// exchange. Each founding adds 2^40 to the zxid, so this lasts for two million foundings.
 const ZXID_MAX: u64 = 1 << 61;
 
 #[cfg(test)]

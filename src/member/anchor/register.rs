@@ -185,6 +185,7 @@ impl Register {
         if self.call_times.len() == MEASURED_CALLS {
             self.call_times.pop_front();
         }
+        // The call was sent `CALL_TIMEOUT` before its deadline, which gives the time that it took.
         let time_left = deadline - now;
         self.call_times.push_back(CALL_TIMEOUT.saturating_sub(time_left));
     }
@@ -212,10 +213,10 @@ impl Register {
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, record: Record) -> bool {
-        // A record without an invitation may be that of a cluster on release 0.7, which does not
-        // pause its renewals for a new instance. The longest delay after a lost race must then span
-        // that cluster's read and write, or this instance would stay in step with them and lose
-        // every time.
+        // An *invitation* in the record pauses the renewals for a new instance. A record without
+        // one may be that of a cluster on release 0.7, which never pauses. The longest delay after
+        // a lost race must then span that cluster's read and write, or this instance would stay in
+        // step with them and lose every time.
         let mut retry_slot = RETRY_SLOT;
         if record.invitation.is_none() {
             retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
@@ -241,8 +242,8 @@ impl Register {
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),
-            // A mark copies the positions of the record that it replaces. Those of a founding
-            // record may still be exact, although its cluster has started.
+            // A mark copies the positions of the record that it replaces. A founding record may
+            // still call them exact, although its cluster has started and run schedules.
             State::Rescuing { .. } => was_founding,
             State::Blank | State::Founding | State::Closed => false,
         };

@@ -34,7 +34,8 @@ pub(super) struct Rescue {
     /// blank or closed record needs a rescue.
     never_found: bool,
     requested_at: Duration,
-    /// The record when this rescue first read it. Renewals early in the rescue update `renewal`.
+    /// The record when this rescue first read it. Its `renewal`, a number that each renewal
+    /// changes, is updated for the renewals within the first `PROBING_TIME`.
     first_record: Option<Record>,
     /// Whether the record has been seen in the state `Rescuing`, or with the next cluster.
     is_marked: bool,
@@ -94,10 +95,12 @@ impl Rescue {
         }
 
         match record.state {
-            // The instances found a cluster in place of such a record by themselves.
+            // The record names no cluster, or one that has stopped in an orderly way. The instances
+            // found a new one by themselves.
             State::Blank | State::Closed if !self.never_found => {
                 return Err(RescueError::NoCluster);
             }
+            // `never_found` keeps the instances from doing that, so the record needs a mark.
             State::Blank | State::Closed => {}
             State::Rescuing { allows_empty: mark_allows_empty } => {
                 self.is_marked = true;
@@ -109,11 +112,12 @@ impl Rescue {
                 // the record does.
                 let may_continue =
                     self.survivor_seen_at.is_some_and(|at| reading.received_at < at + PROBING_TIME);
-                // Under `never_found`, an automatic mark allows no empty tree, even if its
-                // `allows_empty` is set.
+                // Under `never_found`, the mark of an automatic recovery allows no empty tree, even
+                // if its `allows_empty` is set.
                 let is_forbidden = self.never_found && record.is_automatic_mark();
-                // The rescue only has to wait if the existing mark allows an empty tree, or if
-                // there is data and this request does not ask for an empty tree either.
+                // The existing mark is enough if it allows an empty tree, or if there is data and
+                // this request does not ask for an empty tree. Otherwise the request is refused
+                // below, or writes a mark of its own.
                 if (mark_allows_empty && !is_forbidden) || (may_continue && !allows_empty) {
                     return Ok(false);
                 }
@@ -166,10 +170,13 @@ fn is_successor(record: &Record, lineage: Option<Lineage>) -> bool {
     record.lineage() != lineage && lineage.is_none_or(|old| record.lineages.contains(&old))
 }
 
-/// The time without a renewal after which a cluster counts as dead: an interval and two calls.
+/// The time without a renewal after which a cluster counts as dead, 15 s. A living cluster begins a
+/// renewal every `RENEWAL_INTERVAL` (5 s). The renewal is a read and a write of the record, and
+/// each of these calls to the anchor may take another 5 s before it times out.
 const ABANDONED_MIN: Duration = RENEWAL_INTERVAL.saturating_mul(3);
-/// The time within which the record must be marked. It allows a second attempt at `ABANDONED_MIN`.
+/// The time from the request within which the record must be marked. A failed call to the anchor
+/// can restart the count towards `ABANDONED_MIN`, so this is more than twice that time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
-/// The time within which the new cluster must run, which adds the wait of the mark and the
-/// founding.
+/// The time from the request within which the new cluster must run. It covers `CHECK_TIMEOUT`, the
+/// 30 s after the mark in which the old leases expire, and the founding itself.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -196,7 +196,8 @@ mod tests {
     use super::*;
 
     /// Returns one of the 18 kinds of member: voter or learner; healthy, leaving or dead; and on
-    /// one of three machines.
+    /// one of three machines. `kind` is the sum of 0 (voter) or 1 (learner); 0 (healthy), 2
+    /// (leaving) or 4 (dead); and 6 times the machine. `number` is the member's id.
     fn member(number: u64, kind: u64) -> MemberView {
         let is_dead = kind / 2 % 3 == 2;
         MemberView {
@@ -211,6 +212,7 @@ mod tests {
         }
     }
 
+    /// Returns a cluster without tie-breaks, which the first of `members` leads.
     fn view(members: Vec<MemberView>) -> ClusterView {
         ClusterView { leader: members[0].id, members, applicants: Vec::new(), breaks_ties: false }
     }
@@ -219,6 +221,9 @@ mod tests {
         cluster.voters().filter(|voter| voter.is_healthy).count() * 2 > cluster.voters().count()
     }
 
+    /// Applies the most urgent change until none is left, and returns the final cluster. Each
+    /// change must keep the quorum, and leave at most one surplus voter. Twenty changes are ample
+    /// for five members, so more mean that the rules go in a circle.
     fn settle(mut cluster: ClusterView) -> ClusterView {
         for _ in 0..20 {
             let Some(&change) = cluster.changes().first() else { return cluster };
@@ -240,19 +245,25 @@ mod tests {
 
     #[test]
     fn every_small_cluster_settles_on_healthy_voters_on_different_machines() {
+        // `code` enumerates all clusters of five members. Its lowest bit says whether the leader
+        // leaves, the next bit whether ties can be broken, and the rest has the kinds of the other
+        // four members as digits in base 18.
         for code in 0..4 * 18_u64.pow(4) {
             let kinds = [0, 1, 2, 3].map(|digit| code / 4 / 18_u64.pow(digit) % 18);
+            // The same members in another order add no case.
             if !kinds.is_sorted() {
                 continue;
             }
             let mut members = vec![member(1, code % 2 * 2)];
             members.extend((2..).zip(kinds).map(|(number, kind)| member(number, kind)));
             let start = ClusterView { breaks_ties: code / 2 % 2 == 1, ..view(members) };
+            // Without a quorum no change is possible, and the rules never make a fifth voter.
             if !has_quorum(&start) || start.voters().count() > 4 {
                 continue;
             }
             let end = settle(start.clone());
             let staying: Vec<_> = start.members.iter().filter(|it| it.is_available()).collect();
+            // If every member leaves or is dead, only the leader remains, with no successor.
             if staying.is_empty() {
                 assert_eq!(end.members.len(), 1, "{start:?}");
                 continue;
@@ -263,6 +274,7 @@ mod tests {
             assert_eq!(voters.len(), staying.len().min(VOTERS), "{start:?}");
             assert_eq!(machines(&voters), machines(&staying), "{start:?}");
             assert!(end.voters().count() <= VOTERS, "{start:?}");
+            // Without tie-breaks, a dead voter that no learner can replace keeps its vote.
             let may_stay = |it: &MemberView| it.is_healthy || (it.is_voter && !end.breaks_ties);
             let is_needed = |it: &MemberView| !it.leaves && may_stay(it);
             assert!(end.members.iter().all(is_needed), "{start:?}");
@@ -272,6 +284,9 @@ mod tests {
     #[test]
     fn without_tie_breaks_a_sole_voter_keeps_its_vote_from_a_new_and_single_learner() {
         let young = |member| MemberView { running_for: PROBATION / 2, ..member };
+        // Each row has the members, and whether member 2 is promoted. The rows are: a young learner
+        // alone; beside a leaving learner; beside a dead one; beside a second young one; beside a
+        // second voter; with a leader that leaves; and a learner after its probation.
         for (members, promotes) in [
             (vec![member(1, 0), young(member(2, 1))], false),
             (vec![member(1, 0), young(member(2, 1)), member(3, 3)], false),
@@ -290,9 +305,12 @@ mod tests {
 
     #[test]
     fn an_unreliable_learner_gets_only_a_vote_that_would_otherwise_be_lost() {
+        // Member 2 is a healthy learner on another machine, whose disk is full. The leader stays
+        // (kind 0) or leaves (kind 2).
         let full = MemberView { is_unreliable: true, ..member(2, 7) };
         assert_eq!(view(vec![member(1, 0), full]).changes(), []);
         assert_eq!(view(vec![member(1, 2), full]).changes(), [Change::Promote(full.id)]);
+        // A reliable learner is preferred, even on the leader's machine.
         let other = member(3, 1);
         assert_eq!(view(vec![member(1, 2), full, other]).changes(), [Change::Promote(other.id)]);
     }
@@ -303,6 +321,8 @@ mod tests {
             let members = vec![member(1, 0), member(2, 0), third, fourth];
             view(members).changes()
         };
+        // All three voters share a machine, and the fourth member is a healthy learner on another
+        // (kind 7). At first, the third voter is down (kind 4), but not for long enough.
         let restarting = MemberView { absent_for: VOTER_ABSENCE_MAX / 2, ..member(3, 4) };
         assert_eq!(changes(restarting, member(4, 7)), []);
         assert_eq!(changes(member(3, 0), MemberView { machine: None, ..member(4, 7) }), []);
@@ -311,6 +331,7 @@ mod tests {
     #[test]
     fn a_learner_on_the_machine_of_a_leaving_voter_is_preferred_to_one_beside_a_staying_voter() {
         let on = |machine, member| MemberView { machine: Some(machine), ..member };
+        // Members 1 and 2 are voters that stay, 3 is a voter that leaves, and 4 and 5 are learners.
         let members = vec![
             on(1, member(1, 0)),
             on(2, member(2, 0)),

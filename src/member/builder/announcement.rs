@@ -38,6 +38,8 @@ mod tests {
     #[test]
     fn each_kind_of_listener_serves_only_some_kinds_of_address() {
         let listeners = ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "[fd00::1]:1", "127.0.0.1:1"];
+        // Each row has an announced address, and for each of `listeners` whether there is no
+        // warning.
         for (announced, is_served) in [
             ("10.0.0.9:2", [true, true, true, false, false]),
             ("[::ffff:10.0.0.1]:1", [true, true, true, false, false]),

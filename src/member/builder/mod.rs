@@ -227,7 +227,7 @@ impl Builder {
         let cluster = ClusterId::named(&self.cluster);
         // The nonce identifies this process in probes, whether or not it has a member id.
         let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("it has 16 bytes"));
-        // The transport needs an id before the instance has one.
+        // The transport needs a member id before the instance has one.
         let temporary_id = node_id(&random()?);
         let inbox = Inbox::new();
         let socket = self.bind(temporary_id, cluster, &inbox)?;
@@ -252,6 +252,8 @@ impl Builder {
         // While there is no node, a placeholder with this configuration serves the handles.
         let mut joining = (self.configure)(Config::joining(cluster, temporary_id));
         if self.anchor.is_some() {
+            // With an anchor, TTLs are at most 30 s, and `stop` leaves the cluster even without
+            // `leave_on_stop`.
             joining = joining.anchored_ttls();
             self.patience.get_or_insert(Patience::DEFAULT);
         }
@@ -305,6 +307,7 @@ impl Builder {
         if self.reclaims_session && self.is_on_disk {
             session_file::reclaim(&self.data, &member.service, &self.logger);
         }
+        // The controller takes its first turn at once.
         member.wake();
         Ok(member)
     }
@@ -539,7 +542,8 @@ impl Builder {
         Ok(self)
     }
 
-    /// Creates the transport, which uses `id` until the first node starts.
+    /// Creates the transport, which uses `id` until the first node starts. It also answers
+    /// discovery probes, which are addressed to `ANY_NODE` because their senders know no id.
     fn bind(
         &self,
         id: NodeId,

@@ -5,6 +5,11 @@
 //! (docs/design/anchor.md). A new instance *applies* by writing the random *nonce* of its process
 //! to that record. A member that finds the nonce in its own anchor says so in a probe, which proves
 //! that both have the same anchor, and not a copy of the record.
+//!
+//! An *introduction* is an instance's description of itself in a probe, and its `anchored` part
+//! concerns the anchor. The *directory* has the addresses of the members. An instance is
+//! `Verifying` while it checks that its store is no copy of a running member's, before its node
+//! starts.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -66,7 +71,8 @@ impl Controller {
         }
         self.anchor = Some(anchor);
 
-        // The grant goes first, because a new request for a permit voids the previous one.
+        // `granted` is the node's earlier request for a permit to serve, for which the record has
+        // been renewed. It goes first, because a new request in `step` voids the previous one.
         if let Some(request) = decision.granted {
             actions.push(Action::GrantPermit(request));
         }
@@ -86,7 +92,8 @@ impl Controller {
         }
         self.report_recovery(now);
 
-        // A member that is no longer due to be promoted never waits for a promotion again.
+        // Once a member is a voter, or a learner that is not due to be promoted, its role is
+        // *lasting*: its readiness never waits for a promotion again.
         let has_lasting_role =
             self.member_status().is_some_and(|status| !self.is_due_to_vote(status));
         if let Some(node) = &mut self.node {

@@ -89,12 +89,14 @@ impl Controller {
         if self.anchor.is_some() {
             return false;
         }
+        // An instance that is verifying has data too: it checks that its store is no copy.
         if peer.stage != Stage::Member || self.lifecycle.is_member() || self.is_verifying() {
             return false;
         }
 
         // The directory remembers the instance's last cluster. An instance that has given up its
-        // store returns to its cluster, or to the cluster that has replaced that one in a rescue.
+        // store returns to its cluster, or to the cluster that has replaced that one in a rescue,
+        // and so lists it in `succeeded`.
         let is_former = self
             .directory
             .lineage()
@@ -143,6 +145,7 @@ impl Controller {
     }
 
     /// Permits this instance to join the cluster of `peer`, if that is a member without an anchor.
+    /// The number of such clusters is bounded, because peers supply the lineages.
     fn allow_cluster_of(&mut self, peer: &Introduction) {
         if peer.stage == Stage::Member
             && peer.anchored.is_none()

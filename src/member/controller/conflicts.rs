@@ -6,7 +6,8 @@
 //!
 //! An *introduction* is a peer's description of itself in a probe. A *lineage* identifies one
 //! history of a cluster. A restore or a *rescue* starts a new one, whose *predecessor* is the old
-//! cluster. Members of release 0.2 send no lineage.
+//! cluster. Members of release 0.2 send no lineage. `may_share` is therefore true unless both
+//! lineages are known and differ.
 
 use std::time::Duration;
 

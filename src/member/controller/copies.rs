@@ -6,7 +6,8 @@
 //!
 //! A *call* is a probe that another process has sent, with its *introduction*. A process is
 //! identified by its random *nonce*, because a copy has the member id of its original. A *suspect*
-//! is a caller that may be either, and is ignored until a probe of the known address decides.
+//! is a caller that may be either, and is ignored until a probe of the known address decides. The
+//! *directory* has the known address of each member id.
 
 use std::{mem, net::IpAddr, time::Duration};
 
@@ -65,6 +66,7 @@ impl Controller {
     /// Returns whether `peer` uses the id of a member that may still run in another process.
     /// If `peer` is a response, `asked` is the address that was probed.
     pub(super) fn may_be_copy(&self, peer: &Introduction, asked: Option<&str>) -> bool {
+        // `may_share` is true unless the peer is known to have another lineage.
         let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
         let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
         let Some(known) = self.directory.get(id) else { return false };
@@ -106,8 +108,9 @@ impl Controller {
             return None;
         }
         let first_call = suspects.get(&peer.nonce).map_or(now, |suspect| suspect.first_call);
-        // The answer to an earlier probe may be the last one of a member that has since restarted
-        // as the caller, however late that answer is handled.
+        // Only a probe that was sent after the suspect's first call proves that two processes run.
+        // An earlier probe may have been answered by the member just before it restarted as the
+        // caller, however late that answer is handled.
         let has_answered_since = self.peers.result(&address).is_some_and(|result| {
             result.sent_at >= first_call && result.received_at >= first_call + LATE_ANSWER_MARGIN
         });
@@ -186,5 +189,5 @@ impl Controller {
 /// first result, so the answer at another socket address can belong to the previous probe.
 const LATE_ANSWER_MARGIN: Duration = Duration::from_secs(1);
 /// The time for which a suspect is remembered after its last call. It is longer than the slowest
-/// probe interval.
+/// probe interval, 10 s.
 const SUSPECT_RETENTION: Duration = Duration::from_secs(15);

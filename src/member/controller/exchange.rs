@@ -93,6 +93,8 @@ impl Controller {
         }
 
         discovery::report(&mut self.bootstrap_check, &self.settings, None, &request, now);
+        // These decide whether this instance may join the caller's cluster, and tell a caller with
+        // an anchor whether the record lists it as an applicant.
         self.note_request(source, &request);
         self.answer_applicant(&request, response);
         self.learn(request, now);
@@ -128,7 +130,8 @@ impl Controller {
                 Responder::Peer(nonce)
             }
             Err(unanswered) => {
-                // A 0.1 member does not respond to probes, but names its id when it refuses them.
+                // A member of release 0.1 does not respond to probes, but names its id when it
+                // refuses them.
                 if let Some(id) = unanswered.member {
                     self.directory.merge(id, Location::at(address));
                 }
@@ -148,6 +151,7 @@ impl Controller {
         local_ip: Option<IpAddr>,
         now: Duration,
     ) {
+        // `seen` is the source address that the peer saw, from which this instance learns its own.
         self.own_address.observe(address, response.seen.parse().ok(), local_ip);
         if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
             repair.receive(&response, self.directory.lineage());
@@ -178,6 +182,7 @@ impl Controller {
     }
 
     /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.
+    /// `may_share` is true unless both lineages are known and differ.
     fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
         match (&self.anchor, &peer.anchored) {
             (None, None) => peer.may_share(self.lineage()),
@@ -206,6 +211,8 @@ impl Controller {
             Some(status) => status.predecessors.iter().copied().collect_set(),
             None => BTreeSet::new(),
         };
+        // `predecessors` are the clusters from which this one was restored or rescued. `succeeded`
+        // has those that it has replaced in a rescue, whose members must give up their stores.
         let succeeded = match &self.node {
             Some(node) if self.lifecycle.is_member() => node.succeeded.clone(),
             _ => BTreeSet::new(),
@@ -216,6 +223,7 @@ impl Controller {
             id,
             location: self.location(),
             founders: self.settings.founders.clone(),
+            // `seen`, `confirmed`, `original` and `vacancy` depend on the recipient.
             seen: String::new(),
             lineage: self.lineage(),
             predecessors,

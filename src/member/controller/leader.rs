@@ -8,6 +8,10 @@
 //! leads to it. A *stand-in* is a voter without a claim. An *anchor* is an external record that
 //! replaces the founders. A member is *synced* if it responds to the leader and has caught up. A
 //! learner applies the same rules to its own status, to predict its promotion.
+//!
+//! An *introduction* is a peer's description of itself in a probe. A claim is *verified* for as
+//! long as probes of that address have reached the member. `may_share` is true of a peer unless it
+//! is known to have another lineage.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -58,7 +62,8 @@ impl LeaderState {
         self.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
-    /// Returns whether no change is in progress or delayed, and all members are synced.
+    /// Returns whether no change is in progress or delayed, all members are synced, and no learner
+    /// is *unsteady*: demoted twice in short succession, and yet to earn its vote back.
     pub(super) fn is_idle(&self) -> bool {
         self.barrier.is_none()
             && self.pending.is_none()
@@ -195,6 +200,7 @@ impl Controller {
             members,
             applicants: Vec::new(),
             founder_count: founders.len(),
+            // This is the leader's condition, which `membership` explains.
             may_demote: voters_agree && status.release >= Release::V0_3,
             awaits_restored_voters: false,
             lacks_stand_in: false,
@@ -274,7 +280,9 @@ impl Controller {
     }
 
     /// Notes whether the vote of a stand-in has become vacant since the `previous` status, or has
-    /// been filled. Every member does so, because the leader may change between the two steps.
+    /// been filled. `voters_with_stand_in` is the number of voters to return to, while there is
+    /// such a vacancy. Every member tracks it, because the leader may change between the removal
+    /// and the promotion.
     pub(super) fn track_stand_ins(&mut self, previous: &Status) {
         let Some(status) = self.status() else { return };
         let count = voters(status).count();

@@ -32,6 +32,7 @@ impl Controller {
         // address tells a copy from a member that has moved.
         peers.extend(self.copies.contested_ids());
         for peer in self.peers.introductions() {
+            // Only members count, and not those that are known to have another lineage.
             if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
                 continue;
             }
@@ -50,7 +51,8 @@ impl Controller {
         Some(peers)
     }
 
-    /// Makes all probes due if the peers may lack something that this instance has learned.
+    /// Makes all probes due if the peers may lack something that this instance has learned, such as
+    /// a change of its directory, which has the addresses of the members.
     pub(super) fn announce_changes(&mut self) {
         // The leader has lost a connection. Learners find out only from its probes that a parked
         // peer is unreachable.
@@ -112,6 +114,7 @@ impl Controller {
     }
 }
 
-/// The time without a leader after which a learner dials all peers. Most elections take less,
-/// and the probes still end before the first check of a rescue.
+/// The time without a leader after which a learner dials all peers. Most elections take less, and
+/// the probes that follow still end within the 5 s after which a rescue first checks which members
+/// respond.
 const ELECTION_MAX: Duration = Duration::from_secs(2);

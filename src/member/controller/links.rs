@@ -8,6 +8,10 @@
 //! them. The *directory* has the addresses of the members, and for a while those of former members.
 //! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
 //! that replaces them.
+//!
+//! `may_share` is true of a peer unless it is known to have another lineage. An instance is
+//! `Verifying` while it checks that its store is no copy of a running member's, its *original*, and
+//! `Active` once its node is a member.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
@@ -68,7 +72,8 @@ impl Controller {
         ))
     }
 
-    /// Adds the probes and dials that are due. Returns whether any address is probed frequently.
+    /// Adds the probes and dials that are due. Returns whether any address is probed so frequently
+    /// that the controller must not sleep.
     pub(super) fn update_links(&mut self, actions: &mut Vec<Action>, now: Duration) -> bool {
         if matches!(self.lifecycle, Lifecycle::Starting | Lifecycle::Stopped { .. }) {
             return false;
@@ -124,9 +129,9 @@ impl Controller {
                 continue;
             }
 
-            // A former member that any probe has found down is no longer dialed. With an anchor,
-            // every update leaves such members, and the transport would warn that each of them is
-            // unreachable.
+            // A former member that a probe has found down, at any time since `Duration::ZERO`, is
+            // no longer dialed. With an anchor, every update leaves such members, and the transport
+            // would warn that each of them is unreachable.
             let is_former = self.is_former_anchored_member(id);
             if is_former && self.is_down(id, Duration::ZERO) {
                 if self.dialed.remove(&id).is_some() {
@@ -171,7 +176,7 @@ impl Controller {
     /// Returns whether this instance has an anchor, and its current list of members lacks `id`.
     fn is_former_anchored_member(&self, id: NodeId) -> bool {
         let Some(status) = self.member_status() else { return false };
-        // Without a leader from that list, the list may be out of date.
+        // The list may be out of date unless this member knows a leader that is on it.
         let is_current = status.leader.is_some_and(|leader| status.members.contains_key(&leader));
         self.anchor.is_some() && is_current && !status.members.contains_key(&id)
     }

@@ -68,7 +68,8 @@ use crate::{
 pub(super) enum Action {
     /// Pass this request to the transport.
     Transport(TransportAction),
-    /// Start a node that bootstraps the cluster under this id.
+    /// Start a node that bootstraps the cluster under this id. The `Permit` is the approval of the
+    /// bootstrap check.
     Bootstrap(NodeId, Permit),
     /// Record durably that a cluster exists.
     RememberCluster,
@@ -104,13 +105,13 @@ pub(super) enum Action {
     /// Tell the node that the record has been renewed for this request, so that it may serve for a
     /// limited time (docs/design/recovery.md).
     GrantPermit(PermitRequest),
-    /// Tell the node with this boot that it has won the offer in the record, so that it may go on
-    /// without the other of two voters (docs/design/tie-break.md).
+    /// Tell the node with this boot that it has won the *offer* in the record, which permits one of
+    /// two voters to go on without the other (docs/design/tie-break.md).
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once it does. Repeated until then.
     Suspend,
-    /// Let the suspended node promote a second voter.
+    /// Let the suspended node promote a second voter, its *partner*.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,
@@ -313,8 +314,8 @@ impl Controller {
         self.directory.name(&[id])
     }
 
-    /// Returns whether turns can be skipped. If the node's `current` status is given, it must also
-    /// match the status of the last turn.
+    /// Returns whether the controller's thread may sleep instead of taking its regular turns. If
+    /// the node's `current` status is given, it must also match the status of the last turn.
     pub(super) fn is_idle(&self, current: Option<&Status>) -> bool {
         if !self.report.is_idle {
             return false;
@@ -322,7 +323,8 @@ impl Controller {
         let Some(current) = current else { return true };
         let Some(known) = self.status() else { return false };
         // These are the fields that can make work due. Others, such as the indexes, change with
-        // each write.
+        // each write. `recovery` is the cluster wait, `is_stalled` says that nothing commits, `tie`
+        // that one of two voters has lost the other, and `synced` has the peers that keep up.
         known.term == current.term
             && known.leader == current.leader
             && known.release == current.release
@@ -367,8 +369,8 @@ impl Controller {
             self.bootstrap_check.remember_cluster();
         }
         self.node = None;
-        // This drops the claim to a founder address from before the restart, which belonged to the
-        // old store.
+        // The instance forgets which founder address it had before the restart, because that
+        // address belonged to the old store.
         self.own_address.remember(None, since);
         self.transition(Event::StoreAbsent(since));
     }
@@ -382,6 +384,7 @@ impl Controller {
     /// Returns `false` if no other member can exist from which this instance could restore its
     /// data. `id` is the member id of that store, if it is known.
     pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
+        // A node that has the state of a cluster (`belongs`) knows whether there is another voter.
         if let Some(status) = self.status().filter(|status| status.belongs) {
             return status.members.iter().any(|(id, member)| member.voter && *id != status.id);
         }
@@ -572,6 +575,7 @@ impl Controller {
             Some(status) => self.update_status(status, now),
             None => false,
         };
+        // A *suspect* is a caller that may run on a copy of a member's store.
         self.review_suspects(now);
         self.update_own_location(now);
         self.advance_lifecycle(now);

@@ -101,6 +101,7 @@ impl Controller {
         }
 
         // Only a leader marks entries as synced, so its introduction can be found without its id.
+        // `may_share` leaves out the peers that are known to have another lineage.
         let mut heard = self.peers.heard_since(since).filter(|peer| peer.may_share(self.lineage()));
         let report = if knows_leader {
             heard.find(|peer| peer.id == status.leader)?

@@ -22,12 +22,14 @@ impl Controller {
     pub(super) fn report_recovery(&mut self, now: Duration) {
         let Some(anchor) = &self.anchor else { return };
         self.report.reaches_anchor = anchor.reaches_anchor(now);
+        // A mark makes the survivors compare their data, and a handover needs to know which voters
+        // reach the anchor. Both rely on recent probes.
         self.report.needs_fresh_probes =
             anchor.is_marked() || anchor.handover_due_since(now).is_some();
 
         // `Waiting::Anchor` means that the gate is closed. The last voter also closes its gate
-        // while it idles, which is its wait for a successor. That reason would wrongly blame the
-        // anchor then, and stays in the status for a moment afterwards.
+        // while it idles, which is its wait for a successor. `Waiting::Anchor` would wrongly blame
+        // the anchor then, and stays in the status for a moment after the idling.
         let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
         if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
             self.report.waiting = Some(IDLE.to_owned());
@@ -44,12 +46,14 @@ impl Controller {
             }
             return;
         };
+        // The record is *stale* if this member has seen no recent renewal, or sees a mark.
         let is_record_stale = anchor.is_record_stale(status, now);
         // A leader that cannot commit renews nothing, which is no fault of the anchor. But if the
         // anchor fails too, the anchor may be the cause: one of two voters needs it to go on after
         // a restart of the other.
         let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
         let is_paused = is_gated && !is_stalled;
+        // The cluster has automatic recovery and needs one, but the mark cannot be written.
         let cannot_recover =
             status.recovery.is_some() && status.leader.is_none() && anchor.is_anchor_failing();
         let difference = self.recovery_wait_warning(status).or_else(|| self.outage_warning(status));
@@ -69,7 +73,7 @@ impl Controller {
     }
 
     /// Returns the handovers to the voters that can use the anchor, if this leader cannot. Without
-    /// one, a recovery would end all sessions.
+    /// a handover, a recovery would end all sessions.
     pub(super) fn handovers_for_anchor(&self, status: &Status, now: Duration) -> Vec<Change> {
         let mut changes = Vec::new();
         let Some(since) = self.anchor.as_ref().and_then(|anchor| anchor.handover_due_since(now))

@@ -14,6 +14,10 @@
 //! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
 //! that replaces them. A *lineage* identifies one history of a cluster. `Event::Superseded` stops
 //! the node and sets its store aside, after which the instance looks for its cluster again.
+//!
+//! The *bootstrap check* decides whether empty founders may start a cluster. It returns a `Wait`
+//! with its objection if they may not. A *stranger* is a member of a cluster that the configuration
+//! does not lead to. A node is *isolated* while the voters that it reaches are no quorum.
 
 use std::time::Duration;
 
@@ -199,12 +203,14 @@ impl Controller {
                 }
             }
             Lifecycle::Active => {
+                // A member has reported that this store is a copy, whose original still runs.
                 if let Some(address) = self.running_original(now) {
                     actions.push(Action::RejectCopy(address.clone()));
                 }
                 self.node_waiting()
             }
             Lifecycle::Rescuing(rescue) => {
+                // The rescue must wait until the old leases have expired.
                 if rescue.needs_longest_ttl() {
                     actions.push(Action::MeasureLeases);
                 }

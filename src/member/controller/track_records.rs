@@ -3,7 +3,7 @@
 //!
 //! In such a cluster, a voter that falls behind is demoted, and promoted again once it has caught
 //! up. A learner is *unsteady* if it has been demoted twice in short succession. It stays so until
-//! it has kept up for [`PROBATION`].
+//! it has kept up for [`PROBATION`], which is a minute.
 
 use std::time::Duration;
 
@@ -100,8 +100,9 @@ const RELAPSE: Duration = Duration::from_secs(10);
 mod tests {
     use super::*;
 
-    /// Observes a member at these seconds, as (boot, is_voter, is_synced). Returns the second at
-    /// which it is steady, if it keeps up from then on.
+    /// Observes a member in `sightings`, each of which is (second, (boot, is_voter, is_synced)),
+    /// and then as synced in every further second. Returns the first second, from the last sighting
+    /// on, at which it is not unsteady.
     fn steady_at(sightings: &[(u64, (u64, bool, bool))]) -> u64 {
         let id = NodeId::new(1).unwrap();
         let mut records = TrackRecords::default();
@@ -121,14 +122,19 @@ mod tests {
     #[test]
     fn a_process_that_loses_its_vote_twice_in_a_row_must_keep_up_for_a_minute() {
         let (voter, behind, synced) = ((1, true, true), (1, false, false), (1, false, true));
+        // The member is demoted at seconds 1 and 6. A single demotion leaves it steady.
         let twice = [(0, voter), (1, behind), (3, voter), (6, behind)];
         assert_eq!(steady_at(&twice[..2]), 1);
+        // The 60 s of `PROBATION` count from the second demotion, or from a later time at which the
+        // member is behind. A promotion or a restart ends them.
         assert_eq!(steady_at(&twice), 66);
         assert_eq!(steady_at(&[&twice[..], &[(20, synced)]].concat()), 66);
         assert_eq!(steady_at(&[&twice[..], &[(20, behind)]].concat()), 80);
         assert_eq!(steady_at(&[&twice[..], &[(20, voter)]].concat()), 20);
         assert_eq!(steady_at(&[&twice[..], &[(20, (2, false, false))]].concat()), 20, "a restart");
+        // These demotions are `RELAPSE` apart.
         assert_eq!(steady_at(&[&twice[..3], &[(11, behind)]].concat()), 11, "another cause");
+        // Staying behind is no second demotion.
         assert_eq!(steady_at(&[&twice[..2], &[(2, behind)]].concat()), 2);
     }
 

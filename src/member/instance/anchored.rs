@@ -9,6 +9,9 @@
 //! - `FOUNDING` has the *intent*: the lineage of a cluster that this instance has tried to found.
 //! - `SURVIVOR` has the *kept data*: the state of a cluster that has been replaced or has *closed*,
 //!   which means that its last instance has stopped in an orderly way.
+//!
+//! The *position* of a schedule says how far it has run. A *survey* collects the positions from the
+//! tree, so that the record can carry them to the next cluster.
 
 use std::time::Duration;
 
@@ -40,7 +43,8 @@ use crate::{
 struct SurvivorFile {
     /// The owner of the store from which the data was taken.
     old_id: NodeId,
-    /// The record of the former cluster, and the end of the log, by which survivors are ranked.
+    /// The record of the former cluster, and the end of the log, by which the survivor with the
+    /// most recent data is chosen.
     kept: KeptData,
     /// A snapshot of the state after the whole log of that store. It is empty if the cluster has
     /// closed.
@@ -134,7 +138,8 @@ impl Instance {
         let kept = KeptData { record, log_end: LogPosition::end_of(&status) };
         let survivor = SurvivorFile { old_id: status.id, kept, image: Bytes::new() };
 
-        // The file only lets a restart finish the closing, so a full disk must not prevent that.
+        // The file only lets a restart finish the closing, so the closing goes on without it if the
+        // disk is full.
         match self.dir.write(SURVIVOR, &survivor.encode(&self.cluster_name())) {
             Ok(()) | Err(WalError::NoSpace { .. }) => {}
             Err(error) => return Err(error),
@@ -160,6 +165,7 @@ impl Instance {
 
     /// Deletes former stores if a new cluster needs their space. Returns the shortage that remains.
     pub(super) fn make_room_to_found(&self) -> Option<SpaceShortage> {
+        // Nothing is deleted unless space is short.
         self.space_shortage()?;
         // After an error, the shortage remains, and the instance reports that.
         let _ = self.dir.delete_expendable_stores();
@@ -214,7 +220,8 @@ impl Instance {
         let id = self.dir.random_id()?;
         let store = self.dir.create_store(id)?;
 
-        // `generations` counts the new cluster and the predecessors whose tree it continues.
+        // `generations` counts the new cluster and the predecessors whose tree it continues, and
+        // `inherited` only those predecessors.
         let inherited = if survivor.is_some() { record.generations.saturating_sub(1) } else { 0 };
         if self.controller.lock().anchor().is_recovering() {
             self.report_recovery(survivor.as_ref().map(|survivor| &survivor.kept));
@@ -249,6 +256,7 @@ impl Instance {
             lineage,
             predecessors: predecessors.into(),
             zxid: Zxid::new(record.zxid),
+            // `active_at` is the time at which the previous cluster could last run jobs.
             downtime: record.active_at.map(|since| Downtime { since, until: founded_at }),
             positions: record.positions.clone(),
         };

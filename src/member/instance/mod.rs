@@ -11,6 +11,13 @@
 //! returns the work for the transport. `stores.rs` opens and replaces the store. For an instance
 //! with an anchor, `anchored.rs` has the files, `start.rs` defers the first calls, and `surveys.rs`
 //! reads the positions of the schedules.
+//!
+//! The *position* of a schedule says how far it has run. A *survey* collects the positions of all
+//! schedules from the node's tree, so that the anchor's record can carry them to the next cluster.
+//! The last voter of a cluster with an anchor is *suspended* while it waits for a successor: it
+//! serves nothing. Once promoted, that successor is its *partner*, the other of two voters. A
+//! *report* has the conclusions of one turn of the controller: the reason why the instance waits,
+//! and its warnings.
 
 mod anchored;
 #[cfg(feature = "metrics")]
@@ -69,7 +76,8 @@ pub(crate) struct Instance {
     /// Whether the file `SURVIVOR` (the data of a former cluster) or `FOUNDING` (the intent to
     /// found one) exists, and must be deleted once the instance is a member.
     has_anchor_files: bool,
-    /// While the application's calls are deferred, the time by which the start should have ended.
+    /// With an anchor, the application's calls are deferred until the instance is a member.
+    /// Meanwhile, this is the time by which that should have happened.
     start_ends_at: Option<Duration>,
     /// The size of the snapshot in the file `SURVIVOR`, for which a new store needs space.
     kept_bytes: u64,
@@ -112,6 +120,7 @@ struct Calls {
     /// For [`Action::Suspend`]. The result is `None` until the node is the only voter, and has
     /// applied its log.
     suspension: Option<Completion<Option<FinalState>>>,
+    /// The calls that read the positions of the schedules.
     surveys: Surveys,
 }
 
@@ -180,6 +189,7 @@ impl Instance {
             self.begin_start(now);
         }
         let host = self.resume(now)?;
+        // A request for a rescue that predates this start is refused, and not carried out.
         if let Err(error) = RescueFile::discard_stale(&self.dir, &self.logger) {
             warn!(self.logger, "cannot process an earlier rescue request"; "why" => %error);
         }
@@ -213,7 +223,8 @@ impl Instance {
         output
     }
 
-    /// Discards a status that was requested before turns were skipped.
+    /// Discards the pending request for the node's status. The caller does this after it has slept
+    /// because the controller was idle. A status from before that sleep would be outdated.
     pub(super) fn discard_status(&mut self) {
         self.calls.status = None;
     }
@@ -225,8 +236,8 @@ impl Instance {
         now: Duration,
     ) -> Result<Output, MemberError> {
         let mut output = Output::default();
-        // This comes first, because `node_ended` below needs this state, and all calls are
-        // discarded before it.
+        // The final state of a stopped node is taken first. `node_ended` below needs it, and the
+        // pending calls are discarded before that.
         if let Some(Ok(state)) = finished(&mut self.calls.stop) {
             self.state_at_stop = Some(state);
         }
@@ -238,12 +249,15 @@ impl Instance {
         self.check_stores(now)?;
         self.remove_anchor_files_once_member()?;
 
+        // These pass the positions of the schedules, and the confirmation of a suspension, to the
+        // anchor's protocol before it decides.
         self.poll_survey();
         self.poll_suspension();
         let status = self.poll_calls(now);
         let mut controller = self.controller.lock();
         if self.has_anchor && controller.anchor().may_found_soon() {
-            // Probes need the controller, and must not wait for the disk.
+            // Checking and freeing disk space can be slow. The controller is unlocked meanwhile,
+            // because the answers to probes need it.
             drop(controller);
             let shortage = self.make_room_to_found();
             controller = self.controller.lock();
@@ -290,6 +304,8 @@ impl Instance {
                 output.transport.push(action);
             }
             Action::Bootstrap(id, permit) => output.host = Some(self.bootstrap(id, &permit, now)?),
+            // The empty file `JOINS` records that a cluster exists, so that this instance only
+            // joins, and does not bootstrap a second cluster after a restart.
             Action::RememberCluster => self.dir.write(JOINS, b"")?,
             Action::Resume => output.host = self.resume_verified(now),
             Action::RejectCopy(address) => return Err(self.reject_copy(address)),
@@ -301,7 +317,7 @@ impl Instance {
             Action::Found(record) => output.host = Some(self.found(&record, now)?),
             Action::Change(change) => self.request_change(change),
             Action::StopNode(id) => {
-                // The controller repeats this action in every turn.
+                // The controller repeats this action in every turn, but one request is enough.
                 if self.calls.stop.is_none() && self.state_at_stop.is_none() {
                     self.calls.stop = Some(self.client.on_node(move |node| {
                         node.end_as_replaced(id);
@@ -324,6 +340,8 @@ impl Instance {
                 let own_wait = self.controller.lock().settings().recover_after();
                 self.tell_node(move |node| node.grant_permit(&request, own_wait));
             }
+            // The *offer* in the record permits one of two voters to go on alone, and the node with
+            // this boot has won it.
             Action::BreakTie { offer, boot_nonce } => {
                 self.tell_node(move |node| node.win_offer(offer, boot_nonce));
                 #[cfg(feature = "metrics")]
@@ -334,6 +352,7 @@ impl Instance {
                     self.calls.suspension = Some(self.client.on_node(Node::suspend));
                 }
             }
+            // The suspended node may promote its successor to be the second voter.
             Action::AllowPartner => self.tell_node(Node::allow_partner),
             Action::Unsuspend => {
                 // The node serves again, so the state in the answer to an earlier `Suspend` would
@@ -445,8 +464,9 @@ impl Instance {
             debug_assert!(report.for_node.warnings.contains(transient));
         }
         if report.transient_warning != self.last_report.transient_warning {
-            // The delay is the silence after which a voter is replaced. That is the slowest change
-            // that needs no operator, so a warning that outlasts it needs attention.
+            // The delay, 30 s, is the silence after which a voter without a founder address is
+            // replaced. That is the slowest change that needs no operator, so a warning that
+            // outlasts it needs attention.
             self.log_transient_at = Some(now.saturating_add(STAND_IN_SILENCE_MAX));
         }
         let has_lasted = self.log_transient_at.take_if(|time| *time <= now).is_some();
@@ -463,7 +483,8 @@ impl Instance {
         }
     }
 
-    /// Maintains the files that the node does not depend on.
+    /// Maintains the *auxiliary* files, which the node does not depend on: those of `quorate
+    /// rescue`, and `MEMBERS`.
     fn update_files(&mut self, now: Duration) -> Result<(), WalError> {
         // An error here is returned last, so that it does not keep `MEMBERS` from being written.
         let rescue_result = self.rescue_file.poll(&self.dir, &self.controller, &self.logger, now);

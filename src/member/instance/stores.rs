@@ -2,8 +2,9 @@
 //!
 //! A *store* is the log and the snapshot of one member id. It is *blank* until it has the data of a
 //! cluster. A store that cannot be used any longer is *set aside*, which moves it to a
-//! subdirectory, and the instance then joins again under a new id. `data_dir.rs` describes the
-//! small files, such as `JOINS`, and docs/design/instances.md the rules.
+//! subdirectory, and the instance then joins again under a new id. The file `JOINS` records that
+//! the instance has met a cluster, and so must never bootstrap one. `data_dir.rs` describes the
+//! other small files, and docs/design/instances.md the rules.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -276,8 +277,9 @@ impl Instance {
         self.stores.damage = Some(error);
         self.stores.clear_repairs_at = None;
         if self.has_anchor {
-            // The anchor keeps an empty instance from founding, so no peer needs to agree. The
-            // intent must go, or the instance could found the same lineage a second time.
+            // The anchor keeps an empty instance from founding, so no peer needs to agree. The file
+            // `FOUNDING`, with the lineage that this instance has tried to found, must go, or the
+            // instance could found the same lineage a second time.
             self.remove_anchor_file(FOUNDING)?;
             return self.replace_damaged_store(now);
         }
@@ -291,7 +293,8 @@ impl Instance {
         set_aside: fn(&DataDir) -> Result<PathBuf, WalError>,
         now: Duration,
     ) -> Result<(), MemberError> {
-        // Otherwise the next start would repeat a rescue, or could bootstrap a second cluster.
+        // An unfinished rescue is abandoned, or the next start would repeat it. Without `JOINS`,
+        // that start could bootstrap a second cluster.
         self.succession.record(None);
         self.dir.remove(RESCUED)?;
         self.dir.write(JOINS, b"")?;
@@ -340,6 +343,8 @@ impl Instance {
             Config::restoring(self.dir.cluster, store.id, [store.id], [state.image])
                 .found_at_once(true)
         };
+        // The new cluster writes to its tree which cluster it replaces, so that the other survivors
+        // give up their stores.
         self.succession.record(Some(state.lineage));
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)
     }
@@ -388,10 +393,12 @@ impl Instance {
 
         let founders = self.controller.lock().settings().founders.len();
         // Founders are configured by address and not by id, so the node gets only their number. The
-        // controller compares them with the voters.
+        // controller compares them with the voters. It also chooses the voters, so the node refuses
+        // other promotions and demotions (`voters_chosen_by_owner`).
         let config = config.configured_voters(founders).configured_members([]);
         let mut config = (self.configure)(config.voters_chosen_by_owner());
         if self.has_anchor {
+            // TTLs are limited, so that the next cluster knows when all leases have expired.
             config = config.anchored_ttls();
         }
         let host = (self.make_host)(config.build()?, log, restored)?;
@@ -447,6 +454,7 @@ mod tests {
     fn lost_entries_are_damage_and_other_failures_are_not() {
         let why = || "durable entries were lost".to_owned();
         assert!(is_damage(&Ended::Consensus { why: why() }.into()));
+        // `is_violation` recognizes a bug by the beginning of this text.
         let violation = "an internal invariant is violated: entry 7 follows entry 5".to_owned();
         assert!(!is_damage(&Ended::Consensus { why: violation }.into()));
         assert!(!is_damage(&Ended::DiskFailed { fault: DiskFault::Failed, why: why() }.into()));

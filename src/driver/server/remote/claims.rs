@@ -64,7 +64,8 @@ impl RemoteServer {
             return self.send(id, number, ServerPayload::Refused(error));
         }
         let view = node.view();
-        // `Armed` confirms the registration of a watch.
+        // `Armed` confirms the registration of a watch. A client that has asked for one expects
+        // that message first, even if the claim is already gone.
         self.send(id, number, ServerPayload::Armed { zxid: view.zxid(), lineage: view.lineage() });
         if status == ClaimStatus::Removed {
             self.send_deletion(id, number, claim, node.zxid());
@@ -149,6 +150,7 @@ impl RemoteClient {
         if !self.sessions.contains_key(&claim.session) {
             return ClaimStatus::Detached;
         }
+        // The node answers `Detached` too, if the session is not attached to this member.
         let (id, status) = node.check_and_track_claim(claim);
         if status == ClaimStatus::Present {
             self.claims.insert(number, RemoteClaim { id, watched: None });
@@ -178,6 +180,8 @@ mod tests {
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 });
         let mut node = Node::open(config.build().unwrap(), restored).unwrap();
         let session = SessionId::new(1).unwrap();
+        // The client believes that it has attached the session, but the empty node does not know
+        // that session, and so refuses the claim. The other ids and numbers are arbitrary.
         let attached = RemoteSession { epoch: 1, ttl: Duration::ZERO, renewals: VecDeque::new() };
         let mut client = RemoteClient::default();
         client.sessions.insert(session, attached);

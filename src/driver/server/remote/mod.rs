@@ -361,7 +361,8 @@ impl RemoteServer {
             },
             ClientPayload::Claim(claim) => self.track_claim(id, number, claim, node, routes),
             ClientPayload::More => {
-                // The number is that of an admin request or of a watch.
+                // The client asks for the next chunk, either of an admin response or of the initial
+                // content of a watch.
                 if !self.send_chunk(id, number) {
                     self.send_contents(id, number, node);
                 }
@@ -391,6 +392,7 @@ impl RemoteServer {
                     node.end_scan(zxid);
                 }
             }
+            // The client wants its later keep-alives to ask for a TTL below the cluster's minimum.
             ClientPayload::Shorten { session, epoch, ttl } => {
                 if client.has_attached(session, epoch) {
                     node.shorten_session(session, ttl);
@@ -455,7 +457,7 @@ impl RemoteServer {
         let registered = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
-            // This registers the watch, and returns the tree as of that moment.
+            // To *arm* a watch is to register it. This also returns the tree as of that moment.
             node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match registered {
@@ -631,6 +633,7 @@ impl RemoteClient {
         match caller {
             Caller::Plain(_) => Ok(Caller::Plain(self.identities.clone())),
             Caller::Session(session) if self.sessions.contains_key(session) => Ok(caller.clone()),
+            // A caller names no epoch, so the error has 0.
             Caller::Session(session) => Err(not_attached(*session, 0)),
         }
     }

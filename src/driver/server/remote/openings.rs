@@ -30,8 +30,10 @@ impl RemoteServer {
         routes: &mut Routes,
     ) -> bool {
         let Some(client) = self.client(id) else { return false };
-        // Only an open has an entry, and not an attach.
+        // `openings` has only the requests that open a session, so this skips an attach.
         let Some(&secret) = client.openings.get(&number) else { return false };
+        // The node returns `None` if no earlier client may use the attachment, and otherwise the
+        // epoch for the new holder.
         let Some(epoch) = node.assign_opened(attachment, OpenerKind::Remote) else { return false };
         // The response to the attach below has the same number, and must not be replaced again.
         client.openings.remove(&number);
@@ -51,11 +53,13 @@ mod tests {
     use super::*;
     use crate::{id::Secret, request::SubmitError};
 
-    /// A connection can open any number of sessions, one after the other.
+    /// A connection can open any number of sessions, one after the other, so their secrets must not
+    /// pile up.
     #[test]
     fn a_secret_is_kept_only_until_the_response() {
         let mut server = RemoteServer::default();
         let id = ConnectionId::remote(1, 1);
+        // The request with the number 5 is an open that has no response yet.
         server.clients.entry(id).or_default().openings.insert(5, Secret::from_bytes([1; 16]));
         server.respond(id, 5, ServerPayload::Refused(SubmitError::NoLeader));
         assert!(server.clients[&id].openings.is_empty());

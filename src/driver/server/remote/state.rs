@@ -98,6 +98,7 @@ impl RemoteServer {
             }
         }
 
+        // Once `stopping_since` is set, the state has a refusal, which makes the clients move.
         let is_first = self.announcer.stopping_since.is_none();
         let since = *self.announcer.stopping_since.get_or_insert(now);
         if is_first {

@@ -113,7 +113,10 @@ impl Protocol {
         }
         let Some(departure) = &mut self.departure else { return false };
         let Patience { ordinary, longest } = departure.patience;
-        // The closer a successor is to having the tree, the longer it is waited for.
+        // The closer a successor is to having the tree, the longer it is waited for. One that is
+        // `Waiting` answers probes but belongs to no cluster yet, one that has `Joined` runs a
+        // node, and one that has `CaughtUp` has the tree. `wait` limits the wait for the successor,
+        // and `patience` the whole stop.
         let (wait, patience) = match member.successor {
             Successor::Joined | Successor::CaughtUp => (Duration::MAX, longest),
             Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
@@ -124,8 +127,9 @@ impl Protocol {
             Successor::Waiting => (ordinary / 4 * 3, longest),
             Successor::Missing => (SUCCESSOR_WAIT.min(ordinary / 2), ordinary),
         };
-        // While the node is `Suspending`, it may not have applied its whole log. A closed record
-        // could then not state exactly how far each schedule has run.
+        // While the node is `Suspending`, it has been asked to idle but has not confirmed that, and
+        // may not have applied its whole log. A closed record could then not state exactly how far
+        // each schedule has run.
         let has_waited =
             now >= departure.waits_since.saturating_add(wait) && self.idling != Idling::Suspending;
         // The last quarter of the patience is left for the write to the anchor.
@@ -153,8 +157,8 @@ impl Protocol {
                 return member.successor != Successor::Missing && !is_stuck;
             }
         }
-        // This instance does not lead. If another does, that one has the tree. Without any leader,
-        // only automatic recovery can pass the tree on.
+        // This instance does not lead. If another does, that leader has the tree. Without any
+        // leader, only automatic recovery (`own_wait`) can pass the tree on.
         let may_recover = self.own_wait.is_some() && !self.is_anchor_failing();
         if facts.leader_of(record.lineage()).is_some() || !may_recover {
             return false;

@@ -7,6 +7,10 @@
 //! replaced too. The *founder* is the instance whose compare-and-set replaces it, after the
 //! record's *wait* has let the old leases expire. It saves the new lineage as its *intent* first,
 //! so that it recognizes its own record after a crash.
+//!
+//! *Kept data* is the state that an instance has saved from a cluster that has ended. The *rank* of
+//! an instance's data is higher the more recent that data is, and `None` without usable data.
+//! `with_drift` lengthens a wait so that it has passed on every machine's clock.
 
 use std::{iter, time::Duration};
 
@@ -49,7 +53,8 @@ impl Protocol {
         self.founding
     }
 
-    /// Notes whether the founder of the record's cluster, which may be this instance, is at work.
+    /// Notes whether the founder of the record's cluster, which may be this instance, is still
+    /// starting that cluster.
     pub(super) fn track_founder(&mut self, facts: &Facts<'_>) {
         self.founding = None;
         let Some(record) = self.register.record() else { return };
@@ -58,6 +63,7 @@ impl Protocol {
             // The founder has not started its node yet. If the record has been marked since its
             // write, it must not do so, and the founding begins anew.
             Standing::Outside { .. } => record.state == State::Founding,
+            // A founder with a full disk cannot finish, and must not hold up a recovery.
             Standing::Member(member) => !member.status.disk.is_full,
             Standing::InTransition | Standing::Restarting(_) | Standing::Joining(_) => true,
         };
@@ -129,13 +135,14 @@ impl Protocol {
             _ => self.kept.as_ref().map_or(0, |kept| kept.record.zxid),
         };
         // The jump puts the new cluster's fencing tokens above all that the old one may have
-        // issued. The record gets that zxid now, because the founder may die before any renewal.
+        // issued. The record gets that zxid at once, because the founder may die before any
+        // renewal.
         let zxid = self.register.highest_zxid().max(own_zxid) + RESTORE_JUMP;
         let has_data = self.own_rank(&vacant, facts).is_some();
         // `generations` counts the lineages whose data a rescue may use, and an empty founder
         // normally resets it. But a cluster with automatic recovery serves only after its first
         // renewal. If its empty founder dies before that, a survivor that returns still has the
-        // latest tree.
+        // latest tree. Such a start is *gated*, and keeps the count.
         let starts_gated = vacant.is_automatic_mark() && self.own_wait.is_some();
 
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
@@ -144,7 +151,9 @@ impl Protocol {
         if has_data || starts_gated {
             record.generations = vacant.generations.saturating_add(1);
         }
+        // The positions say how far each schedule has run, so the new cluster continues from there.
         record.positions = vacant.positions;
+        // The founder's address goes first. The others stay, so that the survivors find each other.
         let others = vacant.members.into_iter().filter(|address| *address != facts.address);
         record.members = iter::once(facts.address.clone()).chain(others).collect();
         record

@@ -59,7 +59,8 @@ impl Protocol {
         self.idling != Idling::Serving
     }
 
-    /// Returns whether the node's latest status may still show its suspension.
+    /// Returns whether the node's latest status may still show its suspension, because that has
+    /// ended less than one `POLL_INTERVAL` ago.
     pub(in crate::member) fn has_just_idled(&self, now: Duration) -> bool {
         self.idled_at.is_some_and(|at| now < at + POLL_INTERVAL)
     }
@@ -96,12 +97,15 @@ impl Protocol {
     ) -> Option<Step> {
         let has_successor = member.successor == Successor::CaughtUp;
         let has_line = self.has_own_line(member.status);
-        // The line stays until the successor could claim the offer. Before that, a kill of this
-        // instance would otherwise make the successor wait for a full recovery.
+        // The line stays until the successor, which is this voter's *partner* once it votes too,
+        // could claim the offer. Before that, a kill of this instance would otherwise make the
+        // successor wait for a full recovery.
         let needs_line = !member.status.partner_can_claim && !Mutant::ResumesUnpaired.active();
         match self.idling {
             Idling::Serving => None,
             Idling::Suspending if !has_successor => Some(Step::Suspend),
+            // The promotion waits until the record has the line. After the promotion, the line can
+            // be kept, but not added.
             Idling::Idle { longest_ttl } if has_successor && has_line => {
                 self.idling = Idling::Pairing { longest_ttl };
                 Some(Step::AllowPartner)
@@ -138,8 +142,8 @@ impl Protocol {
             _ => return None,
         };
         // While this instance lives, no other may replace its cluster, even one that cannot hear it
-        // yet. The wait therefore outlasts the time between two renewals: a read and a write, and
-        // two polls.
+        // yet. The wait therefore outlasts the time between two renewals: a read and a write at the
+        // anchor's recent speed (`call_time`), and twice the interval between reads.
         let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
         if Mutant::IdlesUnderLease.active() {
             return Some(round_up_to_seconds(between_renewals));
@@ -170,7 +174,9 @@ impl Protocol {
 
 /// The side of the other instances.
 impl Protocol {
-    /// Returns whether the record's cluster is idle, and its last voter seems to have been killed.
+    /// Returns whether the record's cluster is idle, and its last voter seems to have been killed:
+    /// that voter is not this instance, has not renewed the record for the line's wait plus a
+    /// margin for clock drift, and is not heard as a leader.
     pub(super) fn is_idle_cluster_gone(&self, facts: &Facts<'_>) -> bool {
         let Some(reading) = self.register.reading() else { return false };
         let Some(record) = &reading.record else { return false };

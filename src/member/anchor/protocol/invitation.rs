@@ -42,8 +42,9 @@ impl Protocol {
         let is_welcome = match &record.invitation {
             Some(invitation) => invitation.nonces.contains(&self.nonce),
             // Without an invitation, a process with fast calls applies at once. One with slow calls
-            // waits for an invitation, unless the cluster may never issue one: only a record with
-            // an offer for tie-breaks shows that the cluster runs release 0.8 or later.
+            // waits for an invitation, unless the cluster may never issue one: invitations need
+            // release 0.8, and only a record with an `offer` (for a tie-break), which that release
+            // has added too, shows that the cluster runs it.
             None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
         };
         // Any process may apply once the renewal is overdue. A leader that has lost the anchor
@@ -55,7 +56,8 @@ impl Protocol {
     /// has lost one race against another write.
     pub(super) fn overdue_after(&self, record: &Record) -> Duration {
         let pause = record.invitation.as_ref().map_or(Duration::ZERO, |known| known.pause);
-        // The four calls are a read and a write, and both again after a lost race.
+        // `OVERDUE` is two intervals between renewals. The four calls are a read and a write, and
+        // both again after a lost race.
         OVERDUE + pause + 4 * self.register.call_time()
     }
 
@@ -76,8 +78,9 @@ impl Protocol {
         status: &Status,
         facts: &Facts<'_>,
     ) -> Option<Invitation> {
-        // With automatic recovery, the leader's permit must outlast the pause of the renewals. A
-        // permit can be lengthened for that only after the upgrade to release 0.8.
+        // With automatic recovery (`status.recovery`), the leader's permit must outlast the pause
+        // of the renewals. A permit can be lengthened for that only after the upgrade to release
+        // 0.8.
         if status.recovery.is_some() && status.release < Release::V0_8 {
             return None;
         }
@@ -88,8 +91,9 @@ impl Protocol {
             let is_slow = call_time > FAST_CALL_MAX;
             return if is_slow { Some(Invitation { pause: Duration::ZERO, nonces }) } else { None };
         }
-        // All invited processes first finish a call or a poll interval. Then one of them wins each
-        // round of a read and a write.
+        // To see the invitation, each invited process must first finish its current call and wait
+        // for its next read. The processes then compete in rounds of a read and a write, and one of
+        // them wins each round.
         let round = 2 * call_time + ROUND_DELAY;
         let pause = call_time + super::POLL_INTERVAL + round * nonces.len() as u32;
         Some(Invitation { pause: round_up_to_seconds(pause).min(PAUSE_MAX), nonces })
@@ -138,7 +142,7 @@ impl Protocol {
     }
 }
 
-/// The number of processes in one invitation. Further ones get the next.
+/// The number of processes in one invitation. Further processes are named in the next invitation.
 const INVITED_MAX: usize = 8;
 /// The longest call at which a process may apply without an invitation. Up to this time, a read and
 /// a write fit between two renewals.

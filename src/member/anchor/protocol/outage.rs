@@ -87,7 +87,8 @@ impl Protocol {
             return None;
         }
         // The node may have made a promise since its status, so only the time until `as_of`, the
-        // last tick in that status, counts.
+        // last tick in that status, counts. The result is capped at `unrenewed_for`, which leaves
+        // out the time in which the anchor did not work.
         let start = self.outages.last_promise?.seen_at.max(reading.renewal_seen_at);
         let silence = member.status.permit?.as_of.saturating_sub(start);
         Some((listed.wait, silence.min(reading.unrenewed_for())))
@@ -101,6 +102,7 @@ impl Protocol {
         };
         self.outages.applicable_wait = Some(wait);
         let wall = self.register.activity.wall();
+        // The new cluster is founded `MARK_WAIT` after the mark, plus a margin for clock drift.
         self.outages.recovery_time.update(wall, until_mark + with_drift(MARK_WAIT));
     }
 
@@ -112,6 +114,7 @@ impl Protocol {
             self.outages.recovery_time.describe(", at about ")
         );
         let listed = self.register.record()?.listed.as_ref();
+        // This instance has the long wait, so a listed voter would recover the cluster sooner.
         if listed.is_some_and(|listed| listed.wait < wait) {
             text.push_str(&format!(
                 ", or sooner if one of its voters runs; if all of them are gone for good, and not \

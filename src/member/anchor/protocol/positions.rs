@@ -5,9 +5,10 @@
 //! carries the *position* of each schedule, which says how far that has run, and has a limited
 //! number of *places* for them. A *lineage* identifies one cluster from its founding on.
 //!
-//! A member takes the positions from a *survey* of its tree. Any other write copies those of the
-//! record that it replaces, and never of an earlier record: an older release, which drops the
-//! positions, may have run the schedules since.
+//! A member that renews the record takes the positions from a *survey*, which is a reading of all
+//! schedules in its tree. Any other write copies those of the record that it replaces, and never of
+//! an earlier record: an older release, which drops the positions, may have run the schedules
+//! since.
 
 use std::collections::BTreeSet;
 

@@ -53,6 +53,7 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<Decision> {
         let status = member.status;
+        // A *tenure* is the time in which this node leads, and renews the record for its permits.
         let leads = self.renewals.has_tenure();
         match relation {
             Relation::Current | Relation::Rescuing if leads => {
@@ -67,8 +68,8 @@ impl Protocol {
             }
             // A follower with a working leader cancels an operator's mark (`is_marked` is true only
             // of an automatic one). The rescue would wait only for leases, but a leader that cannot
-            // see the mark may have minutes of its permit left. This member does not know how many,
-            // so it writes `own`, whose wait is endless.
+            // see the mark may have minutes of its permit left. This member does not know that
+            // time, so it writes `own`, whose wait is endless.
             Relation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()
@@ -101,6 +102,7 @@ impl Protocol {
             return;
         }
 
+        // A founder renews nothing while it writes a large tree, and any other would take as long.
         if self.is_founder_at_work(facts.now) {
             return;
         }
@@ -153,6 +155,7 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<String> {
         let has_data = self.own_rank(record, facts).is_some();
+        // `with_drift` adds a margin, so that the wait has passed on every machine's clock.
         let wait = with_drift(record.idle_wait().unwrap_or(MARK_WAIT));
         if self.is_founder_at_work(facts.now) && record.is_automatic_mark() {
             return Some(

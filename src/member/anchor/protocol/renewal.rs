@@ -7,8 +7,11 @@
 //! The *record* is the content of the external anchor, and a *call* is one read or write of it. A
 //! *permit* lets the leader serve for a limited time after a renewal. It follows from the
 //! replicated *cluster wait*, after which other instances may replace a cluster that does not
-//! renew. A leader sets that to its *own wait*. During an outage of the anchor, the voters that the
-//! record *lists* can *extend* a permit (docs/design/outage.md).
+//! renew. A leader sets the cluster wait to its *own wait*. During an outage of the anchor, the
+//! voters that the record *lists* can *extend* a permit (docs/design/outage.md).
+//!
+//! An *invitation* in the record pauses the renewals, so that a new instance can write its
+//! application. To *mark* the record is to begin the replacement of its cluster.
 
 use std::time::Duration;
 
@@ -55,8 +58,9 @@ struct Tenure {
     reported_until: Option<Duration>,
     /// Whether the record lists the voters, and another member has got a vote since.
     has_unlisted_voter: bool,
-    /// The last time at which the record had no commit. The term of that commit shows a leader that
-    /// it has been deposed, but a later leader on release 0.7 would write no commit.
+    /// The last time at which the record had no commit. A leader normally learns that it has been
+    /// deposed from the higher term of the commit in the record. A later leader on release 0.7
+    /// writes no commit, so a record without one leaves that in doubt.
     doubted_at: Option<Duration>,
 }
 
@@ -229,7 +233,8 @@ impl Protocol {
         // voters that this later leader has written.
         let is_deposed = request.term() < self.register.latest_commit(request.lineage).term;
         if is_deposed && !Mutant::DeposedLeaderRenews.active() {
-            // A store that was rolled back may lead for good, and the cluster must then recover.
+            // A member whose store was rolled back may go on leading in its old term. It never
+            // renews, so the cluster must recover.
             self.mark_if_abandoned(facts);
             return Decision::default();
         }
@@ -239,10 +244,10 @@ impl Protocol {
         own.commit = request.commit;
         own.wait = request.record_wait;
         own.listed.clone_from(&request.listed);
-        // This leader may have been deposed all the same: the record has a higher zxid, or was seen
-        // without a commit after a quorum last confirmed this leadership (`confirmed_at`). A later
-        // leader may then hold a longer permit, so the wait must not become shorter for any
-        // instance.
+        // This leader may have been deposed although the term does not show it: the record has a
+        // higher zxid, or was seen without a commit after a quorum last confirmed this leadership
+        // (`confirmed_at`). A later leader may then hold a longer permit, so the wait must not
+        // become shorter for any instance.
         let doubted_at = self.renewals.tenure.and_then(|tenure| tenure.doubted_at);
         let is_in_doubt = doubted_at.is_some() && request.confirmed_at <= doubted_at;
         if (is_in_doubt || own.zxid < record.zxid) && !Mutant::StaleLeaderLowersWait.active() {
@@ -292,6 +297,8 @@ impl Protocol {
         if let Some(invitation) = self.invitation_for_renewal(status, facts) {
             permit_time += invitation.pause;
         }
+        // With `outlast_anchor_outage`, this is the time up to which the voters may extend the
+        // permit.
         let extended_time = match self.outages.own_outage {
             Some(outage) => outage + permit_time.max(OUTAGE_MARGIN),
             None => Duration::ZERO,

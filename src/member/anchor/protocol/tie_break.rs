@@ -43,7 +43,8 @@ pub(super) struct Claims {
 }
 
 impl Protocol {
-    /// Returns what the record means for a node of the cluster `lineage`.
+    /// Returns the offer and the latest commit that the record has for the cluster `lineage`, which
+    /// its node needs in order to ask for a tie-break and to refuse an outdated leader.
     pub(in crate::member) fn recorded(&self, lineage: Lineage) -> Recorded {
         let offer = match self.record_of_running_cluster(lineage).map(|record| record.offer) {
             None => RecordedOffer::Unknown,
@@ -90,13 +91,14 @@ impl Protocol {
         if confirmed_offer != offer.id || (is_taken && !Mutant::BothWin.active()) {
             return None;
         }
-        // A shutdown counts too: the departure begins only after the sessions are closed, which
-        // needs the tie to be broken.
+        // A member whose services are shutting down counts as leaving too. Its `departure`, the
+        // orderly stop, begins only after the sessions are closed, which needs the tie to be
+        // broken.
         let is_leaving = self.departure.is_some() || self.register.activity.is_shutting_down();
         let is_unfit = is_leaving || status.disk.is_full;
         // A voter that would soon be lost too lets its partner claim first. The head start includes
-        // two calls, because the partner may still have to finish one call and to read before it
-        // can write.
+        // two calls to the anchor, because the partner may still have to finish one call and to
+        // read before it can write.
         let head_start = HEAD_START + 2 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
             // The claim is a renewal, so that a mark or a rescue begins its wait anew.
@@ -147,6 +149,7 @@ impl Protocol {
                  check its connection to the instances that have gone on without it",
             );
         }
+        // The remaining explanation applies only in a tie.
         status.tie?;
         Some(
             "the anchor does not let this instance go on without the other voter: check the \
