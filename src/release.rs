@@ -21,35 +21,38 @@ impl Release {
     /// Release 0.1, which does not announce its version.
     pub(crate) const FIRST: Self = Self { major: 0, minor: 1 };
 
-    /// Adds long paths, long transactions and changeable limits.
+    /// Adds paths and transactions above the limits of 0.1 (see below), and changeable limits.
     pub(crate) const V0_2: Self = Self { major: 0, minor: 2 };
 
     /// Adds [`Op::Put`](crate::Op::Put), [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent) and
-    /// the ancestry of a restored cluster.
+    /// the record of a restored cluster's predecessors.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
-    /// Adds ranges, optional reads and guards, puts under a lease, and more guards.
+    /// Adds lists and deletions of a range of children, reads and guards that accept a missing
+    /// znode, puts under a lease, and more than 64 guards in a transaction.
     pub(crate) const V0_4: Self = Self { major: 0, minor: 4 };
 
-    /// Adds puts with a TTL and the check for an unwritten container. A moved znode keeps counting
-    /// its versions.
+    /// Adds `Op::PutWithTtl` and `Check::Unwritten`. A znode that a put moves to another lease
+    /// keeps counting its versions.
     pub(crate) const V0_5: Self = Self { major: 0, minor: 5 };
 
-    /// Gives TTL znodes and containers the safety margin of sessions and leases. A lock creates its
-    /// parents together with its znode.
+    /// Deletes TTL znodes and containers one tick after they are due, which is the safety margin
+    /// that sessions and leases have too. A lock creates its parents together with its znode.
     pub(crate) const V0_6: Self = Self { major: 0, minor: 6 };
 
     /// Adds the automatic recovery of a cluster with an anchor.
     pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
 
-    /// Adds the confirmations with which an anchor breaks the tie between two voters. A cached
-    /// reply has the fingerprint of its transaction.
+    /// Adds the entry that names the processes which may win a tie-break. A session's retained
+    /// reply has a hash of its transaction, which tells a retry from another use of its sequence
+    /// number.
     pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.
     pub(crate) const NEWEST_RULES: Self = Self::V0_8;
 
-    /// The release of this build. A rule must name the release that introduced it, never this one.
+    /// The release of this build. Code that depends on a rule must name the release that introduced
+    /// the rule, and never this constant, which changes with each release.
     pub(crate) const OWN: Self = Self {
         major: parse_decimal(env!("CARGO_PKG_VERSION_MAJOR")),
         minor: parse_decimal(env!("CARGO_PKG_VERSION_MINOR")),

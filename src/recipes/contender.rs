@@ -59,8 +59,9 @@ pub(crate) struct Contender {
     /// an empty container only after it has had a child, so the znode is created, and then deleted,
     /// even if the contender has left meanwhile.
     owes_child: bool,
-    /// Whether to delete the contender's znode without a guard on its czxid, which needs `READ`.
-    /// The random id in its name also identifies it.
+    /// Whether to delete the contender's znode without a guard on its czxid, because that guard
+    /// needs the `READ` permission. This is safe, because the random id in the name also identifies
+    /// the znode.
     deletes_unguarded: bool,
     /// The error to report once the contender's znode is deleted.
     failure: Option<OpError>,
@@ -218,7 +219,8 @@ impl Contender {
         }
     }
 
-    /// Counts the contenders ahead that the member has omitted from the page that follows.
+    /// Counts the contenders ahead that the member has omitted from the next page of the listing. A
+    /// member does that so that it need not send a long queue to a remote client.
     #[cfg(feature = "driver")]
     pub(crate) fn handle_omitted(&mut self, count: u64) {
         if let Phase::Listing(listing) = &mut self.phase {
@@ -379,6 +381,8 @@ impl Contender {
     ///
     /// Does nothing while a response is outstanding, so it is called again after each response.
     fn advance(&mut self) {
+        // In any other phase the create has been tried or has become impossible, so a contender
+        // that has left need no longer go on for the sake of a new container.
         if !matches!(self.phase, Phase::Parents(_) | Phase::Creating) {
             self.owes_child = false;
         }
@@ -720,6 +724,8 @@ impl Contender {
             // A moved session keeps its znodes, so ours must be deleted before the next attempt.
             self.own = own;
         }
+        // A contender that was in the queue, or about to join it, reports the loss, and its owner
+        // decides whether to contend again. One that had left goes on to delete its znode.
         if was_wanted || self.next_attempt.take().is_some() {
             self.phase = Phase::Lost;
         } else {

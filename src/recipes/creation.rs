@@ -2,7 +2,8 @@
 //!
 //! `queue` is the path of the lock or election, whose children are the contenders. In Curator's
 //! layout it is a container, which the cluster deletes once it is empty. In kazoo's layout it must
-//! be persistent, because a kazoo client creates it only once.
+//! be persistent, because a kazoo client creates it only once. Curator and kazoo are client
+//! libraries of ZooKeeper, whose locks can share a queue with ours.
 
 use bytes::Bytes;
 
@@ -12,8 +13,8 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// Returns the transaction that adds a contender to `queue`.
-/// A cluster under the rules of 0.6 or later also creates the missing parents.
+/// Returns the transaction that adds a contender to `queue`. With `with_parents`, a cluster under
+/// the rules of 0.6 or later also creates the missing parents, as containers.
 pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Bytes) -> Option<Txn> {
     let create = Op::Create {
         path: prefix,
@@ -37,7 +38,8 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Byte
     Some(both.guard(is_absent).or_else([create]).with_parents(true))
 }
 
-/// Returns the operation that creates the znode this many `levels` above `queue`.
+/// Returns the operation that creates the znode this many `levels` above `queue`, or `None` if that
+/// is beyond the root. Level 0 is the queue itself.
 pub(super) fn parent(layout: Layout, queue: &Path, levels: usize) -> Option<Op> {
     // In kazoo's layout only the queue itself must be persistent. The containers above it are never
     // empty, and so stay too.
@@ -65,5 +67,6 @@ pub(super) fn prefixed(queue: &Path, prefix: &str) -> String {
     [queue.as_str().trim_end_matches('/'), "/", prefix].concat()
 }
 
-/// The most data that a transaction has in both of its branches. It is enough for an address.
+/// The most data that a transaction has in both of its branches. It is enough for the usual data of
+/// a contender, which is its address.
 const REPEATED_BYTES_MAX: usize = 256;

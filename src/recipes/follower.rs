@@ -134,6 +134,7 @@ mod tests {
     use super::{Change::*, *};
     use crate::op::EventKind::{Created, Deleted};
 
+    /// Returns a follower of `/q` whose listing had one page, which was read at `zxid`.
     fn listed_at(zxid: u64) -> QueueFollower {
         let mut follower = QueueFollower::new("/q".parse().unwrap());
         follower.start_listing(Zxid::ZERO);
@@ -141,6 +142,7 @@ mod tests {
         follower
     }
 
+    /// Passes an event of the transaction `zxid` to the follower, and returns its effect.
     fn follow(follower: &mut QueueFollower, zxid: u64, kind: EventKind, path: &str) -> Change {
         let zxid = Zxid::new(zxid);
         let path = path.parse().unwrap();
@@ -159,12 +161,15 @@ mod tests {
     #[test]
     fn a_skipped_number_is_a_gap_and_any_child_takes_a_number() {
         let mut follower = listed_at(1);
+        // The listing already has this child. Its event only shows that the next number is 5.
         assert_eq!(follow(&mut follower, 1, Created, "/q/a-lock-0000000004"), Nothing);
         assert_eq!(follow(&mut follower, 2, Created, "/q/a-lock-0000000005"), Joined);
+        // This child takes the number 6, although its name does not show it.
         assert_eq!(follow(&mut follower, 3, Created, "/q/notes"), Joined);
         assert_eq!(follow(&mut follower, 4, Created, "/q/a-lock-0000000007"), Joined);
         assert_eq!(follow(&mut follower, 5, Deleted, "/q/a-lock-0000000004"), Left);
         assert_eq!(follow(&mut follower, 6, Created, "/q/notes/a-lock-0000000008"), Unrelated);
+        // No direct child with the number 8 was seen, so the copy stays at the deletion's zxid.
         assert_eq!(follow(&mut follower, 8, Created, "/q/a-lock-0000000009"), JoinedAfterGap);
         assert_eq!(follower.complete_to(), Zxid::new(5));
     }

@@ -52,6 +52,8 @@ impl Layout {
 
     /// Returns the name of a contender's znode, without its sequence number.
     pub(crate) fn prefix(self, role: Role, id: [u8; 16]) -> String {
+        // The mark is the text between the random id and the sequence number. These are the ones
+        // that Curator's and kazoo's own recipes use.
         let mark = match (self, role) {
             (Self::Curator, Role::Lock) => "-lock-",
             (Self::Curator, Role::Candidate) => "-latch-",
@@ -129,6 +131,7 @@ mod tests {
 
     #[test]
     fn names_are_those_of_curator_and_kazoo() {
+        // The `4` in each name below is the version of the UUID.
         let id = [0xab; 16];
         assert_eq!(
             Layout::Curator.prefix(Role::Lock, id),
@@ -152,6 +155,7 @@ mod tests {
         assert_eq!(sequence("x-lock-12345678901"), Some(12_345_678_901));
         assert_eq!(sequence("x__lock__-2147483648"), Some(-2_147_483_648));
         assert_eq!(sequence("x-lock--2147483648"), Some(-2_147_483_648));
+        // These names have no mark before their number, or too few or too many digits.
         for other in [
             "",
             "config",

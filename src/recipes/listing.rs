@@ -162,11 +162,13 @@ mod tests {
     #[test]
     fn trimmed_pages_give_each_contender_the_same_position_as_whole_ones() {
         let marks = ["-lock-", "-__READ__", "-__WRIT__", "__rlock__", "__lock__", "-other-"];
-        // Some numbers occur twice, as during a downgrade.
+        // Multiplying by 7 makes the order of the numbers differ from that of the names. With 30
+        // names and 23 numbers, some numbers occur twice, as during a downgrade.
         let name = |index: usize| format!("{index:02}{}{:010}", marks[index % 6], index * 7 % 23);
         let names: Vec<String> = (0..30).map(name).collect();
         // The last contender has no znode.
         for own in (0..=30).map(name) {
+            // Each name on its own page, a short last page, and all names on one page.
             for page_size in [1, 7, 30] {
                 let mut whole = Listing::new(Zxid::ZERO, None);
                 let mut trimmed = whole.clone();
@@ -175,6 +177,7 @@ mod tests {
                     let mut page = page_of(chunk);
                     trim_page(&mut page, &own);
                     let kept = Vec::from_iter(page.children.into_iter().map(|child| child.name));
+                    // At most the own name, the predecessor and the last name of the page remain.
                     assert!(kept.len() <= 3);
                     trimmed.add_omitted(page.count.unwrap());
                     trimmed.add_page(&own, Zxid::ZERO, &kept);
@@ -211,6 +214,7 @@ mod tests {
     #[test]
     fn only_a_writer_that_is_first_in_several_pages_lists_again_and_only_once() {
         let last = "c-__WRIT__0000000003";
+        // The columns are the own name, the pages, and whether the listing starts over.
         let cases: [(&str, &[&[&str]], bool); 4] = [
             (WRITER_1, &[&[WRITER_1], &[last]], true),
             (WRITER_1, &[&[WRITER_1, last]], false),

@@ -4,7 +4,10 @@
 //! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
 //!
 //! The copy may contain contenders that have left, but must never miss one. `QueueFollower` decides
-//! what each event means for the copy.
+//! what each event means for the copy. Each child takes the next sequence number of its parent, so
+//! a *gap* in the numbers shows that an ACL has hidden a creation. The first creation that the
+//! follower sees after the listing also counts as a gap, unless an earlier event has shown the next
+//! number.
 //!
 //! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
 
@@ -229,6 +232,8 @@ mod tests {
     use super::*;
     use crate::op::EventKind::{self, Created, Deleted};
 
+    // The digit in each constant's name is its sequence number. The first letters of the values
+    // give them another order by name than by number.
     const WRITER_1: &str = "d-__WRIT__0000000001";
     const READER_2: &str = "c-__READ__0000000002";
     const WRITER_3: &str = "b-__WRIT__0000000003";
@@ -242,6 +247,8 @@ mod tests {
         queue
     }
 
+    /// Returns the request for the page that follows the name `after`, in a tree that has applied
+    /// the zxid `at_least`.
     fn list(after: Option<&str>, at_least: u64) -> Action {
         let after = after.map(str::to_owned);
         Action::List { path: "/q".parse().unwrap(), after, at_least: Zxid::new(at_least) }
@@ -251,11 +258,13 @@ mod tests {
         std::iter::from_fn(|| queue.action()).collect()
     }
 
+    /// Returns a page that was read at `zxid`.
     fn page(zxid: u64, names: &[&str], has_more: bool) -> Input {
         let names = names.iter().map(ToString::to_string).collect();
         Input::Listed { zxid: Zxid::new(zxid), result: Ok((names, has_more)) }
     }
 
+    /// Returns the event of the transaction `zxid` for the child `name`.
     fn event(zxid: u64, kind: EventKind, name: &str) -> Input {
         Input::Event(Event {
             zxid: Zxid::new(zxid),
@@ -296,6 +305,7 @@ mod tests {
     #[test]
     fn events_update_the_positions_even_if_they_arrive_during_the_listing() {
         let mut queue = loading();
+        // The page below has this child too. Its event shows that the next number is 2.
         queue.handle(event(10, Created, WRITER_1));
         queue.handle(event(11, Created, READER_2));
         queue.handle(page(10, &[WRITER_1], false));
@@ -316,6 +326,7 @@ mod tests {
         let mut queue = loading();
         queue.handle(page(10, &[WRITER_1], false));
         actions(&mut queue);
+        // The first event shows that the next number is 2, and the second skips that number.
         queue.handle(event(10, Created, WRITER_1));
         queue.handle(event(13, Created, WRITER_3));
         assert_eq!(actions(&mut queue), [list(None, 13)]);
@@ -336,6 +347,7 @@ mod tests {
         assert_eq!(queue.position(WRITER_3), None);
         assert_position(&queue, behind, 1, Some(WRITER_3));
 
+        // This first creation counts as a gap, so the queue is listed again.
         queue.handle(event(11, Created, downgraded));
         queue.handle(page(12, &[downgraded, WRITER_3, behind], false));
         assert_position(&queue, WRITER_3, 1, Some(downgraded));

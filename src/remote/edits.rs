@@ -216,6 +216,8 @@ mod tests {
 
     #[test]
     fn edits_restore_any_change_to_sorted_and_unsorted_lines() {
+        // All 81 (3^4) sequences of four pieces. The 20 common lines before them keep the edits
+        // below half of the value, as `diff` requires.
         let tails = (0..81_usize)
             .map(|digits| [1, 3, 9, 27].map(|unit| ["a", "b\n", ""][digits / unit % 3]).concat());
         let values: Vec<_> = tails.map(|tail| lines(20) + &tail).collect();
@@ -238,6 +240,8 @@ mod tests {
 
     #[test]
     fn edits_beyond_the_data_or_for_another_base_are_rejected() {
+        // The base has the zxid 1 and 1,000 bytes. Keeping 10 of them and skipping 990 leaves
+        // exactly the first line.
         let base = Base::of(&[event(1, lines(100))]).unwrap();
         let restore = |zxid, keep, skip| {
             let edits = EditRecord { keep, skip, insert: Bytes::new() };
@@ -254,10 +258,13 @@ mod tests {
         let mut encoder = EditEncoder::default();
         let events = [event(1, lines(100)), event(1, lines(100))];
         encoder.begin(1);
+        // Each watch gets five transactions, of which the third has two events. The first and the
+        // fourth find no base. Watch 2 was never registered.
         for (watch, expected) in [(1, [false, true, false, false, true]), (2, [false; 5])] {
             let is_edited = |count: usize| encoder.encode(watch, &events[..count]).is_some();
             assert_eq!([1, 1, 2, 1, 1].map(is_edited), expected);
         }
+        // Registering the watch again discards its base.
         encoder.begin(1);
         assert_eq!(encoder.encode(1, &events[..1]), None);
     }
@@ -265,6 +272,8 @@ mod tests {
     #[test]
     fn the_bases_of_a_connection_and_the_values_in_its_window_are_bounded() {
         let mut encoder = EditEncoder::default();
+        // The value has 1 MiB, so `BASE_BYTES_MAX` has room for the bases of watches 0 to 3, and
+        // `RESTORED_BYTES_MAX` allows 16 edited events.
         let events = [event(1, "x".repeat((1 << 20) - 1) + "\n")];
         for watch in 0..5 {
             encoder.begin(watch);
@@ -280,6 +289,7 @@ mod tests {
         assert_eq!(encoder.base_bytes, 0);
     }
 
+    /// Returns this many sorted lines of 10 bytes each.
     fn lines(count: usize) -> String {
         Vec::from_iter((0..count).map(|number| format!("{number:09}\n"))).concat()
     }

@@ -76,7 +76,8 @@ pub(crate) trait Endpoint {
     /// Cancels a watch, or stops tracking a claim. Neither produces further output.
     fn unwatch(&mut self, watch: WatchId);
 
-    /// Releases the snapshot of a scan that ends before its last page.
+    /// Releases the snapshot of a scan that ends before its last page. A scan reads all its pages
+    /// from one snapshot of the tree, which `zxid` identifies.
     fn end_scan(&mut self, zxid: Zxid);
 
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum.
@@ -98,7 +99,8 @@ pub(crate) trait Endpoint {
     fn assign_opened(&mut self, attachment: &Attachment, opener: OpenerKind) -> Option<u64>;
 
     /// Marks the secret of a request to open a session as generated, and not chosen by the
-    /// application, so that a retry may use a new one.
+    /// application, so that a retry may use a new one. With the same secret, a delayed copy of the
+    /// first attempt could move the session back to the member that a link has left.
     fn allow_new_secret(&mut self, ticket: Ticket);
 
     /// Returns the secret that a session was opened with, which a link's retry may have replaced.

@@ -529,6 +529,8 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Op(error) => Self::Op(error),
+            // Unlike with other unknown outcomes, the write is still in flight, so the recipe must
+            // wait for it before it looks for its effect.
             RequestError::Unknown(Unknown::TimedOut) => Self::TimedOut,
             error if error.outcome_unknown() => Self::Unknown,
             _ => Self::NotDone,

@@ -161,7 +161,8 @@ pub enum Request {
 
 impl Request {
     /// Returns `true` if the request writes to the tree, or starts or extends a session or lease,
-    /// as opposed to closing a session or administering the cluster.
+    /// as opposed to closing a session or administering the cluster. A node refuses such requests
+    /// during a `SubmitError::Conflict`, and lets the others pass.
     pub(crate) fn is_client_work(&self) -> bool {
         matches!(
             self,

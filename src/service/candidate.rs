@@ -283,7 +283,8 @@ impl Campaign {
 
         let mut job = acquired?;
         let term = job.term().clone();
-        // No work runs under this job, so a shutdown has nothing to wait for.
+        // No work runs under this job, so a shutdown ends the term at once, without the time that
+        // notice usually gives.
         term.always_skip_notice();
         // `advance` fails if the candidate has resigned meanwhile. The term then ends at once.
         if self.shared.advance(CampaignState::Elected(term.clone())).is_some() {
@@ -312,7 +313,8 @@ impl Campaign {
 }
 
 impl Drop for Campaign {
-    /// A host that stops drops its tasks, and the handles must then not wait for ever.
+    /// A host that stops drops its tasks, and the handles must then not wait for ever. The `false`
+    /// says that the error leaves no write with an unknown outcome.
     fn drop(&mut self) {
         self.shared.end(Error::stopped(false));
         // The znode of a stopped host is deleted when its session ends.

@@ -1,10 +1,12 @@
 //! Follows the *markers*, the znodes with which `quorate drain` asks this instance to give up its
 //! jobs (docs/design/operating.md, "The authority for a drain").
 //!
-//! A job, which is identified by its path, has one possible marker for each [`DrainScope`]. A
-//! marker has *authority* over the job if every client that can have created it may also change the
-//! job. Without that check, one tenant could stop the jobs of another. The job is drained while a
-//! marker with authority exists. `fitness.rs` acts on the result.
+//! A job, which is identified by its path, has one possible marker for each [`DrainScope`]. A scope
+//! is the set of jobs that a marker applies to: either those at and below one znode, or those that
+//! every client may change. A marker has *authority* over the job if every client that can have
+//! created it may also change the job. Without that check, one tenant could stop the jobs of
+//! another. The job is drained while a marker with authority exists. `fitness.rs` acts on the
+//! result.
 //!
 //! A *follower* here is a `Followed`, the local copy of one marker.
 
@@ -132,6 +134,7 @@ impl Markers {
                     drain may not move its jobs: give it the permission to read"; "why" => %error);
             }
         };
+        // `check` reads each znode once, and `recheck` repeats that after each `REST_INTERVAL`.
         check(client, znodes_to_check(), &on_denied).await;
         recheck(client, REST_INTERVAL, znodes_to_check, on_denied).await
     }
@@ -162,6 +165,7 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
             let recheck_delay = self.check_markers(&mut markers).await?;
 
             let changed = select_all(markers.iter().map(|marker| Box::pin(marker.value.changed())));
+            // `select_all` also returns the index and the remaining futures, which are not needed.
             let changed = async { changed.await.0 };
             let Some(delay) = recheck_delay else {
                 changed.await?;

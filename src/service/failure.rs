@@ -220,8 +220,8 @@ impl fmt::Display for JobFailure {
         }
         write!(f, " {cause} (failure {failures}")?;
         if !delay.is_zero() {
-            // After a timeout, the delay is the rest of a lease. Digits below a millisecond are
-            // dropped.
+            // After a run has timed out, the delay is the remaining time of a lease, and not a
+            // round number. Digits below a millisecond are therefore dropped.
             let delay = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
             write!(f, "; it restarts in {delay:?}")?;
         }
@@ -264,8 +264,8 @@ impl Failure {
         }
     }
 
-    /// Stores this failure where `quorate jobs` shows it. No restart follows, because the failure
-    /// ends its call, and often its process.
+    /// Stores this failure where `quorate jobs` shows it. The failure ends its call, and often its
+    /// process, so it counts as the first one and has no delay of a restart.
     pub(super) fn publish(&self, service: &Service, path: &Path, job: FailedJob) {
         self.cause().publish(&service.inner, path, job, 1, Duration::ZERO);
     }

@@ -144,6 +144,7 @@ impl Monitored {
 
         let mut state = shared.state.lock();
         let entry = state.job_mut(job);
+        // Another call or an earlier term of this job has already started the task.
         if entry.marker != MarkerState::Unfollowed {
             return fitness;
         }
@@ -508,7 +509,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns a service with an open session, and the status of its healthy member.
+    /// Returns a service of member 1, and the status of that healthy member. The write opens the
+    /// service's session.
     fn start(testbed: &mut Testbed, ttl: Duration) -> (Service, Status) {
         let service = Service::with_ttl(testbed.client(1), ttl);
         testbed.wait(service.put("/value", "")).unwrap();
@@ -526,7 +528,9 @@ mod tests {
         all_full.full_disks.extend(healthy.leader);
 
         let mut symptoms = Symptoms::default();
-        // Each status is seen once a second, for this many seconds.
+        // Each status is seen once a second, for this many seconds. The first check starts the
+        // clock, so `FULL_DISK_MIN` (1.5 s) is reached at the third consecutive check, and
+        // `FREE_SPACE_MIN` (5 s) at the sixth.
         for (index, (status, seconds, is_unfit)) in [
             (&all_full, 9, false),
             (&full, 2, false),
@@ -549,14 +553,16 @@ mod tests {
 
     #[test]
     fn a_session_is_given_up_only_after_its_member_has_lagged_for_5_s_without_a_lease() {
-        // A member that has just started is the quickest source of a lag.
+        // The test needs a value for `Status::lag`, and takes it from a member that has just
+        // started.
         let config = Config::joining(ClusterId::named("new"), NodeId::new(1).unwrap());
         let host = Host::manual(config.build().unwrap(), MemoryStore::new()).unwrap();
         let mut lag = host.node().status().lag.unwrap();
         lag.entries = 1;
 
         // Each letter is the status at one check: healthy, lagging, or waiting for the disk. It is
-        // a capital if the lease is held at that time.
+        // a capital if the lease is held at that time. Checks are a second apart, so `STALL_MIN` (5
+        // s) is reached at the sixth.
         for (checks, is_given_up) in [
             ("llllll", true),
             ("lllddl", true),
@@ -569,6 +575,8 @@ mod tests {
             let mut testbed = sole_member();
             let (held, _) = start(&mut testbed, 60 * SECOND);
             let (suspended, healthy) = start(&mut testbed, 3 * SECOND);
+            // The clock advances without a turn of the host, so no keep-alive is sent. The lease of
+            // 3 s runs out, and the lease of 60 s lasts through all checks.
             *testbed.now.lock().unwrap() += 3 * SECOND;
 
             let mut symptoms = Symptoms::default();
@@ -593,6 +601,7 @@ mod tests {
         let mut testbed = sole_member();
         let (service, _) = start(&mut testbed, Service::TTL);
         let client = service.client().clone();
+        // Counts the host's tasks, among which are the monitor and one follower for each job.
         let mut tasks_after_a_check = || {
             testbed.run(2 * CHECK_INTERVAL);
             client.shared().tasks.len()
@@ -620,6 +629,8 @@ mod tests {
         let mut testbed = sole_member();
         let (service, _) = start(&mut testbed, Service::TTL);
         let _user = service.inner.monitored();
+        // The monitor's next check clears this report. The loop then starts a call twice in each
+        // interval, for two intervals.
         service.inner.fitness.report_full_disk();
         for _ in 0..4 {
             testbed.run(CHECK_INTERVAL / 2);

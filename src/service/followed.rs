@@ -184,6 +184,8 @@ impl Service {
     /// ```
     #[doc(alias = "discovery", alias = "PathChildrenCache", alias = "ServiceCache")]
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
+        // The name of a registration starts with the id of its session, so the order of the paths
+        // is that of the sessions' age.
         let scope = Scope::EphemeralChildren;
         with_path(parent, |parent| {
             Followed::checked(self.client(), parent, scope, |znodes| {
@@ -239,7 +241,8 @@ impl<T: 'static> Followed<T> {
         Self::new(client, cell, select).loaded()
     }
 
-    /// Starts to follow the znodes in `scope`. Its first change is the initial load.
+    /// Starts to follow the znodes in `scope`. The follower's first change is the initial load, for
+    /// which `Freshness::CaughtUp` makes the member catch up with its cluster first.
     pub(super) fn start(
         client: &Client,
         path: Path,
@@ -390,6 +393,8 @@ impl<T> Followed<T> {
     /// Describes the followed path for a check of the changes that an ACL may hide.
     pub(super) fn checked_znode(&self) -> CheckedZnode {
         let cell = &self.source.cell;
+        // If the check finds no znode although the copy has one, it reloads the follower that
+        // `shown_by` names.
         let is_shown = self.apply_changes().0.current().contains_key(&cell.path);
         CheckedZnode { path: cell.path.clone(), shown_by: is_shown.then_some(cell.id) }
     }

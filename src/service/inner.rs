@@ -3,6 +3,10 @@
 //!
 //! Other files of this module add methods to [`Inner`], such as those of the write queue.
 //!
+//! A job's `Role` is its kind. A `Scheduler` is the leader of a schedule, and a `Run` is its job
+//! for one due time. A `Membership` is this instance's place in a group that shares partitions.
+//! `JOB_GRACE` is the usual time of a notice, 5 s.
+//!
 //! A shutdown has these stages, each of which sets a [`Latch`]:
 //!
 //! - `shutdown.begun`: all jobs have notice, and the service still works.
@@ -105,6 +109,8 @@ impl Inner {
         });
         let weak = Arc::downgrade(&inner);
         inner.client.shared().services.insert(inner.id, weak);
+        // This starts a task that closes a session some time after its last use, so that an idle
+        // cluster writes no keep-alives.
         inner.close_unused_sessions();
         inner
     }
@@ -129,7 +135,8 @@ impl Inner {
             return Err(error);
         }
         self.client.sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
-        // The sleep of a stopped host ends at once, so the caller's loop would spin.
+        // The sleep of a stopped host ends at once, so the caller's loop would spin. The `false`
+        // says that no write has an unknown outcome.
         if self.client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 
@@ -232,10 +239,10 @@ impl Inner {
 
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
-        // This shutdown may run in the destructor of a call, on any thread of a runtime. The jobs
-        // of that call cannot end while this thread waits, even if another thread has polled them
-        // last. It is unknown which jobs those are, so all count as polled here until their next
-        // poll.
+        // This shutdown may run in the destructor of a call whose job owns the `Member`, on any
+        // thread of a runtime. The jobs of that call cannot end while this thread waits, even if
+        // another thread has polled them last. It is unknown which jobs those are, so all count as
+        // polled here until their next poll.
         if is_dropping_a_call() {
             for (_, term) in self.reporter.terms() {
                 term.assume_polling_thread();

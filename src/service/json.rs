@@ -219,6 +219,7 @@ impl Writer {
                 let new = change(decode_optional(&path, old)?);
                 Ok((encode(&path, &new)?, new))
             });
+            // The outer error is that of a request, and the inner one that of decoding or encoding.
             modified.await?
         })
     }

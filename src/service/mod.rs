@@ -238,7 +238,8 @@ impl Service {
     /// # }
     /// ```
     pub fn new(client: Client) -> Self {
-        // This is the TTL of the member's fast takeover, if it has one.
+        // A member with a fast takeover allows a TTL below the cluster's minimum, so that jobs move
+        // sooner after a crash. `Ttl::Short` asks for that TTL.
         let short_ttl = *client.shared().fast_takeover.lock();
         let ttl = match short_ttl {
             Some(ttl) => Ttl::Short(ttl),

@@ -44,7 +44,7 @@ pub(crate) fn create_directories(dir: &Path) -> io::Result<()> {
 /// whose name `is_secret` accepts.
 pub(crate) fn find_exposed(dir: &Path, is_secret: fn(&str) -> bool) -> Option<PathBuf> {
     let dir = dir.canonicalize().ok()?;
-    // One closed directory on the way protects everything below it.
+    // One ancestor that other users cannot enter protects everything below it.
     for ancestor in dir.ancestors() {
         if fs::metadata(ancestor).ok()?.mode() & OTHERS_SEARCH == 0 {
             return None;
@@ -190,7 +190,8 @@ const DIRECTORY_MODE: u32 = 0o770;
 /// The permission bits that let all users read a file, and enter a directory.
 const OTHERS_READ: u32 = 0o004;
 const OTHERS_SEARCH: u32 = 0o001;
-/// A store that was set aside is in a subdirectory of the data directory.
+/// The levels of subdirectories that `find_exposed` searches. A member that replaces its store
+/// keeps the old one in a direct subdirectory of the data directory.
 const SUBDIRECTORY_LEVELS: u32 = 1;
 /// The most entries of one directory that [`find_exposed`] examines.
 const ENTRIES_MAX: usize = 1_024;
@@ -213,6 +214,7 @@ mod tests {
 
     #[test]
     fn a_system_that_takes_no_advice_puts_nothing_in_doubt() {
+        // A system without `fadvise` causes no error, but a failure of the disk does.
         ignore_unsupported(Err(Errno::NOSYS)).expect("the cache stays as it is");
         ignore_unsupported(Err(Errno::IO)).expect_err("the disk says something else");
     }

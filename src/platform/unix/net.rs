@@ -56,6 +56,7 @@ pub(crate) fn prepare(socket: &TcpStream) {
     // accepted socket has inherited the option from its listener.
     #[cfg(target_vendor = "apple")]
     let _ = sockopt::set_socket_nosigpipe(socket, true);
+    // On other systems, the parameter would be unused.
     let _ = socket;
 }
 
@@ -112,6 +113,7 @@ mod tests {
         let (paired, _other) = pair().unwrap();
         for socket in [TcpStream::from_std(dialed), accepted, paired_as_tcp(paired)] {
             prepare(&socket);
+            // After this, a write without protection would raise SIGPIPE.
             socket.shutdown(Shutdown::Write).unwrap();
             let slices = [IoSlice::new(b"a"), IoSlice::new(b"b")];
             for sent in [send(&socket, &slices), send_last(&socket, b"c")] {

@@ -115,7 +115,8 @@ fn is_name_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
     move |error| match error.kind() {
         _ if path.is_dir() => false,
         io::ErrorKind::AlreadyExists => {
-            // A file that can be opened exclusively really exists, and waiting would not help.
+            // A file that can be opened exclusively really exists, and waiting would not help. A
+            // share mode of 0 asks for exclusive access.
             File::options().read(true).share_mode(0).open(path).is_err()
         }
         _ => is_in_use(error),
@@ -174,6 +175,7 @@ mod tests {
     fn a_file_that_stays_in_use_fails_with_the_error_of_the_system() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("held");
+        // The share mode 0 keeps everyone else from opening or removing the file.
         let _held = File::options().write(true).create_new(true).share_mode(0).open(&path).unwrap();
         let mut attempts = 0;
         let removed = retry(Duration::from_millis(200), is_in_use, || {

@@ -24,7 +24,7 @@ pub(crate) fn pair() -> io::Result<(PairedSocket, PairedSocket)> {
 /// Connects to `listener`, and returns both ends of that connection.
 fn pair_through(listener: &std::net::TcpListener) -> io::Result<(PairedSocket, PairedSocket)> {
     let dialed = PairedSocket::connect(listener.local_addr()?)?;
-    // Any local process can connect first.
+    // Any local process can connect first, so connections from other addresses are discarded.
     for _ in 0..=STRANGERS_MAX {
         let (accepted, peer) = listener.accept()?;
         if peer == dialed.local_addr()? {
@@ -106,6 +106,8 @@ mod tests {
 
     #[test]
     fn a_port_that_is_released_late_is_bound() {
+        // While `earlier` is open, a `bind` of its address fails after `RELEASE_TIMEOUT`. The last
+        // `bind` succeeds, because the port is released while it retries.
         let earlier = bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = earlier.local_addr().unwrap();
         assert_eq!(bind(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
@@ -123,6 +125,7 @@ mod tests {
         let (mut one, mut other) = pair_through(&listener).unwrap();
         one.write_all(b"x").unwrap();
         assert_eq!(other.read(&mut [0]).unwrap(), 1);
+        // The stranger's connection was closed, which shows as the end of the stream or as a reset.
         assert_eq!(stranger.read(&mut [0]).unwrap_or(0), 0);
     }
 }

@@ -5,6 +5,10 @@
 //! the client repeats `Open` with a *nonce* that identifies the attempt, until the member responds
 //! with `Accept` and the channel's *token*. Packets with another token belong to an earlier
 //! channel.
+//!
+//! A channel is a reliable connection that carries the link's *frames*, which are batches of
+//! requests or responses. It cuts them into *segments*, which fit into the messages of the
+//! transport.
 
 use std::{fmt, mem, time::Duration};
 
@@ -105,7 +109,9 @@ impl ClientChannels {
             (Some(Packet::Data { token, ack, segment }), Some(connection))
                 if token == connection.channel.token =>
             {
-                // An acknowledgement alone does not show that the member serves requests.
+                // The link leaves a member from which no data arrives. A packet that only
+                // acknowledges segments does not count, because it does not show that the member
+                // serves requests.
                 if segment.is_some() {
                     link.note_data_received();
                 }
@@ -308,6 +314,8 @@ mod tests {
     const MEMBER: NodeId = NodeId::new(1).expect("not 0");
     const MILLISECOND: Duration = Duration::from_millis(1);
 
+    /// Returns a client whose messages and frames have at most 1,200 bytes, and whose random
+    /// numbers are all 0. Its link has no source of secrets, because it opens no session.
     fn client() -> (ClientChannels, Link) {
         let logger = Logger::root(slog::Discard, slog::o!());
         let channels = ClientChannels::new(&[MEMBER], 1_200, 1_200, logger, || 0);
@@ -325,6 +333,8 @@ mod tests {
         nonces.collect()
     }
 
+    /// Delivers the member's acceptance of the dial `nonce`, with an arbitrary token, and lets the
+    /// dialer act on it.
     fn accept(channels: &mut ClientChannels, link: &mut Link, nonce: u64, now: Duration) {
         let packet = Packet::Accept { nonce, bytes_max: 1_200, token: 7 }.encode();
         channels.receive(MEMBER, &packet, link, now);
@@ -334,6 +344,7 @@ mod tests {
     #[test]
     fn a_request_for_a_channel_is_repeated_at_an_interval() {
         let (mut channels, mut link) = client();
+        // `REPEAT_INTERVAL` is 200 ms.
         let requests =
             [0, 100, 200].map(|millis| dial(&mut channels, &mut link, millis * MILLISECOND).len());
         assert_eq!(requests, [1, 0, 1]);
@@ -348,6 +359,7 @@ mod tests {
         channels.disconnected(MEMBER, &mut link, Duration::ZERO);
         assert!(!link.is_connected());
 
+        // By this time, the dialer's backoff after the closed connection is over.
         let now = 1_000 * MILLISECOND;
         let new = dial(&mut channels, &mut link, now)[0];
         accept(&mut channels, &mut link, old, now);
@@ -363,6 +375,8 @@ mod tests {
             let logger = Logger::root(slog::Discard, slog::o!());
             ClientChannels::new(&[NodeId::new(1).expect("not 0")], 1_200, 1_200, logger, || 0)
         };
+        // The case has a part of the expected error, and a change that breaks the invariant: a
+        // connection that the dialer knows nothing of. Its numbers are arbitrary.
         assert_detected::<ClientChannels>(
             valid,
             |channels| channels.check_invariants(&link),

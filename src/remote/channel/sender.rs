@@ -2,7 +2,10 @@
 //!
 //! A frame is cut into numbered *segments*. Each sending of a segment is a *transmission*, and has
 //! a number of its own. A segment counts as lost if a later transmission was acknowledged and it
-//! has had time to arrive, or if nothing was acknowledged within the retransmission timeout.
+//! has had time to arrive, or if nothing was acknowledged within the retransmission timeout. The
+//! peer acknowledges a segment when it has *received* it, and again when it has *consumed* it,
+//! which is when its owner reads the frame. The *window* has the segments that are not consumed
+//! yet, and at most `WINDOW` of them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -341,11 +344,13 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
+            // With one byte in each segment, the frame becomes the segments 0, 1 and 2.
             let mut sender = Sender::new(1, Duration::ZERO);
             let mut frame = Some(Bytes::from("abc"));
             sender.transmit(Duration::ZERO, || frame.take());
             sender
         };
+        // Each case has a part of the expected error, and a change that breaks an invariant.
         assert_detected::<Sender>(
             valid,
             Sender::check_invariants,

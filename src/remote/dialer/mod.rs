@@ -8,6 +8,10 @@
 //! *established*. Dials overlap: each runs alone for a short time, its *stagger*, before the next
 //! one starts. An established socket that the link does not use is a *spare*.
 //!
+//! The link judges its member by the state that the member reports. It either *accepts* the member,
+//! which ends the search, or asks to *leave* it. A member *declines* a client by closing the
+//! connection, or by saying that it cannot serve, for example without a leader.
+//!
 //! Invariant: the link uses at most one socket. The others stay open until its member serves it,
 //! because the first member to respond may be one that cannot. Checked by `check_invariants`.
 
@@ -322,8 +326,9 @@ impl Dialer {
     }
 }
 
-/// The highest socket number. It is small enough for the event loop to derive the tokens of a
-/// socket's connection attempts from it, even on a 32-bit platform.
+/// The highest socket number. It is small enough for the event loop to derive from it the `mio`
+/// tokens of a socket's connection attempts, one for each IP address of a name, even on a 32-bit
+/// platform.
 const SOCKET_ID_MAX: usize = 1 << 22;
 /// The time that a handshake gets. It needs a limit of its own, because the kernel of a paused
 /// process still accepts connections.

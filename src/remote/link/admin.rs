@@ -3,6 +3,10 @@
 //!
 //! An *image* is a copy of the whole replicated state. A response arrives in chunks, and the link
 //! asks for each chunk after the first, so a large one does not delay other responses.
+//!
+//! The connection is `Up` while its member has a leader and serves all requests. It is `Leaderless`
+//! while the link stays with a member that has none, only for the sake of admin requests. Requests
+//! are identified by the link's numbers for them, which are also their tickets.
 
 use std::time::Duration;
 
@@ -58,6 +62,7 @@ impl Link {
         let request =
             PendingAdminRequest { kind, is_sent: false, chunks: Vec::new(), progress_at: self.now };
         self.admin_requests.insert(number, request);
+        // `next_event` lowers this count again when the host takes the response.
         self.unanswered += 1;
         self.send_admin_requests();
         Ticket(number)
@@ -150,7 +155,8 @@ impl Link {
     /// Discards a chunk for a request that has timed out, and asks for the rest of the response.
     ///
     /// The protocol cannot cancel a response. Until its last chunk, the member keeps the image in
-    /// memory, and the request counts against the window of the connection on both sides.
+    /// memory, and the request counts against the connection's limit on requests in flight, on both
+    /// sides.
     pub(super) fn discard_late_chunk(&mut self, number: u64, last: bool) {
         if !last {
             self.outbox.push_back(ClientMessage { number, what: ClientPayload::More });

@@ -5,7 +5,7 @@
 //! and a new member *checks* that the claim still exists before the link reports further renewals.
 //!
 //! A claim has an entry among the link's watches, because the link falls back on a watch while its
-//! member is older than release 0.6.
+//! member is older than release 0.6. The link's number for that entry identifies the claim.
 
 use super::{Link, watches::Purpose};
 use crate::{
@@ -78,7 +78,8 @@ impl Link {
         match status {
             ClaimStatus::Present => {
                 watch.is_established = true;
-                // The claim can no longer time out as a new watch does.
+                // The entries in `arming_watches` fail if no member confirms them within the
+                // request timeout.
                 self.arming_watches.remove(&number);
                 self.claim_updates.push_back((WatchId(number), status));
                 self.release_renewals(number);

@@ -7,6 +7,12 @@
 //!
 //! A member that *refuses* clients reports a reason, for example that it is stopping. The link
 //! *pins* the lineage of its cluster, and accepts no unrelated one (see `affinity`).
+//!
+//! A connection is `New` until the member has reported its state, and `Up` while the member serves
+//! requests. It is `Leaderless` while the link stays only for admin requests, such as one for the
+//! status, and `Leaving` while a member that refuses clients answers its last requests. `Left`
+//! makes the dialer close it. The reason `CANNOT_SERVE` stands for every case in which the member's
+//! own report has made it unusable.
 
 use std::time::Duration;
 
@@ -90,6 +96,7 @@ impl Link {
         let is_own_cluster = state.lineage == self.affinity.lineage();
         // A member that refuses clients is trusted only if it has served this connection so far.
         let is_trusted = is_own_cluster && (self.rejection.is_none() || self.is_up());
+        // With this deliberate bug, the client learns addresses only when it connects.
         let is_ignored = self.is_up() && Mutant::DialsOneByOne.active();
         if is_trusted && !is_ignored {
             self.reported_addresses = Some(ReportedAddresses {
@@ -110,7 +117,7 @@ impl Link {
             ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
         ) {
             self.connection = ConnectionState::Up { quorum_at: self.now, probe: None };
-            // This ends the backoff of reconnects.
+            // The delay before a reconnect doubles with this count, so this ends that backoff.
             self.liveness.unusable_connections = 0;
             self.failed_addresses = None;
             // A repeated state of a member that is already in use does not get here.
@@ -166,6 +173,7 @@ impl Link {
     }
 
     /// Sends the user and password, if there are any. A member forgets them with the connection.
+    /// The message has the number 0, because it has no response.
     fn send_login(&mut self) {
         if let Some((user, password)) = self.login.clone() {
             self.outbox.push_back(ClientMessage {
@@ -180,6 +188,8 @@ impl Link {
     fn resume(&mut self, zxid: Zxid) {
         self.send_login();
         self.open_receive_window();
+        // If the member is behind this client, watches and requests wait until a probe has shown
+        // that the cluster has lost no data. This must therefore precede the steps below.
         self.check_for_rollback(zxid);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.attach_again(session);
@@ -189,8 +199,8 @@ impl Link {
         self.send_all();
     }
 
-    /// Sends a read that needs a quorum. A member's reported state is not enough, as it may be
-    /// stale.
+    /// Sends a `Barrier`, a read without content, that needs a quorum. A member's reported state is
+    /// not enough, as it may be stale.
     pub(super) fn probe(&mut self) {
         let number = self.next_number();
         if let ConnectionState::Up { probe, .. } = &mut self.connection {

@@ -26,8 +26,8 @@ impl Endpoint for Link {
     }
 
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError> {
-        // A link has a backlog only while it limits the rate of a session's requests after a
-        // refusal.
+        // A link has a backlog only while it throttles a session, which means that it limits the
+        // rate of its requests after a refusal.
         self.check_throttle(session)
     }
 
@@ -86,7 +86,9 @@ impl Endpoint for Link {
     }
 
     fn end_scan(&mut self, zxid: Zxid) {
-        // An older member could not decode the message. Without it, the snapshot expires by itself.
+        // A member keeps a snapshot of its tree for the later pages of a scan, and this message
+        // releases it. An older member could not decode the message, and lets the snapshot expire
+        // instead. The number 0 marks a message without a response.
         if self.is_up() && self.check_version(Release::V0_5).is_ok() {
             self.outbox.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
         }

@@ -6,6 +6,9 @@
 //! the lease elsewhere. The *slack* is the extra time that it allows for slow commits (see
 //! `liveness`).
 //!
+//! Keep-alives are identified by the link's numbers for them. A *ping* is a read that the member
+//! answers alone, and a *probe* is one that needs a quorum.
+//!
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
 //! one confirms it. Waiting for the handles' next keep-alive instead would use up a third of the
 //! TTL. Checked by `check_invariants`.
@@ -231,7 +234,8 @@ impl Link {
     }
 
     /// Sends a keep-alive if its session is attached, and returns its number. The new deadline is
-    /// counted from now (rule 4).
+    /// counted from now (rule 4). If the keep-alive cannot be sent, it stays due, and the number
+    /// only serves as the caller's ticket.
     fn send_keep_alive(&mut self, session: SessionId, lease: Option<LeaseId>) -> u64 {
         let number = self.next_number();
         let is_up = self.is_up();
@@ -254,7 +258,8 @@ impl Link {
     }
 
     /// Asks the member to lower the TTL of a session below the cluster's minimum, if the handles
-    /// have requested that. A member that is too old for this keeps the longer TTL.
+    /// have requested that. A member that is too old for this keeps the longer TTL. The message has
+    /// the number 0, because it has no response.
     pub(super) fn send_short_ttl(&mut self, session: SessionId) {
         let Some(state) = self.sessions.get(&session) else { return };
         if !self.is_up() || !state.is_attached() || self.member_version < SHORTENING_VERSION {
@@ -299,6 +304,7 @@ impl Link {
     ) {
         let must_wait = self.has_unchecked_claim(session);
         let Some(state) = self.sessions.get_mut(&session) else { return };
+        // The handles know the session under one epoch, which a failover does not change.
         let epoch = state.reported_epoch();
         let Some(kept) = state.leases.get_mut(&lease) else { return };
         if must_wait {
@@ -375,6 +381,7 @@ impl Link {
     /// Abandons a member that does not renew sessions or leases, before they expire (rule 3).
     pub(super) fn maintain_leases(&mut self) {
         let now = self.now;
+        // The link's ticks, windows and delays are scaled to the shortest TTL that is in use.
         let leases = self.sessions.values().flat_map(|state| state.leases.values());
         let ttls = leases.filter(|kept| kept.is_still_renewed(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
@@ -382,7 +389,7 @@ impl Link {
         if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
         } else if self.is_up() && !self.liveness.is_pinging() && self.awaits_sign_of_life() {
-            // The response shows that the member is alive, which extends the timeout.
+            // The response to a ping shows that the member is alive, which extends the timeout.
             self.ping();
         }
 
@@ -412,6 +419,7 @@ mod tests {
     fn an_attachment_tells_of_a_short_ttl_whose_confirmation_was_lost() {
         let short = Duration::from_millis(500);
         let mut lease = KeptLease::new(4 * short, Duration::ZERO);
+        // The arguments are the send time of the attach request, and the TTL in its response.
         lease.attached(short, short);
         assert_eq!(lease.ttl(), short);
     }

@@ -200,15 +200,17 @@ impl Link {
             // The keep-alive gets no slack here: that is for slow commits, and does not excuse
             // silence.
             || self.has_overdue_keep_alive(Duration::ZERO);
-        // A ping passes the requests that wait in the link, but not those in the network. With more
-        // than twice the smallest window in flight, a healthy member could answer it late.
+        // A ping passes the requests that wait in the link, but not those in the network. The send
+        // window limits the bytes of the latter, and is `WINDOW_BYTES_MIN` on an idle connection.
+        // With more than twice that in flight, a healthy member could answer the ping late.
         let has_backlog = self.send_window.bytes() > 2 * WINDOW_BYTES_MIN;
         // A request that cannot be repeated on another member, such as a write without a session,
         // would have an unknown outcome if the link left.
         is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
     }
 
-    /// Sends a read that the member answers by itself, even during an election.
+    /// Sends a `Barrier`, a read without content, which the member answers by itself, even during
+    /// an election.
     pub(super) fn ping(&mut self) {
         self.liveness.pinged_at = Some(self.now);
         let read =
@@ -225,10 +227,11 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The most that a measurement adds to that timeout. A longer one includes a lost packet or an
 /// election, and says little about the distance.
 const LATENCY_MAX: Duration = Duration::from_millis(600);
-/// The round trips of a dial that loses no packet: TCP, TLS, and the hellos with their proofs.
+/// The round trips of a dial that loses no packet: TCP, TLS, and the messages in which both sides
+/// introduce and authenticate themselves.
 const DIAL_ROUND_TRIPS_MAX: u32 = 5;
-/// The longest wait of a keep-alive for the leader's next batch: the default renewal interval and
-/// two ticks.
+/// The longest wait of a keep-alive for the leader's next batch: the default interval of those
+/// batches, and two ticks.
 pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
 /// The most slack, so that one very slow commit does not tie the client to a failed member.
 const SLACK_MAX: Duration = Duration::from_secs(6);

@@ -4,14 +4,16 @@
 //! disconnects, passes in received frames, and sends outgoing ones.
 //!
 //! Each request, watch and keep-alive has a number, which the member repeats in its responses. A
-//! request waits in `pending` until it is answered, so that it can be sent again to the next
-//! member. The submodules add the methods of [`Link`] for one topic each. The rules that comments
-//! cite by number are in docs/design/remote.md, "Rules".
+//! message that concerns the whole connection has the number 0. A request waits in `pending` until
+//! it is answered, so that it can be sent again to the next member. The submodules add the methods
+//! of [`Link`] for one topic each. The rules that comments cite by number are in
+//! docs/design/remote.md, "Rules".
 //!
 //! The *host* is the loop that owns the link, and the *handles* are the application's `Client` and
 //! the values that derive from it. The *dialer* chooses the member, and owns the policy for
 //! connections. To *arm* a watch is to register it with the member, and an *established* watch has
-//! been registered at least once.
+//! been registered at least once. To *leave* a member is to give up its connection and fail over to
+//! another. A *scan* reads many znodes from one snapshot, a *page* at a time.
 //!
 //! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
 //! session's writes keep their sequence numbers across connections until answered. Both are checked
@@ -96,7 +98,8 @@ pub(crate) struct Link {
     random_bytes: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
     /// The user name and password.
     login: Option<(String, Password)>,
-    /// The name that the connected member has been sent.
+    /// The name of this client, as it was last sent to the connected member, which shows it in its
+    /// list of clients.
     announced_name: Option<String>,
     /// The time of the current turn.
     now: Duration,
@@ -351,7 +354,7 @@ impl Link {
         self.unchecked_claims.clear();
         self.reloads.clear();
         // Until the next member reports its version, all requests are accepted. `send` refuses
-        // those that this member then turns out to be too old for.
+        // those that the next member then turns out to be too old for.
         self.member_version = PROTOCOL_VERSION;
 
         // These outlive the connection, and are resumed on the next one.

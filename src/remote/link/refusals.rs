@@ -5,7 +5,9 @@
 //! the request, those are *superseded*: their responses are discarded, and they are sent again. If
 //! it reports the refusal, they are *withheld*: they fail without being applied.
 //!
-//! `Detach::Moved` ends a session for this client only. The session remains until it expires.
+//! To *leave* a member is to give up its connection and fail over to another. `Detach::Moved` ends
+//! a session for this client only. The session remains until it expires. Requests are identified by
+//! the link's numbers for them.
 //!
 //! Invariant: a session's write that has timed out is applied before its later ones, or the session
 //! ends. It is never dropped. Asserted in `drop_unapplied`.
@@ -30,7 +32,8 @@ impl Link {
             self.renewal_refused(number, &error);
             return self.attach_refused(number, &error);
         };
-        // A member that has refused to open or attach a session must not be left for being late.
+        // `attach_attempts` times the requests that open or attach a session. A member that has
+        // refused one has responded, and must not be left for being late.
         self.attach_attempts.remove(&number);
         if matches!(error, SubmitError::OutOfSequence { .. } | SubmitError::Misuse(_)) {
             // The member expects another sequence number. A new attachment makes both sides agree.
@@ -50,8 +53,9 @@ impl Link {
                 self.retry_later(number, &error, RETRY_DELAY_MAX);
             }
             // A request that has waited in the link (`is_delayed`) has reached the member in a
-            // burst that the application did not cause, so the link retries it. So it does for a
-            // write that has timed out, which must not be dropped.
+            // burst that the application did not cause, so the link retries it. It also retries a
+            // write whose caller has got a timeout (`timeout_reported`), because that write must
+            // not be dropped.
             Disposition::Retry if pending.is_delayed || pending.timeout_reported => {
                 let delay = error.retry_after().unwrap_or(RETRY_DELAY);
                 match pending.operation.session() {
@@ -91,6 +95,7 @@ impl Link {
             pending.is_superseded = pending.in_flight;
             pending.is_delayed = true;
         }
+        // The throttle sends the session's requests after the delay, at a limited rate.
         self.throttle(session, number, error, self.now.saturating_add(delay.min(RETRY_DELAY_MAX)));
     }
 

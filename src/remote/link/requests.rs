@@ -8,6 +8,9 @@
 //! *sequence numbers*. The cluster retains the reply to each until the client *acknowledges* it, so
 //! a write that is sent again is answered without being applied twice. The rules that comments cite
 //! by number are in docs/design/remote.md, "Rules".
+//!
+//! A *scan* reads many znodes from one snapshot, a *page* at a time. `pages` limits the pages in
+//! flight, because each delays the responses behind it.
 
 use std::time::Duration;
 
@@ -67,6 +70,7 @@ impl Pending {
             // to the old member.
             Operation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
             Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
+            // Only a sequence number keeps a repeated write from being applied twice.
             Operation::Request(_) => self.operation.sequence().is_some(),
         }
     }
@@ -173,7 +177,7 @@ impl Link {
         }
     }
 
-    /// Checks and accepts a read.
+    /// Checks and accepts a read. Its size counts as 0, because only transactions are large.
     pub(super) fn submit_read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_version(read_release(&read.op))?;
         if let Some(session) = read.caller.session() {
@@ -279,8 +283,9 @@ impl Link {
         Ok(Ticket(number))
     }
 
-    /// Returns whether requests may be sent. They wait while watches catch up, because their
-    /// responses would overtake the missed events, and during the check for a rollback.
+    /// Returns whether requests may be sent. They wait while watches replay the events that they
+    /// have missed in a failover, because the responses would overtake those events. They also wait
+    /// while the link checks whether a member that is behind this client has lost data.
     pub(super) fn may_send(&self) -> bool {
         self.is_up() && !self.is_catching_up() && self.rollback_check.is_none()
     }
@@ -325,6 +330,8 @@ impl Link {
             {
                 return;
             }
+            // The application's attach takes the session from another client. That needs several
+            // requests, which `take_over` sends itself.
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_over(number, session, secret, epoch);
             }

@@ -2,6 +2,8 @@
 //!
 //! Some failures describe only the current member or attachment. They are not passed on: the
 //! request stays pending, and is sent again. `refusals` handles the requests that a member refuses.
+//! To *leave* a member is to give up its connection and fail over to another. `note_zxid` records
+//! the newest state that the application has seen, so that no later read is older.
 //!
 //! A member sends a `Reply` for each write and each failure, and for a read whose result could also
 //! be that of an operation in a transaction. The results of other reads arrive as `Found`.
@@ -128,7 +130,8 @@ impl Link {
         if self.finish_probe(number) {
             return self.finish_rollback_check(zxid);
         }
-        // The response to a ping, or to a read that has timed out, needs no handling.
+        // No caller waits for the response to a read that has timed out, or to a ping, which is the
+        // link's own test of whether the member responds.
         let Some(Pending { operation: Operation::Read(read), .. }) = self.pending.get(&number)
         else {
             return;
@@ -136,7 +139,8 @@ impl Link {
 
         if let ReadOutcome::Scanned { page, .. } = &outcome {
             let is_later = matches!(read.op, ReadOp::Scan { snapshot: Some(_), .. });
-            // The last of several pages is usually short, and says little about the next scan.
+            // The sizes of pages decide how many may be in flight. The last of several pages is
+            // usually short, and says little about the next scan.
             let is_remainder = is_later && page.head.resume.is_none();
             self.pages.record(page.children_bytes(), is_remainder);
         }

@@ -48,6 +48,7 @@ impl Link {
         if check.deferred.len() < DEFERRED_MAX {
             check.deferred.push(message);
         } else {
+            // A correct member never sends this much, so the link fails over to another.
             self.leave("it sent an unexpected response");
         }
         None
@@ -62,6 +63,9 @@ impl Link {
             self.seen_zxid = zxid;
             self.end_rolled_back();
         }
+        // The watches resume first. A deferred attachment releases its session's requests, and
+        // those must find the watches catching up, so that their responses do not overtake missed
+        // events.
         self.resume_watches();
         for message in check.deferred {
             self.handle_message(message);
@@ -84,5 +88,5 @@ impl Link {
 }
 
 /// The limit of deferred messages. It is far more than the responses to all attach requests and
-/// pings.
+/// pings (the link's tests of whether the member responds), which are sent during the check.
 const DEFERRED_MAX: usize = 1 << 18;

@@ -165,7 +165,8 @@ impl Link {
         secret: Secret,
         epoch: u64,
     ) {
-        // The key has passed its check, and a holder has been chosen.
+        // The key has passed its check, and a holder has been chosen. Each attempt uses the next
+        // epoch, because an earlier one may have succeeded although its response was lost.
         if let Some(tried) = self.takeover_epoch(session, epoch) {
             self.record_takeover(session, tried + 1);
             self.begin_attempt(number, Purpose::TakeOver(session), secret);
@@ -238,7 +239,9 @@ impl Link {
             self.end_session(session, Detach::Moved);
         }
         if let Some(state) = self.sessions.get_mut(&session) {
-            // The cluster has lost a write that succeeded, which proves a rollback.
+            // The cluster has lost a write that succeeded, which proves that its data was rolled
+            // back to an older copy. That ends all sessions, and the remaining requests are then
+            // sent.
             if last_seq < state.applied_seq {
                 self.end_rolled_back();
                 return self.send_all();
@@ -293,6 +296,8 @@ impl Link {
     pub(super) fn attach_failed(&mut self, number: u64, error: Option<RequestError>) {
         let Some(attempt) = self.attach_attempts.remove(&number) else { return };
         match (attempt.purpose, error) {
+            // `handle_reply` reports a failed open itself while its caller waits. `None` stands for
+            // a reply without an error, although a success must arrive as `Attached`.
             (Purpose::Open, _) | (_, None) => self.leave("it sent an unexpected response"),
             (Purpose::AttachAgain(session), Some(RequestError::Op(error))) => {
                 self.reattachment_failed(number, session, &error);
@@ -444,14 +449,16 @@ impl Link {
             .values()
             .any(|attempt| self.now.saturating_sub(attempt.requested_at) >= timeout);
         if self.is_up() && is_overdue {
-            // The next member gets more time, in case commits are this slow on all of them.
+            // The slack follows from `commit_time`. The next member thus gets more time, in case
+            // commits are this slow on all of them.
             self.liveness.commit_time = timeout;
             self.leave("it did not attach a session");
         }
     }
 }
 
-/// The time that a member gets to open or attach a session, before any slack.
+/// The time that a member gets to open or attach a session. The *slack*, which is the extra time
+/// that the measured commits call for, is added to it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which a takeover that has timed out can be repeated. It is the longest TTL that a
 /// cluster grants by default, and nothing renews the session meanwhile.

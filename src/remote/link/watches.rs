@@ -110,7 +110,8 @@ impl LinkWatch {
         if !self.is_replaying {
             return self.watch.credit;
         }
-        // Each failed replay divides the credit by 8.
+        // Each failed replay divides the credit by 8, so that a connection that keeps breaking
+        // still makes progress.
         self.watch.credit.min(REPLAY_CREDIT_MAX >> (3 * self.failed_replays))
     }
 
@@ -144,7 +145,8 @@ impl LinkWatch {
         self.is_requested = true;
         self.is_unsent = true;
         // A resumed watch replays events from the history, and so does a new one that starts in the
-        // past. The new one is marked only if `REPLAY_CREDIT_MAX` would lower its credit.
+        // past. `is_replaying` limits the credit, and costs a progress notification. A new watch
+        // gets the flag only if its credit exceeds that limit.
         let has_large_credit = self.watch.credit > REPLAY_CREDIT_MAX;
         self.is_replaying = self.is_established || (self.watch.from.is_some() && has_large_credit);
         self.granted = self.target_credit();
@@ -168,6 +170,7 @@ impl LinkWatch {
         ClientPayload::Watch {
             watch,
             content: self.needs_content(),
+            // This client can join the events of one transaction from several messages.
             in_parts: true,
             is_claim: self.claim.is_some(),
             takes_edits: self.takes_edits(),
@@ -246,6 +249,8 @@ impl Link {
 
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
+        // While the link checks whether the cluster has lost data, the cursor may be meaningless.
+        // `resume_watches` is called once the link has a member and that check is over.
         if !self.is_up() || self.rollback_check.is_some() {
             return;
         }
@@ -270,6 +275,7 @@ impl Link {
                 self.unchecked_claims.insert((claim.session, number));
             }
         }
+        // The watch of a session waits for its attachment, after which `arm_all_of` requests it.
         if let Some(session) = state.watch.caller.session() {
             if !self.sessions.get(&session).is_some_and(|session| session.is_attached()) {
                 return;
@@ -339,6 +345,8 @@ impl Link {
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
+        // If the watch stands for a claim, the handles were not told of its session's renewals
+        // during the replay, which might have shown the claim's removal.
         self.release_renewals(number);
         if self.lagging_watches.remove(&number) && !self.is_catching_up() {
             self.send_all();
@@ -485,8 +493,8 @@ impl Link {
 
         // The link also asks for notifications of its own, which the application must not see.
         let is_wanted = state.wanted_progress.is_some() || state.watch.progress_ticks.is_some();
-        // A notification below the wanted zxid answers an earlier request. The wish then stays, and
-        // another notification follows.
+        // A notification below the wanted zxid answers an earlier request. `wanted_progress` then
+        // stays, and another notification follows.
         state.wanted_progress.take_if(|wanted| *wanted <= zxid);
         state.is_replaying = false;
         state.failed_replays = 0;
@@ -608,7 +616,7 @@ impl Link {
     }
 
     /// Like [`top_up_credit`](Self::top_up_credit), but also grants credit as soon as the member
-    /// has `least` less than it should.
+    /// has `least` less than it should. With `u32::MAX`, only the threshold of a half applies.
     fn grant_if_missing(&mut self, number: u64, least: u32) {
         let Some(state) = self.watches.get_mut(&number) else { return };
         if !state.is_requested || state.is_unsent {

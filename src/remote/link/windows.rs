@@ -187,7 +187,8 @@ impl Link {
     }
 
     /// Returns the first message of the outbox that may be sent at once. The requests before it
-    /// move to the queues of the window.
+    /// move to the queues of the window. A request is sent at once only if those queues are empty,
+    /// because it would otherwise overtake earlier ones.
     fn next_from_outbox(&mut self) -> Option<ClientMessage> {
         while let Some(message) = self.outbox.pop_front() {
             // Keep-alives, attaches and control messages bypass the window.
@@ -195,9 +196,10 @@ impl Link {
                 return Some(message);
             }
             match self.flow_and_size(&message) {
-                // The link's own reads test the connection, and must not wait for the window.
+                // The link's own reads, which have no content, test the connection, and must not
+                // wait for the window.
                 None if is_barrier(&message.what) => return Some(message),
-                // The request has timed out, or was withheld or cancelled.
+                // The request has timed out, was cancelled, or has failed behind a refused write.
                 None => {}
                 Some(_) if starts_on_arrival(&message.what) => {
                     self.send_window.new_watches.push_back(message);
@@ -276,7 +278,8 @@ impl Link {
     /// Starts to limit the data that the member sends, if its version supports a window.
     pub(super) fn open_receive_window(&mut self) {
         if self.member_version >= WINDOW_VERSION {
-            // The dial gives a first estimate of the round trip.
+            // The time that it took to connect is a first estimate of the round trip. No bytes were
+            // in flight then.
             self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
             // An end of zero counts as used up, so this sends the first `WindowEnd`.
             self.receive_window.end = Some(0);
@@ -374,7 +377,8 @@ const LIGHT_FLOWS: usize = 24;
 /// at most `LIGHT_BYTES_MAX` bytes.
 const LIGHT_COUNT_MAX: usize = 4;
 const LIGHT_BYTES_MAX: u64 = 1 << 10;
-/// The expected size of a list before one has arrived. An idle window then admits 16.
+/// The expected size of a list before one has arrived. The smallest window, which has 128 KiB, then
+/// admits 16 lists.
 const FIRST_LIST_BYTES: u64 = 8 << 10;
 /// The approximate size of a request without its paths and data.
 const REQUEST_OVERHEAD: u64 = 32;

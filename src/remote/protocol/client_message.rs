@@ -4,8 +4,9 @@
 //! the connection.
 //!
 //! The records are generated from `proto/quorate.proto`, where a name that ends in `Ask` is that of
-//! a request. A message without content is encoded as a `bool` whose value is ignored. The plain
-//! numbers for consistencies, filters and details are those of that file, and never change.
+//! a request. An `Inquiry` is an admin request. A message without content is encoded as a `bool`
+//! whose value is ignored. The plain numbers for consistencies, filters and details are those of
+//! that file, and never change.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -71,7 +72,8 @@ pub(crate) enum ClientPayload {
         epoch: u64,
         ttl: Duration,
     },
-    /// Releases the snapshot of a scan. Has no response.
+    /// Releases the snapshot with this zxid, which the member keeps for the later pages of a scan.
+    /// Has no response.
     EndScan(Zxid),
     /// Allows the watch to deliver this many more events.
     Credit(u32),

@@ -4,8 +4,8 @@
 //! the connection.
 //!
 //! The records are generated from `proto/quorate.proto`, and some have other names than the
-//! messages: a `Piece` is a chunk, and `Changed` is a reply without an outcome. A message without
-//! content is encoded as a `bool` whose value is ignored.
+//! messages: a `Piece` is a chunk, `Changed` is a reply without an outcome, and `led` is
+//! `has_leader`. A message without content is encoded as a `bool` whose value is ignored.
 
 use std::time::Duration;
 
@@ -375,6 +375,7 @@ fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
         version: record.version,
         addresses: addresses.lines().map(str::to_owned).collect(),
         voters: usize::try_from(record.voters).ok()?,
+        // The field is empty if the member does not report its cluster.
         cluster: record.cluster[..].try_into().ok().map(ClusterId::from_bytes),
         predecessors: Lineage::decode_list(&record.predecessors)?,
         inherited: record.inherited,
@@ -456,6 +457,7 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
             nodes: found.nodes,
         }),
         Record::Owned(page) => {
+            // An empty list would otherwise be split into one empty path.
             let paths = page.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             ReadOutcome::Owned(Owned {
                 paths: paths.map(path_from_bytes).collect::<Option<_>>()?,

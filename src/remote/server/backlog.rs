@@ -51,7 +51,8 @@ pub(crate) struct Backlog {
     next_value_from: u64,
     /// The session of each unanswered request and of each watch that has one, by number.
     sessions: HashMap<u64, SessionId, FixedState>,
-    /// The numbers of the watches by which a client of release 0.5 guards its claims.
+    /// The numbers of the watches by which a client of release 0.5 learns that a claim was removed.
+    /// Later clients ask the member to *check* and track a claim instead.
     claim_watches: BTreeSet<u64>,
     /// The size of the events in `ordered`.
     event_bytes: usize,
@@ -157,6 +158,7 @@ impl Backlog {
             self.forget(message.number);
         }
 
+        // A client without a window runs a release before 0.5, and gets all messages in order.
         let may_reorder = self.window_end.is_some();
         let follows_value = session.is_some_and(|session| self.values_of.contains_key(&session));
         if is_control && may_reorder && !Mutant::ConfirmationWaits.active() {
@@ -410,8 +412,9 @@ fn is_large_value(what: &ServerPayload) -> bool {
     value_bytes(what) >= VALUE_BYTES_MIN
 }
 
-/// Returns the size of a result that later events may overtake, and 0 for any other message. Lists
-/// must not be overtaken, because recipes combine them with events.
+/// Returns the size of a result that later events may overtake, and 0 for any other message. A list
+/// of children must not be overtaken, because recipes combine it with events. A page of a scan,
+/// which reads from a fixed snapshot, may be.
 fn value_bytes(what: &ServerPayload) -> usize {
     match what {
         ServerPayload::Reply { result: Ok(Some(Outcome::Node { data, .. })), .. } => data.len(),

@@ -159,7 +159,8 @@ mod tests {
     use super::*;
     use crate::{op::DigestId, recipes::layout::sequence};
 
-    /// Parses entries such as `ann:rc`. The user `*` is everyone.
+    /// Parses entries such as `ann:rc`. The user `*` is everyone. The letters stand for read,
+    /// write, create, delete and admin, in the order of their bits.
     fn acl(text: &str) -> Acl {
         let grant = |entry: &str| {
             let (user, letters) = entry.split_once(':').unwrap();
@@ -175,6 +176,8 @@ mod tests {
 
     #[test]
     fn a_marker_counts_only_if_all_who_can_change_it_may_change_the_job() {
+        // The columns are the ACL of the scope's znode (`None` for `DrainScope::Open`), the ACL of
+        // the job, and whether the marker counts.
         for (scope, job, expected) in [
             (None, "*:rwcda", true),
             (None, "*:rc", true),
@@ -200,6 +203,7 @@ mod tests {
 
     #[test]
     fn the_markers_of_a_job_are_bounded_and_are_not_contenders() {
+        // The name of this instance looks like that of a contender.
         let name = "web-lock-0000000001";
         let scopes = DrainScope::all_for(&"/a/job".parse().unwrap());
         let markers: Vec<Path> = scopes.iter().map(|scope| scope.marker(name).unwrap()).collect();
@@ -212,6 +216,7 @@ mod tests {
 
         let deep: Path = "/a".repeat(100).parse().unwrap();
         let scopes = DrainScope::all_for(&deep);
+        // The two further scopes are `Open` and the job itself.
         assert_eq!(scopes.len(), ANCESTORS_MAX + 2);
         assert_eq!(scopes.last(), Some(&DrainScope::Subtree(deep)));
     }

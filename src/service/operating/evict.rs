@@ -30,7 +30,8 @@ pub enum Eviction {
     Place(Path, Zxid),
     /// The claim on a partition.
     Partition(Path, Zxid),
-    /// The membership in a group. No job runs under it, so it needs no placeholder.
+    /// The znode by which an instance belongs to a group that shares partitions. No job runs under
+    /// it, so it needs no placeholder.
     Membership(Path, Zxid),
 }
 
@@ -45,13 +46,14 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
     client.run_cancellable(async move {
         match handle.read(ReadOp::Lease(lease), Consistency::Linearizable).await {
             Ok(Answer { outcome: ReadOutcome::Lease(stat), .. }) => {
-                // After its TTL was shortened for a fast takeover, a session keeps the deadline of
-                // the earlier TTL, so `remaining` can be far above `ttl`. Any other deadline
-                // exceeds the TTL by at most a tick, which the margin of `evict` covers. A tenth of
-                // the TTL tells the two cases apart.
+                // After its TTL was shortened so that its jobs move sooner after a crash, a session
+                // keeps the deadline of the earlier TTL, so `remaining` can be far above `ttl`. Any
+                // other deadline exceeds the TTL by at most a tick, which the margin of `evict`
+                // covers. A tenth of the TTL tells the two cases apart.
                 let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
                 return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
             }
+            // The `false` says that no write has an unknown outcome.
             Ok(_) => return Err(Error::unexpected_response(false)),
             Err(error) if is_no_lease(&error) => {}
             Err(error) => return Err(error),

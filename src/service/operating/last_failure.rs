@@ -74,7 +74,8 @@ impl LastFailure {
         delay: Duration,
     ) {
         let client = service.client.clone();
-        // The record of the session shows the failure even if it gets no znode.
+        // The znode in which the service describes its jobs shows the failure, without its message,
+        // even if the failure gets no znode of its own.
         service.reporter.failed(recipe, job.partition(), self.count, client.now());
 
         let Some(path) = job.znode(recipe) else { return };
@@ -128,7 +129,8 @@ impl FailedJob {
     /// Returns the znode for the last failure of this job of `recipe`, if it can have one.
     pub fn znode(self, recipe: &Path) -> Option<Path> {
         match self {
-            // Curator takes every child of an election for a candidate, so this is a sibling.
+            // The ZooKeeper library Curator takes every child of an election for a candidate, so
+            // this is a sibling.
             Self::Leader => {
                 recipe.parent()?.join(&format!("{}{LEADER_SUFFIX}", recipe.name())).ok()
             }
@@ -180,7 +182,7 @@ impl FailedJob {
         let mut needed = SPARE_ZNODES;
         if self != Self::Leader {
             // All partitions can fail at once, and then each needs two znodes: its claim and its
-            // last failure.
+            // last failure. The znode `owners` stores the number of partitions.
             let owners = recipe.join(Part::Owners.name())?;
             let (data, _) = client.get(&owners, Consistency::Local).await?;
             needed += 2 * u64::from(partition_count(&data).unwrap_or(0));
@@ -193,9 +195,9 @@ fn shortened(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
-/// Follows the name of an election in the name of its leader's znode.
+/// Follows the name of an election in the name of the znode with its leader's last failure.
 const LEADER_SUFFIX: &str = ".quorate-failure";
-/// Precedes the number of a partition in the name of its znode.
+/// Precedes the number of a partition in the name of the znode with its last failure.
 const PARTITION_PREFIX: &str = "quorate-failure-";
 /// The room in a quota, in znodes, that is left to candidates and to the writes of jobs.
 const SPARE_ZNODES: u64 = 100;
@@ -225,6 +227,7 @@ mod tests {
         );
         assert_eq!(failure.encode(), text);
         for job in [FailedJob::Leader, FailedJob::Partition(u32::MAX)] {
+            // The name of this recipe looks like that of a contender, but its failure's must not.
             let recipe = Path::new("/a/b-lock-0000000001").unwrap();
             let znode = job.znode(&recipe).unwrap();
             assert_eq!(FailedJob::parse(&znode), Some((recipe, job)));

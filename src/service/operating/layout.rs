@@ -48,7 +48,7 @@ pub enum Part {
 /// A znode in the queue of a lock or an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Contender {
-    /// Its position. The lowest number is first.
+    /// The sequence number in its name. The lowest number is first.
     pub number: i128,
     /// The kind of queue that its name indicates.
     pub kind: QueueKind,
@@ -168,7 +168,8 @@ pub fn session_records() -> Path {
     Path::new(reserved::SESSIONS).expect("the path is valid")
 }
 
-/// Returns the parent of the markers with the scope [`Open`](super::DrainScope::Open).
+/// Returns the parent of the *drain markers*, the znodes that ask an instance to give up its jobs,
+/// with the scope [`Open`](super::DrainScope::Open).
 pub fn drain_markers() -> Path {
     Path::new("/quorate/drained").expect("the path is valid")
 }
@@ -227,6 +228,8 @@ mod tests {
 
     #[test]
     fn a_placeholder_has_the_position_of_its_claim_and_sorts_later() {
+        // The last two names do not sort before the prefix `~evicted-`: one is a placeholder
+        // already, and the other starts with a character beyond ASCII.
         for name in [
             "_c_1-lock-0000000007",
             "ab__rlock__0000000008",
@@ -246,6 +249,7 @@ mod tests {
     #[test]
     fn a_placeholder_is_told_from_a_claim() {
         let claim = "_c_1-lock-0000000007";
+        // A version of 1 means a second write, which marks a placeholder only below `owners`.
         for (path, version, expected) in [
             (format!("/lock/{claim}"), 0, false),
             (format!("/lock/{claim}"), 1, false),
@@ -261,6 +265,7 @@ mod tests {
     #[test]
     fn recipes_are_recognized_by_their_data() {
         assert_eq!(Recipe::parse(b"quorate:schedule"), Some(Recipe::Schedule));
+        // The suffix ` set` says that a call has set the limit explicitly.
         assert_eq!(Recipe::parse(b"quorate:semaphore 3 set"), Some(Recipe::Semaphore(3)));
         assert_eq!(Recipe::parse(b"quorate:barrier 2"), Some(Recipe::Barrier(2)));
         assert_eq!(Recipe::parse(b"quorate:scheduler 1"), None);

@@ -126,6 +126,8 @@ mod tests {
         let first = runs[0].clone();
         assert_eq!((first.outcome, first.is_requested), (RunOutcome::TimedOut, true));
         assert_eq!(first.clone().append_to(&mut Vec::new()), text);
+        // Ten further runs push out the first. Each message has a line that looks like a run, and
+        // exceeds `TEXT_CHARS_MAX`.
         for due_ms in 1..=10 {
             let message = format!("a\n{text}{}", "x".repeat(1_000));
             let data = Run { due_ms, message, ..first.clone() }.append_to(&mut runs);

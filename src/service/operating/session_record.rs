@@ -44,7 +44,8 @@ pub struct SessionRecord {
     pub held: BTreeMap<Zxid, Duration>,
     /// The [checksums](RecentFailure::checksum_of) of the recipes at which the service has waited.
     /// At these recipes, `held` lists every claim that has lasted for a second, even one that was
-    /// granted at once.
+    /// granted at once. A claim there that `held` lacks has therefore just been granted, however
+    /// old its znode is.
     pub contended: BTreeSet<u32>,
     /// The times since the jobs of leaders returned, by their claims. The calls of these jobs have
     /// ended.

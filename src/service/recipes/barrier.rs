@@ -4,7 +4,8 @@
 //! and the last one instead deletes all of those and starts the next round, in the same
 //! transaction. A participant learns of that from a watch, so it needs no quorum to return.
 //!
-//! An *arrival* is that transaction of one participant, and a *round* is one use of the barrier.
+//! An *arrival* is that transaction of one participant, and a *round* is one use of the barrier. An
+//! arrival is *counted* once its transaction has been applied.
 
 use std::{future::pending, sync::Arc};
 
@@ -66,7 +67,7 @@ impl Service {
             let mut participant = Participant::new(service, path?, participants)?;
             participant.pass().await.map_err(|error| match error {
                 // The others may have counted the arrival, so the error must say that the outcome
-                // is unknown.
+                // is unknown. `submitted` does that.
                 Error::Closed { why, .. } if participant.arrival.is_some() => {
                     Error::Closed { why, submitted: true }
                 }
@@ -112,6 +113,10 @@ impl Participant {
     fn new(service: Service, path: Path, size: u32) -> Result<Self, Error> {
         check_range("number of participants", size, SIZE_MAX)?;
         let waiting = path.join(Part::Waiting.name())?;
+        // The barrier's znode is persistent, because its version must outlast each round. Its data
+        // is the marker and the size, by which a call detects another use of the path. Its only
+        // fixed child (`parts`) is `waiting`, it has no optional ones (`companions`), and no other
+        // client library shares it.
         let definition = Definition {
             companions: Vec::new(),
             path,
@@ -131,32 +136,37 @@ impl Participant {
         let _waiter = meter.count(&WAITERS);
         let started_at = inner.client.now();
         loop {
+            // A shutdown sets `terms_ended`. `until` then fails with the shutdown's error, which
+            // `?` returns. The arms match the result of `attend` itself.
             match self.attend().until(inner.terms_ended.wait()).await? {
                 Ok(Some(round)) => {
                     meter.record(&WAIT, inner.client.now().saturating_sub(started_at));
                     return Ok(round);
                 }
-                // The participant is not counted, or its round may have ended. The next call finds
-                // out.
+                // The arrival was not counted, or the participant's znode is gone, which the end of
+                // the round or of the session causes. The next call of `attend` finds out which.
                 Ok(None) => {}
-                // This waits after a transient error, and returns any other.
+                // `back_off` sleeps after a transient error, and returns any other error.
                 Err(error) => inner.back_off(error).await?,
             }
         }
     }
 
-    /// Returns the number of the round once it is complete. Otherwise arrives, and returns `None`
-    /// when the participant's znode is gone.
+    /// Takes one step towards passing the barrier. If the round of the last arrival has ended, or a
+    /// new arrival completes a round, this returns the number of that round. Otherwise it returns
+    /// `None` once the new arrival has failed a guard, or its znode is gone.
     async fn attend(&mut self) -> Result<Option<u64>, Error> {
         let inner = Arc::clone(&self.service.inner);
         let read = async {
             inner.check_open()?;
+            // This creates the barrier's znodes if they are missing.
             self.definition.ensure(&inner).await?;
             // `PlaceLost` is transient, so a barrier that was just deleted is created again.
             inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)
         };
         // The read needs a quorum, but the watch does not. The other participants may stop their
-        // members as soon as they have passed, so the watch must be able to end this call.
+        // members as soon as they have passed, so the watch must be able to end this call. `until`
+        // gives `Ok` if the watch reports first, and otherwise `Err` with the result of the read.
         let round = match round_ended(self.arrival.as_mut()).until(read).await {
             Ok(()) => return Ok(self.finish()),
             Err(read) => {
@@ -195,6 +205,7 @@ impl Participant {
     /// Submits an arrival. Returns the number of the round if this arrival completes it, and `None`
     /// if the barrier must be read again.
     async fn arrive(&mut self, inner: &Arc<Inner>, round: Round) -> Result<Option<u64>, Error> {
+        // An `Attempt` makes writes in the current session. A participant's znode has no data.
         let attempt = Attempt::new(&self.service, Bytes::new()).await?;
         // A repeated arrival reuses the name, so that the znode of an earlier session cannot be
         // counted beside the new one.

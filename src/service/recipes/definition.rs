@@ -36,9 +36,9 @@ pub(super) struct Definition {
     pub(super) is_shared: bool,
     /// The other znodes, with their initial data.
     pub(super) parts: Vec<(Path, Bytes)>,
-    /// Further znodes with their data, such as the pause that a schedule inherits from a lost tree.
-    /// They are created in one transaction with missing `parts`, but are not missed if they are
-    /// deleted later.
+    /// Further znodes with their data, such as the znode that keeps a schedule paused in a cluster
+    /// that has replaced another and lost its tree. They are created in one transaction with
+    /// missing `parts`, but their absence alone does not make `ensure` create them.
     pub(super) companions: Vec<(Path, Bytes)>,
 }
 
@@ -386,6 +386,9 @@ mod tests {
         };
         let writer = Writer::Service(Arc::clone(&service.inner));
 
+        // The attempt finds the part, and then no marker, because the recipe is deleted between
+        // those reads. It must ask for another read (`None`), even if the part exists again by
+        // then.
         for is_created_again in [false, true] {
             testbed.wait(definition.ensure(&service.inner)).unwrap();
             let mut attempt = pin!(async {
@@ -411,6 +414,7 @@ mod tests {
         let [parent, lock, ephemeral, hidden, deleted] =
             ["/parent", "/lock", "/ephemeral", "/hidden", "/deleted"]
                 .map(|text| Path::new(text).unwrap());
+        // This ACL denies the listing of `/hidden`, so contenders there cannot be ruled out.
         let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
         let setup = Txn::all([
             Op::Put { path: parent.join("child").unwrap(), data: Bytes::new() },

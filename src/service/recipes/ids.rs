@@ -280,6 +280,9 @@ mod tests {
     fn a_block_follows_the_stored_value_and_stays_within_the_allotment() {
         let testbed = sole_member();
         let service = Service::new(testbed.client(1));
+        // The columns are the stored number, the source's lowest id, the number of waiting callers,
+        // and the block or the name of the invalid argument. A block has 10 ids, and the allotment
+        // is `100..200`.
         for (stored, first, waiting, expected) in [
             (5, 1, 1, Ok(100..110)),
             (120, 1, 1, Ok(120..130)),
@@ -308,6 +311,7 @@ mod tests {
 
     #[test]
     fn a_block_is_reserved_again_if_the_allotment_has_changed_meanwhile() {
+        // This is the first zxid of a cluster with an anchor, and so the start of its allotment.
         let first = 1 << 40;
         let mut testbed = sole_member_with(Some(AnchoredStart {
             positions: Vec::new(),
@@ -321,6 +325,8 @@ mod tests {
         let ids = Service::new(testbed.client(1)).ids("/ids", 10);
         // The source first sees the allotment of another cluster, as if this one had replaced it.
         ids.lacks_anchor.store(true, Ordering::Relaxed);
+        // Without a second reference to its state, the source would count as dropped, and reserve
+        // nothing.
         let _application = ids.clone();
         let mut reserve = Box::pin(ids.reserve());
         assert!(reserve.as_mut().now_or_never().is_none());
@@ -339,6 +345,7 @@ mod tests {
             assert!(call.now_or_never().is_none());
         }
         testbed.until("an id", |_| (&mut calls[0]).now_or_never()).unwrap();
+        // The 25 callers need three blocks of 10, and the ids start at 1.
         assert_eq!(testbed.wait(service.get("/ids")), Ok(Some("quorate:ids 31".into())));
     }
 }

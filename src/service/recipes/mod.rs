@@ -7,7 +7,9 @@
 //! - An [`Attempt`] is the part of that call that runs in one session, until an error.
 //! - A [`Claim`] is the ephemeral znodes that make the call a holder.
 //!
-//! A call is *blocked* while it waits for other holders, rather than for the cluster.
+//! A call is *blocked* while it waits for other holders, rather than for the cluster. A `Held` is
+//! the handle of one znode of a claim. The host tracks that znode, and deletes it when the handle
+//! is dropped.
 
 // Rustdoc lists the methods of `Service` in the order of these modules. The blank lines keep
 // rustfmt from sorting them.
@@ -281,8 +283,8 @@ impl Claim {
     }
 
     /// Makes the loss of any znode end the claim, and not only the loss of its fence. A member of a
-    /// group of partitions does not call this: one of its znodes only marks a recent failure, and
-    /// is deleted while it stays a member.
+    /// group of partitions does not call this: one of its znodes only marks a recent failure of its
+    /// instance, and is deleted while the instance stays in the group.
     fn require_all(&self) {
         for other in &self.others {
             other.ownership().bind_to(self.fence.ownership());
@@ -381,6 +383,7 @@ impl Attempt {
     fn join(&self, role: Role, path: &Path) -> Acquire<Held> {
         let layout = self.service.layout;
         let start = Start::Join { layout, role, path: path.clone(), data: self.data.clone() };
+        // `identity` leaves the `Held` as it is, where other callers wrap it in a public handle.
         self.session.contend(start, identity)
     }
 

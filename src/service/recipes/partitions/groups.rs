@@ -82,7 +82,8 @@ impl Groups {
         }
     }
 
-    /// Returns the number of partitions that the member `name` has in other groups.
+    /// Returns the number of partitions that an instance has in other groups. `name` is that of its
+    /// znode in `group`, and starts with the id of its session.
     pub(super) fn load_elsewhere(&self, group: &Path, name: &str) -> usize {
         let Some(session) = session_of(name) else { return 0 };
         let state = self.loads.lock();
@@ -166,6 +167,8 @@ mod tests {
     fn the_end_of_a_job_ends_its_term_and_removes_only_its_own_entry() {
         let mut testbed = Testbed::new();
         let service = Service::new(testbed.client(1));
+        // Two locks provide terms with different tokens, which stand for two successive jobs of
+        // partition 0.
         let [old, new] = ["/old", "/new"].map(|path| {
             let mut acquired = pin!(service.lock(path).acquire());
             testbed.until("a lock", |_| acquired.as_mut().now_or_never()).unwrap()
@@ -185,9 +188,13 @@ mod tests {
     fn the_load_of_a_session_is_the_sum_of_its_shares_in_the_latest_plans_of_other_groups() {
         let groups = Groups::default();
         let [first, second, third] = ["/a", "/b", "/c"].map(|path| Path::new(path).unwrap());
+        // A name starts with the id of its session, in 16 hexadecimal digits. `member` and
+        // `sibling` belong to session 7, and `stranger` to session 8.
         let member = "00000000000000070001-member";
         let sibling = "00000000000000070002-member";
         let stranger = "00000000000000080001-member";
+        // Each line of a plan has a name and its partitions. The last two columns are whether the
+        // plan changes any load, and the partitions of session 7 outside the third group.
         for (group, plan, is_change, load) in [
             (&first, format!("{member} 0 1\n{sibling} 2\n{stranger} 3"), true, 3),
             (&second, format!("{member} 0"), true, 4),
