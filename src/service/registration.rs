@@ -395,6 +395,7 @@ impl Reconciler {
     /// Writes the znode whenever it is missing or has old data. Fails if the first write is refused
     /// or the service is closed, and returns `Ok` once the service has been dropped.
     async fn maintain(&mut self) -> Result<(), Error> {
+        // This exists while a lost znode cannot be created again, and makes the delays grow.
         let mut retrier = None;
         while let Some(service) = self.service.upgrade() {
             let revision = self.entry.state.lock().target().clone();
@@ -497,6 +498,7 @@ impl Znode {
             return Ok(());
         }
 
+        // This is a guess, which the errors below correct.
         let mut exists = self.followed.is_some();
         let mut needs_parents = false;
         loop {
@@ -563,6 +565,7 @@ impl Znode {
         match self.session.over() {
             // This znode was never created, so it has not replaced its own predecessor.
             _ if !self.may_exist => self.predecessor,
+            // The session no longer exists in the cluster, and neither does its znode.
             Some(Detach::Closed | Detach::Expired | Detach::RolledBack) => None,
             // The cluster keeps a session that the service has given up, until it expires.
             None | Some(Detach::Moved | Detach::NodeEnded) => Some(self.path),

@@ -226,6 +226,7 @@ mod tests {
     fn a_wait_ends_with_the_releases_before_it_in_every_order_and_with_every_failure() {
         let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
         for order in orders {
+            // Each of the three bits says whether one of the releases fails.
             for failures in 0..8 {
                 let fails = |index: usize| failures & (1 << index) != 0;
                 let mut progress = Progress::default();

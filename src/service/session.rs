@@ -2,6 +2,8 @@
 //!
 //! A *fallback* (`session/fallback.rs`) replaces the configured TTL with a longer one while the
 //! network is too slow for it. `session/idle.rs` closes a session that is not in use.
+//!
+//! `Session::over` returns the reason why a session has ended, or `None` while it is live.
 
 mod fallback;
 mod idle;
@@ -32,7 +34,8 @@ use crate::{
 pub(super) enum Ttl {
     /// A TTL that is clamped to the cluster's limits.
     Regular(Duration),
-    /// The TTL of a fast takeover, which may be below the cluster's minimum.
+    /// A TTL that may be below the cluster's minimum. The application asks for it with
+    /// `fast_takeover`, so that its locks move sooner after a crash.
     Short(Duration),
 }
 

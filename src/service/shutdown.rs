@@ -75,8 +75,8 @@ impl GracefulShutdown {
             return self.delay();
         }
 
-        // After its notice, the run may still finish its locks and must record its outcome, which
-        // gets one more `JOB_GRACE`.
+        // After its notice, the run may still finish the work under its locks, and must record its
+        // outcome. Those steps get one more `JOB_GRACE`.
         let limit = notice.saturating_add(JOB_GRACE);
         // Locked first, so that a shutdown that has seen the guard also sees its limit.
         let mut long_limits = self.guards.long_limits.lock();

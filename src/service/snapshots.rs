@@ -15,9 +15,10 @@ use bytes::Bytes;
 
 use crate::path::Path;
 
+/// An immutable copy of the data of some znodes, by path.
 pub(super) type Znodes = Arc<BTreeMap<Path, Bytes>>;
 
-/// The current map of a `Followed`, and the earlier maps that may be reused.
+/// The current map of a follower (`Followed`), and the earlier maps that may be reused.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     current: Znodes,

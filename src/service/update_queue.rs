@@ -131,6 +131,7 @@ impl<'a> QueuedUpdate<'a> {
         // The last call to inherit the lock may start just before the sharing ends. The data of the
         // claim tells the waiters the total.
         let hold_time = sharing_time + stall_timeout(self.service, attempt_duration);
+        // All services must name the lock's znodes alike, whichever layout their own locks use.
         let place = session.lock_with(Layout::Curator, &path, hold_time.as_millis().to_string());
 
         match self.acquire(&path, place, attempt_duration).await? {
@@ -192,6 +193,7 @@ impl<'a> QueuedUpdate<'a> {
             let Some(first) = contenders.min_by_key(|child| sequence(&child.name)) else {
                 continue;
             };
+            // A holder's announced time counts from when this call first sees it.
             if first.name != holder {
                 holder = first.name;
                 holder_since = client.now();
@@ -257,7 +259,7 @@ fn stall_timeout(service: &Inner, attempt_duration: Duration) -> Duration {
 }
 
 /// Returns the time for which a holder may keep the lock, which its claim's data has in
-/// milliseconds.
+/// milliseconds. Invalid data stands for `STALL_TIMEOUT_MIN`.
 fn announced_time(data: Option<&[u8]>) -> Duration {
     let millis = data.and_then(|data| str::from_utf8(data).ok()?.parse().ok());
     millis.map_or(STALL_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX)

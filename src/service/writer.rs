@@ -47,6 +47,7 @@ impl Writer {
     }
 
     pub(super) fn delete_tree(&self, path: &str) -> Completion<Deletion> {
+        // Unlike the deletion below, this one goes on if its result is dropped.
         with_path(path, |path| self.client().run(Deletion::of_tree(path, self.submitter())))
     }
 

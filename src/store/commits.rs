@@ -82,6 +82,7 @@ impl Commits {
     }
 }
 
+/// The size of a record's key, a `u64`, which counts towards the size of a commit.
 const KEY_BYTES: usize = 8;
 /// The part of a commit that is reserved for the header, and for the keys of removals.
 const HEADER_ROOM_BYTES: usize = 256;

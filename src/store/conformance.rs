@@ -5,6 +5,10 @@
 //!
 //! The `MemoryStore` is called the *model*. The steps build on each other, so their log indexes and
 //! terms continue from one to the next.
+//!
+//! `entries` takes a range of indexes, their Raft term, and the size of each entry's data. `stage`
+//! takes the index of a snapshot and its number of chunks. `HardState::new` takes the term, the
+//! member that was voted for, and the commit index.
 
 use std::{
     ops::RangeInclusive,
@@ -67,8 +71,8 @@ pub fn check<S: Store>(mut open: impl FnMut() -> Result<S, BoxError>) -> Result<
     }
     run.interrupt_commit().map_err(failed("an interrupted commit"))?;
     run.reopen_without_drop().map_err(failed("reopening without a drop"))?;
-    // Together, these entries exceed the 8 MiB at which a write is split, so they fill at least one
-    // commit.
+    // The log ends at index 44, in term 9. Together, these 160 entries of 60 KiB exceed the 8 MiB
+    // at which a write is split, so they fill at least one commit.
     let many = entries(45..=204, 9, 60 << 10);
     let largest = entries(205..=205, 9, record_bytes - ENTRY_PREFIX_BYTES);
     run.write(&[many, largest]).map_err(failed("the largest record and commit"))
@@ -119,7 +123,8 @@ impl<S: Store> Run<'_, S> {
     /// killed. If that instance cannot be used, the store has a lock.
     fn reopen_without_drop(&mut self) -> Result<(), BoxError> {
         let (mut log, mut model) = self.reopen()?;
-        // The write is small, so that it would fit into any buffer of the store.
+        // The write is small, so that it would fit into any buffer of the store. It follows the
+        // last entry of `interrupt_commit`.
         let write = entries(44..=44, 9, 10);
         log.persist(&write)?;
         model.persist(&write)?;
@@ -161,6 +166,8 @@ impl<S: Store> Run<'_, S> {
 
     /// Interrupts one commit before its first change, before its second, and so on.
     fn interrupt_commit(&mut self) -> Result<(), BoxError> {
+        // The write changes every kind of record. Its snapshot at index 40 replaces the log of the
+        // earlier steps, which ends at 35.
         let write = Write {
             snapshot: [stage(40, 2), vec![install(40, true)]].concat(),
             local: Some("interrupted".into()),
@@ -236,6 +243,7 @@ pub(super) fn steps(record_bytes: usize) -> Vec<(&'static str, Vec<Write>)> {
         ("reopening", vec![]),
         ("appending", vec![entries(1..=1, 1, 0), entries(2..=5_000, 1, 20), vote(1)]),
         ("overwriting records", vec![local("a long first value"), local("short"), vote(2)]),
+        // Entries at existing indexes replace the rest of the log.
         ("truncating the log", vec![entries(25..=26, 2, 10)]),
         ("large records", vec![large, entries(28..=28, 2, 10)]),
         ("a snapshot that is not installed", vec![snapshot(stage(10, 5))]),

@@ -9,6 +9,10 @@
 //! unreplicated data. Snapshots alternate between two key ranges, the *slots*. A record is
 //! *obsolete* if it is a compacted entry or a chunk of a former snapshot. To *seal* a record is to
 //! add its format and checksum. See docs/design/storage.md, "Other stores".
+//!
+//! The *parts* of a write are its snapshot steps, its local record, its entries and its hard state,
+//! in that order. A write that needs several commits stores them in that order too, so that after a
+//! crash the commit index never exceeds the stored entries.
 
 use std::{
     collections::BTreeMap,
@@ -124,6 +128,7 @@ impl StoreLog {
         is_closed: Arc<AtomicBool>,
     ) -> Result<(Self, Restored), StoreError> {
         let seed = seed.map_or_else(random, Ok)?;
+        // The first 16 bytes of the seed are the id of a new store, and the next 8 are the nonce.
         let new_id = StoreId::from_bytes(*seed.first_chunk().expect("it has 32 bytes"));
         let nonce = u64::from_le_bytes(*seed[16..].first_chunk().expect("it has 32 bytes"));
         let commits = Commits::new(&store)?;
@@ -218,6 +223,8 @@ impl StoreLog {
             self.compact(index)?;
         }
 
+        // A write that changes nothing needs no commit. A compaction changes no record by itself,
+        // but makes some obsolete.
         if !self.commits.is_empty() || self.header != before || compact_to.is_some() {
             // Remove at least twice as much as is written, so that obsolete records do not
             // accumulate.
@@ -266,6 +273,7 @@ impl StoreLog {
     fn snapshot_step(&mut self, step: &SnapshotWrite) -> Result<(), StoreError> {
         let unfinished = self.staged.as_mut().filter(|staged| !staged.is_finished);
         match (step, unfinished) {
+            // An index from `INDEX_END` on has no key.
             (&SnapshotWrite::Begin { index, term }, _) if index < INDEX_END => {
                 let position = SnapshotPosition { index, term, slot: self.header.staging_slot() };
                 self.staged =
@@ -286,6 +294,7 @@ impl StoreLog {
             {
                 staged.is_finished = true;
             }
+            // `None` means that no snapshot is unfinished. `install` checks that one is staged.
             (&SnapshotWrite::Install { index, term, reset_log }, None) => {
                 self.install(index, term, reset_log)?;
             }
@@ -295,6 +304,8 @@ impl StoreLog {
         Ok(())
     }
 
+    /// Makes the staged snapshot the current one. With `reset_log`, it replaces the whole log, as a
+    /// snapshot from the leader does.
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), StoreError> {
         // The slot may still have further chunks of an earlier, longer snapshot, which a replay
         // would append to this one.
@@ -305,6 +316,8 @@ impl StoreLog {
         else {
             return Err(StoreError::misuse(format!("snapshot {index} was not staged")));
         };
+        // A snapshot must not be older than the current one. If the log is kept, it must reach the
+        // snapshot, or entries would be missing between the two.
         if index < self.header.snapshot_index() || (!reset_log && index > self.last_index()) {
             return Err(StoreError::misuse(format!("snapshot {index} is outside the log")));
         }
@@ -343,6 +356,7 @@ impl StoreLog {
 
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StoreError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
+        // The entries may replace any that the snapshot does not cover, but must leave no gap.
         let allowed = self.header.snapshot_index() + 1..=self.last_index() + 1;
         if !allowed.contains(&first.index)
             || last.index >= INDEX_END

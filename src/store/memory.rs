@@ -31,7 +31,7 @@ impl MemoryStore {
 
 impl fmt::Debug for MemoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its records have the hashes of passwords.
+        // The records are not shown, because they can contain the hashes of passwords.
         f.debug_struct("MemoryStore").finish_non_exhaustive()
     }
 }

@@ -88,6 +88,7 @@ impl Header {
         let boots = body.get_u64_le();
         let digest = body.get_u64_le();
         let has_state = body.get_u8() != 0;
+        // The term, the vote and the commit index.
         let state = HardState::new(body.get_u64_le(), body.get_u64_le(), body.get_u64_le());
         let slot = match body.get_u8() {
             0 => None,
@@ -99,7 +100,8 @@ impl Header {
         let term = body.get_u64_le();
         let snapshot = slot.map(|slot| SnapshotPosition { index, term, slot });
         let hard_state = has_state.then_some(state);
-        // Both numbers are added to later, which must not overflow.
+        // The boot counter is incremented later, and the index is added to the first key of the
+        // entries. Neither may overflow.
         if boots >= INDEX_END || index >= INDEX_END {
             return None;
         }

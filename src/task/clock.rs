@@ -116,6 +116,8 @@ mod tests {
         (1..=100).for_each(|_| pauses.add(9 * second, second / 5));
         pauses.add(15 * second, 7 * second);
         let clock = clock.with_pauses(move |moment| pauses.since(moment));
+        // A lease that was renewed at 14 s loses the last pause, of 7 s. One that was renewed at
+        // 15 s loses nothing, and one that was renewed at 8 s also loses the earlier 20 s.
         assert_eq!(clock.earliest_end(24 * second, 10 * second), 17 * second);
         assert_eq!(clock.earliest_end(25 * second, 10 * second), 25 * second);
         assert_eq!(clock.earliest_end(38 * second, 30 * second), 11 * second, "it saw all");

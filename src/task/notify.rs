@@ -95,8 +95,9 @@ pub(crate) struct Subscription {
 impl Subscription {
     /// Sets the task to wake. Call this at the start of each poll.
     ///
-    /// A listener keeps its place if the waker changes. The result of `will_wake` differs between
-    /// builds, and a simulation must wake tasks in the same order in all of them.
+    /// If the waker changes, each listener keeps its place in the order of wake-ups. A new place
+    /// would make that order depend on `will_wake`, whose result differs between builds, and a
+    /// simulation must wake tasks in the same order in all of them.
     pub(crate) fn set_waker(&mut self, waker: &Waker) {
         self.listeners.retain(Listener::is_waiting);
         if !self.waker.as_ref().is_some_and(|current| current.will_wake(waker)) {
@@ -179,6 +180,7 @@ mod tests {
             subscription.set_waker(&Arc::clone(task).into());
             subscription.add(&notify);
         };
+        // Only the last task is woken, and only once until it subscribes again.
         [&first, &first, &second].into_iter().for_each(&mut poll);
         notify.notify_all();
         notify.notify_all();
@@ -188,6 +190,7 @@ mod tests {
         assert_eq!(wakes(), [0, 2]);
         poll(&second);
         drop(subscription);
+        // No waker is left behind.
         assert_eq!([&first, &second].map(Arc::strong_count), [1, 1]);
     }
 }

@@ -30,8 +30,9 @@ pub(crate) struct HostSignal {
     /// The raised kinds of [`Work`].
     raised: AtomicU8,
     is_stopped: AtomicBool,
-    /// The thread that turns the host. Completions share only this part, so that they keep no event
-    /// loop open.
+    /// Identifies the thread that turns the host, so that a blocking wait on that thread is
+    /// detected. A `Completion` shares only this part of the signal, so that it does not keep the
+    /// event loop open.
     loop_thread: Arc<LoopThread>,
     has_panicked: AtomicBool,
     /// The task of a loop that awaits the host. Waiters check `raised` under this lock.
@@ -163,8 +164,8 @@ impl HostSignal {
 
     /// Sets the event loop on which the host's thread waits and serves its sockets.
     pub(crate) fn set_event_loop(&self, event_loop: LoopHandle) {
-        // The loop is set only once, because a signal belongs to one inbox, which has at most one
-        // driver.
+        // A second call would have no effect, but there is none: a signal belongs to one host's
+        // queue of incoming frames, which at most one driver serves.
         let _ = self.event_loop.set(event_loop);
     }
 
@@ -231,6 +232,8 @@ mod tests {
                 signal.wait_for_input(Duration::from_secs(600));
                 returned.store(true, SeqCst);
             });
+            // `notify_one` returns whether it has woken a thread. Each further success thus shows
+            // that the thread has gone back to waiting.
             for _ in 0..3 {
                 while !signal.woken.notify_one() {
                     assert!(!returned.load(SeqCst), "it waited for nothing");

@@ -32,6 +32,7 @@ pub(super) struct Connecting {
     lookup: Option<Lookup>,
     /// The addresses that have no attempt yet, in the order in which they get one.
     untried: VecDeque<SocketAddr>,
+    /// The addresses that this dial tries last.
     failed: FailedAddresses,
     /// The attempts in the order of their starts, including those that have failed.
     attempts: Vec<Attempt>,
@@ -87,8 +88,8 @@ impl Connecting {
         if let Some(streams) = &options.streams {
             let mut stream = streams.dial(address)?;
             stream.register(registration, SocketNumber::first_of(dial))?;
-            // A local socket is connected at once. The handshake's timeout covers the application's
-            // dial.
+            // This is one end of a local pair of sockets, and is connected at once. The handshake's
+            // timeout covers the application's dial to the peer.
             let attempt = Attempt { address: None, stream: Some(stream), until: Duration::MAX };
             connecting.attempts.push(attempt);
         } else if let Ok(address) = address.parse() {
@@ -235,7 +236,9 @@ impl Connecting {
             }
         };
         let is_next_failed = self.untried.front().is_some_and(|next| self.failed.0.contains(next));
-        // A frozen process that is near would otherwise overtake a sound one that is far.
+        // Wait longer before trying an address that has failed before. The kernel of a frozen
+        // process nearby would otherwise accept the connection before a healthy, distant member
+        // does.
         let stagger = if is_next_failed { STAGGER_BEFORE_FAILED } else { STAGGER };
         self.next_attempt_at = if stream.is_some() { now.saturating_add(stagger) } else { now };
         self.attempts.push(Attempt { address: Some(address), stream, until });

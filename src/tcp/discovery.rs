@@ -45,8 +45,8 @@ pub(crate) struct ProbeOutcome {
 }
 
 impl ProbeOutcome {
-    /// Returns the values that `socket` takes in the outcomes for this name: each of its socket
-    /// addresses, or a single `None` if it has none.
+    /// Returns the value of `socket` in each of the outcomes that a probe of this name has: each of
+    /// its socket addresses, or a single `None` if it has none.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = Option<SocketAddr>> {
         self.sockets.iter().copied().map(Some).chain(self.sockets.is_empty().then_some(None))
     }

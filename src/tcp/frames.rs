@@ -225,6 +225,7 @@ fn length_crc(length: u32) -> u32 {
     crc32c::crc32c(&length.to_le_bytes())
 }
 
+/// The length (4 bytes) and its CRC (4 bytes), both little-endian.
 pub(super) const PREFIX_BYTES: usize = 8;
 /// The size of one read, and the most memory that a retained small frame can pin.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -273,12 +274,15 @@ mod tests {
         }
     }
 
+    /// Returns frames with distinct contents. Their sizes include probes, both sides of
+    /// `COPY_BYTES_MAX`, a whole block, and one above `EAGER_BYTES`.
     fn frames() -> Vec<Bytes> {
         let sizes = [0, 1, 300, 2_048, 2_049, 65_536, 7, 150 << 10, 3 << 20, 0, 5];
         let bytes = |(at, size): (usize, &usize)| Bytes::from(vec![at as u8 + 1; *size]);
         sizes.iter().enumerate().map(bytes).collect()
     }
 
+    /// Returns a stream to which all `frames` have been written, in steps of `step` bytes.
     fn stream(step: usize) -> Trickle {
         let mut stream = Trickle { bytes: Vec::new(), at: 0, step };
         let mut batch = FrameBatch::default();
@@ -293,6 +297,7 @@ mod tests {
     #[ignore = "slow"]
     fn round_trips_in_steps_of_any_size() {
         for step in [1, 7, 4_096, 100_000, 10 << 20] {
+            // Only the reader takes single bytes.
             let mut stream = stream(if step == 1 { 100 } else { step });
             stream.step = step;
             let mut reader = FrameReader::new(4 << 20);
@@ -320,6 +325,7 @@ mod tests {
                 break fault;
             }
         };
+        // This is the first of the `frames` that exceeds the limit.
         let (actual, max) = (150 << 10, 100_000);
         assert_eq!(fault, StreamFault::TooLong { actual, max });
         assert!(reader.block.capacity() < 1 << 20);
@@ -327,6 +333,7 @@ mod tests {
 
     #[test]
     fn a_claimed_length_alone_allocates_little() {
+        // The prefix announces 60 MiB, of which only 100,000 bytes arrive.
         let length = 60_u32 << 20;
         let mut bytes = length.to_le_bytes().to_vec();
         bytes.extend_from_slice(&length_crc(length).to_le_bytes());
@@ -336,12 +343,14 @@ mod tests {
         while reader.fill(&mut stream).expect("a vector never fails") > 0 {
             assert_eq!(reader.next(), Ok(None));
         }
+        // The margin covers `READ_BYTES_MIN`, and spare capacity of the buffer.
         assert!(reader.block.capacity() <= EAGER_BYTES + (128 << 10));
     }
 
     #[test]
     fn notices_lost_bytes() {
         let mut stream = stream(10 << 20);
+        // Skip the first byte of the first prefix.
         stream.at = 1;
         let mut reader = FrameReader::new(4 << 20);
         reader.fill(&mut stream).expect("a vector never fails");

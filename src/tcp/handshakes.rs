@@ -8,6 +8,9 @@
 //! *welcome* that accepts or refuses it. The *reserve* is the part of the process's file
 //! descriptors that is kept for the store and the members (`net::descriptors`). The *backlog* is
 //! the kernel's queue of connections that wait to be accepted.
+//!
+//! A *step* accepts one connection, or processes the bytes that have arrived for one handshake. The
+//! *socket number* identifies a socket in the events of the loop.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -269,7 +272,8 @@ impl Handshakes {
         self.budget
     }
 
-    /// Returns the limit that is shared by all handshakes not known to be from members.
+    /// Returns the limit that is shared by all handshakes not known to be from members. It is lower
+    /// than the configured one if the process has too few file descriptors.
     fn shared_max(&self, options: &TcpOptions) -> usize {
         let descriptors = self.listener.descriptors_per_connection();
         options.handshakes_max.min(self.budget.handshakes_max().div_ceil(descriptors))

@@ -344,6 +344,7 @@ mod tests {
         let other = ClusterId::named("b");
         assert_eq!(check(hello(), other, node(2)), Err(TcpRefusal::OtherCluster));
         assert_eq!(check(hello(), cluster, node(3)), Err(TcpRefusal::OtherReceiver));
+        // The sender has the id of the receiver, which only a discovery request may have.
         let echo = Hello { from: node(2), ..hello() };
         assert_eq!(check(echo, cluster, node(2)), Err(TcpRefusal::Itself));
         let probe_request = Hello { to: ANY_NODE, ..echo };

@@ -3,6 +3,9 @@
 //!
 //! A job's *key* is its number in the reporter. Instead of visiting all jobs, the reporter leaves a
 //! waker with each, which adds the key to [`ChangedJobs`].
+//!
+//! The *reporter* logs the stalls and lost claims of a service's jobs, which it finds in a periodic
+//! *check*.
 
 use std::{
     collections::BTreeSet,

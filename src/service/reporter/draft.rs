@@ -3,6 +3,9 @@
 //!
 //! The stored [`SessionRecord`] has ages, which change all the time. A [`Draft`] has points in time
 //! on the client's clock instead, so two drafts differ only if the facts do.
+//!
+//! The *record* is the znode in which a service describes itself and its jobs to `quorate jobs`,
+//! the operator's command that lists them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,10 +39,11 @@ pub(super) struct Draft {
     pub(super) stalled_since: BTreeMap<Zxid, Duration>,
     /// The times at which the jobs of leaders have returned.
     pub(super) finished_at: BTreeMap<Zxid, Duration>,
-    /// The recipes at which calls of the service have waited.
+    /// The recipes at which calls of the service have waited. A reader does not take the age of a
+    /// znode there for the time that its claim has been held.
     pub(super) contended: BTreeSet<u32>,
     pub(super) failures: Vec<NotedFailure>,
-    /// Whether a claim may be missing from `held_since`.
+    /// Whether a claim may be missing from `held_since`, for example because that list is full.
     pub(super) is_truncated: bool,
 }
 

@@ -48,8 +48,8 @@ pub(super) struct RunningJob {
     /// Tells the reporter when the job needs another check.
     pub(super) subscription: Option<JobSubscription>,
     began_at: Duration,
-    /// Whether the claim's znode is noticeably older than the job, so that the record must state
-    /// the job's age.
+    /// Whether the job has waited for its claim. The claim's znode is then noticeably older than
+    /// the job, so that the record must state the job's age.
     pub(super) has_waited: bool,
     /// The number of the poll that was in progress at the last check, and the time at which a check
     /// first saw it.
@@ -191,6 +191,7 @@ impl RunningJob {
     /// Adds the times at which the job began and stalled to `draft`. A job that has neither waited
     /// nor lasted adds nothing, and so costs no write.
     pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
+        // The record identifies a claim by the czxid of its znode.
         let claim = self.term.ownership().token();
         if self.role == Role::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
             try_insert(&mut draft.running_since, claim, self.began_at);
@@ -257,7 +258,7 @@ impl Role {
         }
     }
 
-    /// Returns the series of the recipe to which a term with this `path` belongs.
+    /// Returns the metrics of the recipe to which a term with this `path` belongs.
     pub(in crate::service) fn meter(self, path: &Path) -> Meter {
         let recipe = match self {
             Self::Lock(recipe) => recipe,

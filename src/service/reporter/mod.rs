@@ -50,8 +50,8 @@ pub(super) struct Reporter {
     jobs: Mutex<BTreeMap<u64, RunningJob>>,
     /// The keys of the jobs that the next check must visit.
     changed: ChangedJobs,
-    /// The session and key of each job that has waited for its claim. The age of its znode is
-    /// misleading, so the record lists it even if it has not changed.
+    /// The session and key of each job that has waited for its claim. Its znode was created when
+    /// the wait began, so the record must state the job's age even if the job has not changed.
     late_starters: Mutex<BTreeSet<(SessionId, u64)>>,
     /// The session, recipe checksum and key of each job whose recipe has a queue. The record lists
     /// the jobs of the contended recipes.
@@ -112,6 +112,7 @@ impl Reporter {
     pub(super) fn finished(&self, term: &Term) {
         let mut finished = self.finished_at.lock();
         if finished.len() == ENTRIES_MAX {
+            // This removes the oldest claim, which has the lowest zxid.
             finished.pop_first();
         }
         finished.insert(term.token(), term.client().now());

@@ -5,7 +5,8 @@
 //! results of the requests that it has made earlier.
 //!
 //! The *record* tells `quorate jobs` which instance a session belongs to, and how its jobs are
-//! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it.
+//! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it. A
+//! `Draft` is its content before the times in it are turned into ages.
 
 use std::{sync::Arc, time::Duration};
 

@@ -58,7 +58,7 @@ struct ErrorStreak {
     began_at: Duration,
     latest: Error,
     latest_at: Duration,
-    /// The number of errors that were not transient.
+    /// The number of *refusals*, which are the errors that were not transient.
     refusals: u32,
     /// The time after which another error begins a new streak.
     ends_at: Duration,
@@ -125,8 +125,10 @@ impl Retrier {
         // Back off exponentially. Each refused attempt costs an entry in the Raft log, and a
         // refusal can last for hours.
         let delay = client.sleep(failure::default_delay(streak.refusals));
+        // A shutdown ends the delay, and its error ends the call.
         delay.until(self.service.terms_ended.wait()).await?;
         // The sleep of a stopped host ends at once, so the caller's loop would spin.
+        // `false` says that no request of this wait has an unknown outcome.
         if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
     }
 

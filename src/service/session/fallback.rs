@@ -169,6 +169,7 @@ mod tests {
     #[test]
     fn the_longer_ttl_is_at_least_doubled_suits_the_latency_and_is_at_most_the_default() {
         assert_eq!(longer_ttl(2 * SECOND, SECOND), 4 * SECOND);
+        // The write time plus `MARGIN` exceeds the doubled TTL.
         assert_eq!(longer_ttl(SECOND / 2, 2 * SECOND), 3 * SECOND);
         assert_eq!(longer_ttl(6 * SECOND, SECOND), Service::TTL);
     }
@@ -177,6 +178,7 @@ mod tests {
     fn strikes_start_again_after_a_gap_and_with_each_session() {
         let [first, second] = [1, 2].map(|id| SessionId::new(id).unwrap());
         let mut fallback = Fallback::default();
+        // The arguments are the session, its total of late renewals, and the time of the check.
         assert_eq!(fallback.count_strikes(first, 3, SECOND), 1);
         assert_eq!(fallback.count_strikes(first, 3, 2 * SECOND), 1);
         assert_eq!(fallback.count_strikes(first, 4, SECOND + GAP_MAX), 2);

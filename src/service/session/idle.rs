@@ -25,8 +25,9 @@ use crate::{
 impl Inner {
     /// Starts the task that closes unused sessions. It ends with the service.
     pub(in crate::service) fn close_unused_sessions(self: &Arc<Self>) {
-        // A service with a fast takeover keeps its session. A new one would begin with the
-        // cluster's longer minimum TTL, so after a crash its first lock would move late.
+        // A service whose TTL is below the cluster's minimum (`fast_takeover`) keeps its session. A
+        // new session would begin with that minimum, so after a crash its first lock would move
+        // late.
         if matches!(self.session.ttl, Ttl::Short(_)) {
             return;
         }
@@ -45,7 +46,8 @@ impl Inner {
 }
 
 impl SessionSlot {
-    /// Keeps the current session open, because it may own something that has no handle.
+    /// Keeps the current session open, because it may own a znode or a lease to which no handle
+    /// refers.
     pub(in crate::service) fn keep_open(&self) {
         self.stays_open.store(true, Ordering::Relaxed);
     }

@@ -104,8 +104,8 @@ impl Term {
         self.0.shutdown_begun.get().unwrap_or(Error::LockLost)
     }
 
-    /// Delays the `error` of a lock that a shutdown has refused to this job, until its other locks
-    /// have ended. The error could make the job drop them halfway.
+    /// Delays the `error` of a lock that a shutdown has refused to this job, until the job's other
+    /// locks have ended. The error could make the job drop them halfway.
     pub(in crate::service) async fn delay_refusal(&self, error: &Error) {
         // Only the error of the shutdown is delayed.
         if self.0.shutdown_begun.get().as_ref() != Some(error) {
@@ -228,7 +228,8 @@ impl InnerLock {
         locks.terms.insert(key, lock.clone());
         drop(shutdown);
 
-        // A `HeldLock` enters several jobs. The first is the one that has acquired it.
+        // A `HeldLock` can outlive the job that has acquired it, so it also enters all jobs around
+        // that one. The first call is for the acquiring job, which stays its `outer`.
         lock.0.shutdown.lock().locks.outer.get_or_insert_with(|| outer.clone());
         if notice == Notice::Given {
             lock.give_notice();
@@ -238,8 +239,9 @@ impl InnerLock {
 }
 
 impl Drop for InnerLock {
-    /// Removes the lock from the outer job. This must happen before the lock's term ends, after
-    /// which any look at that term counts as an interruption.
+    /// Removes the lock from the outer job. This must happen before the lock's term ends. After
+    /// that, any check of that term's state would mark the lock's job as interrupted, which would
+    /// be passed on to the outer job below.
     fn drop(&mut self) {
         let outer = &self.outer.0;
         let is_shutting_down = outer.shutdown_begun.get().is_some();
@@ -286,6 +288,7 @@ mod tests {
         // The other thread has recorded the lock, and has not given it notice yet.
         outer.0.shutdown.lock().locks.terms.insert(0, inner.clone());
         outer.stop_granting_locks(Notice::Over);
+        // The inner job now has notice, and `OuterOver` shows that its own time is not up.
         assert!(inner.is_stopping());
         assert!(inner.0.shutdown.lock().locks.notice == Notice::OuterOver);
     }

@@ -88,6 +88,7 @@ struct TermState {
     path: Path,
     /// Weak, so that a term that the application keeps does not keep the session open.
     service: Weak<Inner>,
+    /// The layout of znodes that the service uses for its recipes: that of Curator or of kazoo.
     layout: Layout,
     /// Set when the service's shutdown begins, which gives the job notice.
     shutdown_begun: Latch<Error>,

@@ -3,6 +3,9 @@
 //! The reporter logs losses, and warns of a poll that blocks its thread. A shutdown also uses the
 //! thread of the last poll: if it blocks that thread itself, it does not wait for the job. A
 //! *claim* is the znode through which the lock or leadership is held.
+//!
+//! A *poll* is one call of an async job's `Future::poll`. The session's `over` returns the reason
+//! why it has ended, or `None` while it is live.
 
 use std::{
     sync::atomic::Ordering,

@@ -6,7 +6,8 @@
 //! checks for notice before the shutdown begins gets the usual time.
 //!
 //! *Notice* asks a job to stop while its term is still held. A *long notice* is one above
-//! `JOB_GRACE`, which only a scheduled run can have.
+//! `JOB_GRACE`, which only a scheduled run can have. A job *checks* for notice by calling
+//! `Term::is_stopping` or `Term::stopping`.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) struct ShutdownState {
     /// Whether a shutdown ends the term without notice, as soon as its job holds no lock.
     pub(super) skips_notice: bool,
     /// Whether `skips_notice` stays set even if the job checks for notice. This is for a
-    /// `Candidate`, which has no work to finish.
+    /// `Candidate`, the handle that leads an election without a job, and so has no work to finish.
     always_skips_notice: bool,
     /// Whether a shutdown has ended the term without notice. This is final.
     is_cut_off: bool,

@@ -49,7 +49,8 @@ impl Creation {
     /// result for the znode itself, or an error that creating a parent cannot remedy.
     pub(in crate::service) fn advance(&mut self, result: &Result<Written, Error>) -> bool {
         match result.as_ref().map_err(Error::op_cause) {
-            // It does not matter whether another client has created a parent first.
+            // It does not matter whether another client has created a parent first. If no parent
+            // was missing, this is the result for the znode itself.
             Ok(_) | Err(Some(OpError::NodeExists { .. })) => self.missing.pop().is_some(),
             Err(Some(OpError::NoNode { .. })) => {
                 let refused = self.missing.last().unwrap_or(&self.path);

@@ -7,6 +7,9 @@
 //!
 //! A write is *resolved* once its caller has a result, whether that is a success, an error or a
 //! timeout.
+//!
+//! Each write has a *position*, which is its number in call order. A caller can *withdraw* a write
+//! that it no longer needs, which is then not sent.
 
 mod creation;
 mod pipeline;
@@ -129,7 +132,8 @@ impl Inner {
         let mut intake = self.writes.intake.lock();
         // The last arm registers the queue with the host, which fails if the host has stopped.
         let admitted = match self.check_open() {
-            // A job may save its progress while the shutdown waits for it.
+            // A closed service still takes the writes of a term, because a job may save its
+            // progress while the shutdown waits for it.
             Err(closed) if write.term().is_none() => Err(closed),
             _ if intake.len() >= QUEUED_MAX => Err(Error::Full { max: QUEUED_MAX }),
             _ if intake.is_registered => Ok(()),
@@ -161,8 +165,8 @@ impl Inner {
         self.client.shared().writes.wake(self.id);
     }
 
-    /// Ends each step of the host. Runs the callbacks that are due, and publishes the length of the
-    /// pipeline to the callers. Unregisters the queue if it is now empty.
+    /// Ends each call of `advance` or `respond`. Runs the callbacks that are due, and publishes the
+    /// length of the pipeline to the callers. Unregisters the queue if it is now empty.
     fn finish_step(&self, pipeline: &mut Pipeline) {
         pipeline.run_callbacks();
         let mut intake = self.writes.intake.lock();
@@ -223,7 +227,8 @@ impl WriteQueue for Inner {
     }
 }
 
-/// A service is the waker of its pipeline's timer and subscription.
+/// The pipeline uses its service as the waker for its next timeout or retry, and for the changes of
+/// a session.
 impl Wake for Inner {
     fn wake(self: Arc<Self>) {
         self.wake_writes();

@@ -15,6 +15,9 @@
 //! - The *window* is the limit on the attempts in flight.
 //! - A write is *resolved* once its caller has a result.
 //! - The host is *blocked* while it takes no input, because it waits for its disk or has no node.
+//!
+//! A write is *withdrawn* if its caller no longer needs it, and *fenced* if it was made through a
+//! `Term`. The `Outlet` of a turn takes the attempts, or says why the host is blocked.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -438,7 +441,8 @@ impl Pipeline {
         // A write that is sent behind this one would overtake its next step.
         self.is_paused = write.plan.is_multi_step();
         let txn = write.begin_attempt();
-        // A transaction of the application may create an ephemeral znode or a lease.
+        // A transaction of the application may create an ephemeral znode or a lease. The service
+        // must then not close the session for being unused.
         if matches!(write.origin, Origin::Service | Origin::Term(_)) {
             service.session.keep_open_for(&txn);
         }
@@ -524,7 +528,7 @@ fn unsent_error(error: Error) -> Error {
     }
 }
 
-/// The most attempts in flight, and their total size. Both leave room in a session's default limits
-/// for the requests of locks.
+/// The most attempts in flight, and their total size. Both are below the default limits on a
+/// session's requests in flight, so that the requests of its locks still find room.
 const WINDOW: usize = 1024;
 const WINDOW_BYTES: usize = 8 << 20;

@@ -16,12 +16,12 @@ use crate::{
 #[must_use = "dropping it withdraws the write"]
 pub(in crate::service) struct WithdrawOnDrop {
     service: Weak<Inner>,
-    /// Dangles once the write is resolved.
+    /// The write owns the position, so this cannot be upgraded once the write has its result.
     position: Weak<Position>,
 }
 
-/// The position of a write in the pipeline. The caller does not know it, so the host fills it in
-/// when it accepts the write.
+/// The number by which the host identifies a write in its side of the queue. The caller does not
+/// know it, so the host fills it in when it accepts the write.
 pub(super) type Position = OnceLock<u64>;
 
 impl Inner {

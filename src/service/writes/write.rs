@@ -2,6 +2,10 @@
 //!
 //! The *fence* of a write through a `Term` is a guard that fails once the term's lock is lost. An
 //! *attempt* is one transaction that is sent for the write.
+//!
+//! The host numbers the writes in call order when it takes them from the queue, and that number is
+//! a write's *position*. A caller that is cancelled can *withdraw* its write, so that it is not
+//! sent any more. The withdrawal names the write by its position (`withdrawal.rs`).
 
 use std::{sync::Arc, task::Waker};
 
@@ -18,12 +22,14 @@ use crate::{
 /// A write in the queue, until its caller has a result.
 pub(super) struct Write {
     pub(super) origin: Origin,
+    /// The step that the next attempt sends. Some writes take several transactions, such as one for
+    /// each missing parent.
     pub(super) plan: Plan,
     /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
     /// this is set.
     pub(super) is_in_flight: bool,
-    /// The place in which the host records the write's position, if the caller can withdraw the
-    /// write.
+    /// The cell in which the host stores the write's position. The caller shares it, so that a
+    /// withdrawal can name this write. `None` if the write cannot be withdrawn.
     pub(super) position: Option<Arc<Position>>,
     /// Whether the caller has withdrawn the write, which must then not be sent again.
     pub(super) is_withdrawn: bool,
@@ -42,8 +48,9 @@ pub(in crate::service) enum Origin {
     /// This session only. The write fails if the session is lost.
     Session(Arc<SessionCell>),
     /// This session only, for a write that creates or deletes a recipe's ephemeral znode. It has no
-    /// timeout, so its outcome is known unless the session ends. Reads and releases do not wait for
-    /// it.
+    /// timeout, so its outcome is known unless the session ends. The service's reads and its
+    /// releases of locks wait for the earlier writes of other origins, but not for this one, which
+    /// could hold them up for a whole outage.
     Claim(Arc<SessionCell>),
     /// The session of a term. The write is fenced, and waits for as long as the term is held.
     Term(Term),
@@ -85,17 +92,20 @@ impl Write {
         if error.is_session_lost() {
             return matches!(self.origin, Origin::Service);
         }
-        // Waiting for disk space would hold up the deletes that free it.
+        // A full disk is not retried. Later writes wait behind a retry, and they may be the deletes
+        // that free the space.
         error.is_retryable() && *error != Error::Submit(SubmitError::DiskFull)
     }
 
-    /// Stores the result, and adds the caller's waker to `wakers`.
+    /// Gives the caller its result. The caller's waker is only added to `wakers`, because it must
+    /// not run while the queue is locked.
     pub(super) fn resolve(self, mut result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         // The caller must see the results and error indexes of its own operations only.
         if self.has_fence_op {
             result = without_fence(result);
         }
         if let Some(term) = self.term() {
+            // A failed fence or a lost session becomes `Error::TermLost`.
             result = result.map_err(|error| term.convert_write_error(error));
         }
         self.promise.fill_quietly(result, wakers);

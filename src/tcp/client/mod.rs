@@ -2,6 +2,9 @@
 //!
 //! The thread turns a `LinkLoop`, the host that runs the calls of handles on the client's *link*:
 //! the sans-IO state of its connection to a member. [`Sockets`] connects that link to the network.
+//!
+//! An `EventLoop` waits for socket events, and passes each to the `net::Service` that has
+//! registered the socket. That trait is unrelated to the crate's public `Service`.
 
 mod sockets;
 
@@ -190,7 +193,8 @@ impl Connect {
         let event_loop = EventLoop::new().map_err(thread_error)?;
         client.signal().set_event_loop(event_loop.handle());
         let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_fraction);
-        // The sockets need the registration, which exists only inside `make`.
+        // The sockets need the `Registration`, their handle to the event loop, which only `make`
+        // receives. `made` carries them out of that closure.
         let mut made = None;
         let make = |registration| -> io::Result<Box<dyn Service>> {
             let sockets = Mutex::new(Sockets::new(dialer, self.options, registration));
@@ -229,6 +233,8 @@ fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, 
         let now = clock.now().mono;
         host.begin_turn(now);
         let mut sockets = shared.sockets.lock();
+        // Receive, run the calls of the handles, and then send the requests that they have made.
+        // `next` is the earliest time at which any part needs another turn.
         let next = sockets.turn(&mut host.link, now);
         #[cfg(feature = "tls-no-provider")]
         let next = next.min(sockets.reload_certificates(clock.now()));
@@ -267,6 +273,7 @@ impl Service for LoopService {
 
     fn turn(&mut self) -> NextTurn {
         self.0.has_socket_work.store(true, Ordering::Release);
+        // `serve` keeps the timeouts, so this service needs no timer.
         NextTurn::Within(Duration::MAX)
     }
 }

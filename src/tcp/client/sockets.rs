@@ -79,6 +79,7 @@ impl Sockets {
 
     /// Handles a readiness event.
     pub(super) fn notice(&mut self, number: usize, event: &Event) {
+        // A dial has one socket for each address of its name, and `number` identifies both.
         let number = SocketNumber::new(number);
         let id = SocketId(number.dial);
         let stream = match (&mut self.connection, self.dials.get_mut(&id)) {
@@ -286,6 +287,7 @@ impl Connection {
     /// Writes the link's frames until none is left or the socket is full.
     fn write(&mut self, link: &mut Link) -> io::Result<()> {
         loop {
+            // A batch that is partly written takes no further frames.
             while !self.batch.is_full() && !self.batch.is_begun() {
                 let Some(frame) = link.send(FRAME_BYTES) else { break };
                 self.batch.push(frame);
@@ -298,12 +300,14 @@ impl Connection {
     }
 }
 
-/// Returns the hello of a client, which names neither a cluster nor a member.
+/// Returns the first message of a client's handshake. It names neither a cluster nor a member, so
+/// it has placeholders for those ids, which the member does not check.
 fn client_hello(has_secret: bool) -> Hello {
     Hello {
         cluster: ClusterId::from_bytes([0; 16]),
         from: ANY_NODE,
         to: ANY_NODE,
+        // This flag applies only to connections between members.
         accepts_frames: false,
         has_secret,
         is_member: false,

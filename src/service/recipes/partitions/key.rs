@@ -58,6 +58,7 @@ mod tests {
     /// The partitions are those that the Python function in docs/recipes.md computes.
     #[test]
     fn known_keys_keep_their_partitions() {
+        // This is a published test vector of FNV-1a.
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_f739_67e8);
         for (key, count, partition) in [
             ("acme", 0, 0),
@@ -67,7 +68,7 @@ mod tests {
             ("acme", 4_294_967_295, 3_122_618_765),
             ("", 32, 17),
             ("customer-42", 1_000, 478),
-            // The first jump of this key lands exactly on the count.
+            // For this key, the first `next` is exactly 4.0, which must not become a partition.
             ("ajraji", 4, 0),
         ] {
             assert_eq!(partition_of(key, count), partition, "{key:?} among {count}");
@@ -84,6 +85,7 @@ mod tests {
             assert!(after == before || after == 32, "{key} has moved from {before} to {after}");
             shares[after as usize] += 1;
         }
+        // Each partition should get 1,000 keys, and 130 is about four standard deviations.
         assert!(shares.iter().all(|share| share.abs_diff(1_000) < 130), "{shares:?}");
     }
 }

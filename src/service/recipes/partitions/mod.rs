@@ -221,7 +221,8 @@ impl Writer {
     }
 }
 
-/// Returns the data for `owners` that raises the number of partitions in `old` to `count`.
+/// Returns new data for the znode `owners`, with `count` as the number of partitions. `old` is its
+/// current data, or `None` if it does not exist.
 fn grown_count(owners: &Path, old: Option<Bytes>, count: u32) -> Result<Bytes, Error> {
     let Some(old) = old else {
         return Err(Error::Conflict {
@@ -389,15 +390,16 @@ pub fn partition_count(data: &[u8]) -> Option<u32> {
     parse_count(&Path::root(), data).ok().map(|count| count.value)
 }
 
-/// Returns whether a child of [`Part::Members`] stands for a member.
+/// Returns whether a child of [`Part::Members`] stands for a member. Other children record the
+/// recent failures of instances.
 pub fn is_group_member(name: &str) -> bool {
     roster::is_member(name)
 }
 
 /// The start of the data of the znode `owners`. The number of partitions follows it.
 const COUNT_MARKER: &str = "quorate:count ";
-/// The most partitions. The plan for this many fits into one znode, and their claims into one
-/// session.
+/// The largest number of partitions. The plan for this many fits into one znode, and one session
+/// can own that many claims.
 const COUNT_MAX: u32 = 1 << 16;
 
 #[cfg(test)]

@@ -3,6 +3,10 @@
 //! A *claim* is the ephemeral znode `owners/<partition>`. The *plan* assigns partitions to the
 //! *members* of the group, and a partition is *revoked* when the plan takes it away. A *term* is
 //! one run of the job under a claim.
+//!
+//! The *policy* is the application's optional failure policy, which a `Supervisor` applies: it
+//! restarts a job that fails. `Error::PlaceLost` is transient, and makes the caller of
+//! `Recipe::acquire` try again.
 
 use std::sync::Arc;
 
@@ -73,7 +77,8 @@ impl Owner {
             }
 
             let followed = Followed::value(client, self.path.clone());
-            // A persistent znode is no claim, and waiting for its deletion would never end.
+            // A znode without an owning session is persistent, and so is no claim. Waiting for its
+            // deletion would never end, so `foreign` reports it as a conflict.
             let stat = client.exists(&self.path, Consistency::Local).await?;
             if stat.is_some_and(|stat| stat.owner.is_none()) {
                 return Err(foreign(&self.path, PARTITIONS_MARKER.as_bytes()));
@@ -81,8 +86,9 @@ impl Owner {
 
             // Waiting for another owner may take any time, and causes no warning.
             attempt.set_blocked(true);
-            // An ACL can hide the deletion from the follower, so look periodically too. A denial
-            // needs no report, because the deletion is found even then.
+            // An ACL can hide the deletion from the follower, so `recheck` also looks for the znode
+            // periodically. Its last argument ignores a denial, because the deletion is found even
+            // then.
             let rechecks =
                 recheck(client, WAITER_INTERVAL, || vec![followed.checked_znode()], |_| {});
             or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
@@ -140,6 +146,8 @@ impl Task<'_> {
             }
 
             let began_at = service.now();
+            // This completes once the guard has been dropped and the claim is deleted.
+            // `check_released` fails if the cluster has refused that deletion.
             let released = guard.released();
             let term = guard.term().clone();
             let output = self.run_term(Arc::new(guard), start.clone()).await;

@@ -86,7 +86,8 @@ impl<'a> Plan<'a> {
         Ok(lines.join("\n").into())
     }
 
-    /// Returns the members that may own partitions, each with those that it has so far.
+    /// Returns the members that may own partitions, each with those that it has so far. Partitions
+    /// from `count` on are dropped.
     ///
     /// A member on probation is included only if it is the newest with its identity, and either has
     /// partitions, inherits those of its predecessor, or is needed because no member is proven.
@@ -194,6 +195,7 @@ fn apply_strategy(
 
 /// Returns the partitions of one member, without parsing the other lines.
 pub(super) fn share_of(data: &[u8], name: &str) -> BTreeSet<u32> {
+    // Every name ends with the same suffix, so no name is the start of another.
     let Some(share) = lines(data).find_map(|line| line.strip_prefix(name)) else {
         return BTreeSet::new();
     };
@@ -224,11 +226,12 @@ mod tests {
     const FIRST: Option<Probation> = Some(Probation::FirstFailure);
     const REPEATED: Option<Probation> = Some(Probation::RepeatedFailure);
 
-    /// The name of each member without its suffix, and its probation. A name is the age of the
-    /// member, and then its identity.
+    /// The name of each member without its suffix `-member`, and its probation. In a name such as
+    /// `3-b`, the number is the order of joining, and the letter is the identity.
     type Roster<'a> = &'a [(&'a str, Option<Probation>)];
 
-    /// Calls `check` with the plan `old`, whose names lack their suffix, and with the members.
+    /// Calls `check` with the plan `old` and the members of `roster`. In the lines of `old`, a
+    /// colon stands for the suffix, so `1-a: 0 1` gives the member `1-a` the partitions 0 and 1.
     fn with_plan<T>(
         old: &[&str],
         roster: Roster<'_>,
@@ -273,8 +276,10 @@ mod tests {
     #[test]
     fn a_member_on_probation_gets_a_share_only_if_no_working_owner_loses_one() {
         let shared = ["1-a: 0 1", "2-b: 3 2"];
+        // Each case has the old plan, the current members, and the revised plan.
         let cases: [(&[&str], Roster<'_>, &[&str]); 8] = [
-            // It inherits after a single failure, once its predecessor has left.
+            // A member on probation inherits the share of its predecessor only after a single
+            // failure, and once that predecessor has left.
             (&shared, &[("1-a", None), ("3-b", FIRST)], &["1-a: 0 1", "3-b: 3 2"]),
             (&shared, &[("1-a", None), ("3-b", REPEATED)], &["1-a: 0 1 2 3", "3-b:"]),
             (
@@ -287,7 +292,7 @@ mod tests {
                 &[("1-a", None), ("3-b", FIRST)],
                 &["1-a: 0 1 2 3", "3-b:"],
             ),
-            // It keeps what it has.
+            // A member on probation keeps the share that it has.
             (&shared, &[("1-a", None), ("2-b", FIRST)], &shared),
             (&shared, &[("1-a", None), ("2-b", REPEATED)], &shared),
             // If no member is proven, the newest of each identity counts.
@@ -296,9 +301,11 @@ mod tests {
                 &[("1-a", REPEATED), ("2-a", REPEATED), ("3-b", REPEATED)],
                 &["1-a:", "2-a: 0 1", "3-b: 2 3"],
             ),
+            // Proven members all get shares, even if they have the same identity.
             (&[], &[("1-a", None), ("2-a", Some(Probation::Over))], &["1-a: 0 1", "2-a: 2 3"]),
         ];
         for (old, roster, expected) in cases {
+            // No member has partitions in other groups.
             let new = revise(old, roster, &Placement::Balanced(&|_| 0)).unwrap();
             assert_eq!(new, expected, "{old:?} with {roster:?}");
         }
@@ -307,8 +314,10 @@ mod tests {
     #[test]
     fn a_partition_that_is_listed_twice_or_does_not_exist_is_dropped_from_the_plan() {
         let roster = [("1-a", None), ("2-b", None)];
+        // Of the four partitions, 3 is listed twice and 2 is missing. There is no partition 9.
         let new = revise(&["1-a: 3 9 0", "2-b: 3 1"], &roster, &Placement::Balanced(&|_| 0));
         assert_eq!(new.unwrap(), ["1-a: 3 0", "2-b: 1 2"]);
+        // 65,536 is `COUNT_MAX`, the first number that is never a partition.
         assert_eq!(share_of(b"1-a-member 65535 65536", "1-a-member"), BTreeSet::from([65_535]));
     }
 
@@ -318,6 +327,7 @@ mod tests {
         let revise_with =
             |owners: Vec<usize>| revise(&[], &roster, &Placement::Custom(&move |_| owners.clone()));
         assert_eq!(revise_with(vec![1, 0, 1, 1]).unwrap(), ["1-a: 1", "2-b: 0 2 3"]);
+        // These results are too short, too long, and name a third member.
         for owners in [vec![0; 3], vec![0; 5], vec![0, 0, 0, 2]] {
             let result = revise_with(owners);
             assert!(matches!(result, Err(Error::InvalidArgument { .. })), "{result:?}");

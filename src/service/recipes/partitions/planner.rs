@@ -67,7 +67,8 @@ impl Planner<'_> {
                 return self.service.sleep(RETRY_DELAY).await;
             };
             let count = parse_count(&self.paths.owners, &count_data)?.value;
-            // The planners of this service's other groups read the loads from there.
+            // The planners of this service's other groups compute the loads from the plans that are
+            // recorded in `groups`.
             self.groups().set_plan(&self.paths.root, &old_plan);
 
             let znodes = self.members.get();
@@ -89,7 +90,8 @@ impl Planner<'_> {
             }
 
             // Only the oldest member moves partitions to even out the loads across groups. Members
-            // take part in different groups, so they could disagree and undo each other's moves.
+            // take part in different groups, so they could disagree and undo each other's moves. A
+            // strategy of the application does not consider loads.
             let balances_groups = rank == 0 && self.options.strategy.is_none();
             // Subscribe before planning, so that no later change of a load is missed.
             let loads_changed = self.groups().loads_changed();
@@ -115,7 +117,8 @@ impl Planner<'_> {
     }
 
     /// Returns the transaction that replaces the plan `old`, if that is outdated. The transaction
-    /// also deletes the znodes of the probations that are over.
+    /// also deletes the znodes of the probations that are over. `balances_groups` says whether a
+    /// change of the loads alone is a reason to revise the plan.
     fn revise(
         &self,
         old: &Bytes,
@@ -140,6 +143,8 @@ impl Planner<'_> {
         let data = if let Some(strategy) = &self.options.strategy {
             plan.revise(members, count, &Placement::Custom(&**strategy))?
         } else {
+            // The planners of one service take turns, so that each sees the loads that the previous
+            // one has assigned.
             let _planning = self.groups().lock_planning();
             let load_elsewhere = |name: &str| self.groups().load_elsewhere(root, name);
             let data = plan.revise(members, count, &Placement::Balanced(&load_elsewhere))?;

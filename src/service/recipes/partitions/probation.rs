@@ -50,7 +50,8 @@ struct PresenceZnode {
     failures: u32,
     /// See [`Identity::process`].
     process: u64,
-    /// The id of the service that has made the call.
+    /// The id of the `Service` that has called `partitions`. It differs between the services of one
+    /// cluster member.
     service: u64,
 }
 
@@ -71,6 +72,8 @@ impl Presence {
         members: &Path,
         options: &Partitioning,
     ) -> Result<Txn, Error> {
+        // This name starts the names of the member's znode and of its probation's znode, which is
+        // how `roster` pairs them.
         let call = attempt.unique_name();
         // Without an identity, a failure cannot be recognized, so there is no presence.
         let Some(Identity { hash, process }) = Identity::of(&attempt.service, options).await?
@@ -121,6 +124,7 @@ impl Presence {
             service.sleep(REFRESH_INTERVAL).await?;
             let Some(znode) = self.0.lock().clone() else { continue };
             let znode = PresenceZnode { failures: 0, ..znode };
+            // The znode is created again if it has expired or was deleted.
             let exists = Guard { path: znode.path.clone(), check: Check::Exists(true) };
             // If this write fails, the znode may expire, and the group then only forgets this
             // instance.
@@ -139,7 +143,7 @@ impl Presence {
         let Some(znode) = self.0.lock().take() else { return };
         let check = Check::Value { is: Relation::Equal, to: znode.data() };
         let delete = Txn::new(Op::Delete { path: znode.path.clone(), version: None });
-        // If this fails, the next call of this instance only starts on probation.
+        // A failure of this write only puts the next call of this instance on probation.
         drop(service.inner.txn(Origin::Service, delete.guard(Guard { path: znode.path, check })));
     }
 }
@@ -193,6 +197,7 @@ pub(super) async fn end_probations(
             recheck_after = RECHECK_DELAY;
         }
 
+        // `MAX` means that only a change of the members can bring more work.
         if recheck_after == Duration::MAX {
             members.changed().await?;
         } else if let Ok(changed) =
@@ -245,6 +250,7 @@ impl Identity {
     /// Returns the identity from the options, or else that of the cluster member or the machine.
     async fn of(service: &Service, options: &Partitioning) -> Result<Option<Self>, Error> {
         let client = service.client();
+        // The address stands in for an identity that is not set.
         let mut given = [&options.identity, &options.address].into_iter();
         if let Some(name) = given.find(|name| !name.is_empty()) {
             return Ok(Some(Self::new(name, 0)));
@@ -290,6 +296,8 @@ mod tests {
 
     #[test]
     fn only_the_presence_of_another_service_of_the_same_process_is_no_failure() {
+        // `earlier` is the stored data: the failures, the process and the service. The call that
+        // reads it belongs to service 1 of `process`.
         for (process, earlier, expected) in [
             (7, "2 7 1", Some(2)),
             (7, "2 7 5", None),

@@ -68,8 +68,8 @@ impl Group {
     }
 }
 
-/// The default strategy. `shares` has the partitions of each member, oldest member first, and
-/// `elsewhere` the number that each has in other groups.
+/// Applies the default strategy to `count` partitions. `shares` has the partitions of each member,
+/// oldest member first, and `elsewhere` the number that each has in other groups.
 pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]) {
     let count = count as usize;
     let smaller_size = count / shares.len();
@@ -141,6 +141,8 @@ mod tests {
     /// Compares the number of moves with that of the best of all balanced assignments.
     #[test]
     fn every_small_group_is_balanced_with_the_fewest_moves() {
+        // Returns the `len` digits of `number` in `base`. Counting up thus enumerates all
+        // assignments, with one digit for the owner of each partition.
         let digits = |number: usize, base: usize, len: u32| {
             (0..len).map(move |at| number / base.pow(at) % base)
         };
@@ -153,6 +155,7 @@ mod tests {
             let plans = (0..usize::pow(members, count))
                 .map(|number| digits(number, members, count).collect());
             let balanced: Vec<Vec<usize>> = plans.filter(is_balanced).collect();
+            // The previous assignments have one more digit, 0, for a partition without an owner.
             for number in 0..usize::pow(members + 1, count) {
                 let owners: Vec<_> =
                     digits(number, members + 1, count).map(|it| it.checked_sub(1)).collect();
@@ -166,7 +169,8 @@ mod tests {
         }
     }
 
-    /// Replaces each member by a new one, and returns the most moves of any partition.
+    /// Replaces each member by a new one, and returns the most moves of any partition. With
+    /// `has_surge`, each new member joins before an old one leaves, and otherwise after it.
     fn most_moves_in_a_rolling_update(members: usize, count: u32, has_surge: bool) -> usize {
         let mut shares = vec![Vec::new(); members];
         rebalance(&mut shares, count, &vec![0; members]);
@@ -210,11 +214,13 @@ mod tests {
     #[test]
     fn a_larger_share_moves_only_to_a_member_with_a_much_lower_load_in_all_groups() {
         // The first member has the only partition, in addition to its load in other groups.
+        // `owner` is the index of the member that has it afterwards.
         for (elsewhere, owner) in [
             ([0, 0, 0], 0),
             ([1, 0, 1], 1),
             ([1, 1, 0], 2),
             ([1, 1, 1], 0),
+            // A load of 5 is less than three quarters of 7 + 1, and one of 6 is not.
             ([7, 5, 9], 1),
             ([7, 6, 9], 0),
             ([11, 10, 10], 0),

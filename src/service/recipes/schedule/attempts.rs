@@ -6,6 +6,9 @@
 //! The *leader* is the instance that runs the schedule, and its *claim* is its znode in the
 //! election. Each run has a *term* of its own within the leadership. Times in a `u64` are in
 //! milliseconds since the Unix epoch.
+//!
+//! A failure *policy* is the application's rule for retrying a job that fails. It limits the
+//! attempts at a due time, and sets their timeout and the delays between them.
 
 use std::{str, sync::Arc, time::Duration};
 
@@ -39,6 +42,8 @@ pub(super) struct RunAttempt {
     pub(super) supervisor: Supervisor,
     /// The due time, and the number of this attempt, from 1.
     pub(super) count: AttemptCount,
+    /// Whether this is the only attempt, whatever the policy allows. That applies to an
+    /// at-most-once schedule, and to a run that an operator has requested.
     pub(super) is_at_most_once: bool,
 }
 
@@ -48,9 +53,10 @@ impl AttemptCount {
 
     /// Parses the znode of the count. Invalid data stands for no attempts.
     ///
-    /// The data leaves out the latest attempt, which is stored as the child `latest`. An attempt
-    /// that a shutdown or a drain interrupts does not count. Taking it back is then a deletion,
-    /// which even a member with a full disk can submit.
+    /// The data leaves out the latest attempt, which is stored as the child `latest`, and
+    /// `has_latest` says whether that child exists. An attempt that a shutdown or a drain
+    /// interrupts does not count. Taking it back is then a deletion, which even a member with a
+    /// full disk can submit.
     pub(super) fn parse(data: &[u8], has_latest: bool) -> Self {
         let Some(mut count) = Self::parse_data(data) else { return Self::default() };
         if has_latest {
@@ -146,8 +152,8 @@ impl RunAttempt {
     }
 }
 
-/// Returns the time at which the last attempt at `due` has ended, or `began_at` if the `runs` do
-/// not list it.
+/// Returns the time at which the last attempt at `due` has ended, or its start `began_at` if the
+/// recent `runs` do not list it. A run that an operator has requested is not one of the attempts.
 pub(super) fn end_of_last_attempt(due: u64, began_at: u64, runs: &[Run]) -> u64 {
     let listed = runs.iter().rfind(|run| run.due_ms == due && !run.is_requested);
     let ended_at = listed.map(|run| run.started_ms.saturating_add(as_millis(run.duration)));
@@ -168,4 +174,5 @@ fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
     }
 }
 
+/// The start of the znode's data. The due time and the number of attempts follow it.
 const MARKER: &str = "quorate:attempts ";

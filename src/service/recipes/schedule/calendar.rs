@@ -1,6 +1,7 @@
 //! The due times of a schedule, and its options.
 //!
-//! Plain numbers are times in milliseconds since the Unix epoch.
+//! Plain numbers are times in milliseconds since the Unix epoch. The last possible due time is
+//! `TIME_MAX`, the end of the year 9999.
 
 use std::{
     fmt,
@@ -237,6 +238,7 @@ impl Schedule {
     /// look ahead: a function may fail after its last time, which must not prevent that last run.
     pub(super) fn peek(&self, after: u64) -> Option<u64> {
         let mut due = None;
+        // `guarded` catches a panic, which leaves `due` as it is.
         guarded(|| due = self.next(after).ok().flatten());
         due
     }
@@ -244,8 +246,8 @@ impl Schedule {
     /// Returns the first and the last due time that are after `after`, and not after `until`.
     pub(super) fn times_between(&self, after: u64, until: u64) -> Option<RangeInclusive<u64>> {
         let first = self.peek(after).filter(|due| *due <= until)?;
-        // An outage may span millions of times, so the last one is found by bisection. No time
-        // after `end` can be it.
+        // An outage may span millions of times, so the last one is found by bisection. `last` is
+        // always a due time, and the wanted time lies in `last..=end`.
         let mut last = first;
         let mut end = until.min(TIME_MAX);
         while last < end {
@@ -313,6 +315,7 @@ mod tests {
     fn an_offset_shifts_intervals_and_functions() {
         let hourly = Schedule::new(|after| system_time((unix_ms(after) / HOUR_MS + 1) * HOUR_MS));
         for schedule in [Schedule::every(HOUR), hourly] {
+            // The second offset replaces the first.
             let shifted = schedule.offset(HOUR).offset(HOUR / 4);
             let due = 10 * HOUR_MS + HOUR_MS / 4;
             assert_eq!(shifted.next(due - 1), Ok(Some(due)));
@@ -323,6 +326,7 @@ mod tests {
 
     #[test]
     fn a_time_with_microseconds_is_rounded_up_and_is_followed_by_the_next() {
+        // The times are 250.417 ms after each whole second, which rounds up to 251 ms.
         let start = SystemTime::UNIX_EPOCH + Duration::from_micros(250_417);
         let schedule = Schedule::new(move |after| {
             start + Duration::from_secs(after.duration_since(start).unwrap().as_secs() + 1)
@@ -333,6 +337,8 @@ mod tests {
 
     #[test]
     fn a_function_that_returns_past_times_is_asked_again_for_two_hours() {
+        // The function answers with the past time 5 until it is asked at `end` or later. It is
+        // first asked at one hour, so three hours is its last argument.
         let stuck_until = |end: u64| {
             Schedule::new(move |after| {
                 system_time(if unix_ms(after) < end { 5 } else { 24 * HOUR_MS })
@@ -344,6 +350,7 @@ mod tests {
             assert!(matches!(invalid.next(HOUR_MS), Err(Error::InvalidArgument { .. })));
             assert_eq!(invalid.next_after(system_time(HOUR_MS)), None);
         }
+        // This function returns its argument if that is a due time.
         let inclusive = Schedule::new(|after| system_time(unix_ms(after).next_multiple_of(1_000)));
         assert_eq!(inclusive.next(1_000), Ok(Some(2_000)));
     }
@@ -354,6 +361,7 @@ mod tests {
         assert_eq!(hourly.times_between(HOUR_MS, 2 * HOUR_MS - 1), None);
         assert_eq!(hourly.times_between(HOUR_MS, 2 * HOUR_MS), Some(2 * HOUR_MS..=2 * HOUR_MS));
         assert_eq!(hourly.times_between(1, 999 * HOUR_MS - 1), Some(HOUR_MS..=998 * HOUR_MS));
+        // `TIME_MAX` is one millisecond before a whole hour.
         assert_eq!(hourly.times_between(1, u64::MAX), Some(HOUR_MS..=TIME_MAX + 1 - HOUR_MS));
     }
 

@@ -14,6 +14,10 @@
 //! are short, so that all candidates know whether the schedule is *heavy*: its last run took 5 s or
 //! more, and it is balanced separately from short ones (`share.rs`). The length stays the same,
 //! because a full quota refuses a write that grows.
+//!
+//! The *leader* here is the candidate that has won the schedule's election, and not the Raft
+//! leader. A znode is a candidate's if its name ends with a `sequence` number, and the lowest
+//! number leads. Times are in milliseconds since the Unix epoch.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
@@ -63,6 +67,7 @@ pub(super) struct Successor {
 }
 
 impl Candidates {
+    /// Chooses this candidate's id, and loads the znodes of all candidates in `election`.
     pub(super) async fn load(
         service: &Service,
         election: &Path,
@@ -85,6 +90,7 @@ impl Candidates {
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
             let Some((_, Some(leader))) = queue.first() else { continue };
+            // A leader has neither sign before its first write, or if it runs an earlier release.
             if leader.id.contains([HEAVY, LIGHT]) {
                 self.share.set_heavy(leader.id.contains(HEAVY));
             }
@@ -175,7 +181,9 @@ impl Candidates {
         self.znodes.latest().iter().any(|(path, data)| ignores_reruns(path.name(), data))
     }
 
-    /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
+    /// Returns whether a candidate runs release 0.3, which is recognized by data that cannot be
+    /// parsed. Such a candidate answers no questions, and uses the czxid of its znode as its
+    /// fencing token.
     pub(super) fn has_release_0_3(&self) -> bool {
         queue(&self.znodes.latest()).iter().any(|(_, data)| data.is_none())
     }
@@ -201,7 +209,8 @@ impl<'a> CandidateData<'a> {
 /// Returns whether the znode with this `name` and `data` is a candidate of a release that does not
 /// know the request for a run of a given time.
 pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
-    // An eviction puts a placeholder in the place of a claim, which is no instance.
+    // When an operator evicts a leader, a placeholder znode takes the place of its claim for a
+    // while. No instance stands behind that znode.
     let is_candidate = sequence(name).is_some() && !is_placeholder_name(name);
     is_candidate && CandidateData::parse(data).is_none_or(|data| !data.id.starts_with(ID_PREFIX))
 }
@@ -238,8 +247,8 @@ const ID_PREFIX: &str = "v6-";
 const HEAVY: char = '+';
 /// The sign in the leader's id for short runs.
 const LIGHT: char = '=';
-/// The most candidates that are asked. That is enough for two answers that agree, beside a wrong
-/// clock and a candidate that has crashed.
+/// The most candidates that are asked. Four still give two answers that agree if one candidate has
+/// a wrong clock and another has crashed.
 const WITNESSES_MAX: usize = 4;
 
 #[cfg(test)]
@@ -263,6 +272,8 @@ mod tests {
 
     #[test]
     fn the_witnesses_are_the_next_four_candidates_on_other_members_in_the_order_of_the_queue() {
+        // `a` leads. `b` and `d` share a member with an earlier candidate, `e` and `f` are remote
+        // clients, and `h` would be the fifth witness.
         let mut znodes = std::collections::BTreeMap::new();
         for (number, id) in ["a@1", "b@1", "c@2", "d@2", "e", "f", "g@3", "h@4"].iter().enumerate()
         {
@@ -277,6 +288,7 @@ mod tests {
 
     #[test]
     fn an_answer_counts_only_for_its_own_question() {
+        // Candidate `a` answers the question `first` with the time 5 and the next due time 6.
         let data = CandidateData::parse(b"quorate:scheduler a first 5 6").unwrap();
         assert_eq!([data.answer_to("first"), data.answer_to("second")], [Some(5), None]);
     }

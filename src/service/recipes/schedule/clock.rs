@@ -21,7 +21,8 @@ pub(super) struct Clock {
     verdict: Verdict,
     /// The offset of this machine's clock when it was last compared or read.
     machine_offset: i128,
-    /// Whether this call was the first to lead the schedule, whose record thus began on this clock.
+    /// Whether this call of `Service::schedule` was the first to lead the schedule, whose record
+    /// thus began on this clock.
     pub(super) has_begun_record: bool,
 }
 
@@ -31,8 +32,9 @@ pub(super) struct Readings {
     pub(super) own: i128,
     /// The offsets of the other candidates that have answered.
     pub(super) witnesses: Vec<i128>,
-    /// The offset of the Raft leader's clock, unless that is this machine. It gets no vote, because
-    /// it may be the clock of a witness.
+    /// The offset of the Raft leader's clock, if that is known and is not this machine's. It gets
+    /// no vote in `majority`, because it may be the clock of a witness, which would then count
+    /// twice.
     pub(super) cluster: Option<i128>,
 }
 
@@ -186,14 +188,18 @@ mod tests {
 
     #[test]
     fn the_verdict_is_that_of_most_instances_or_else_the_earliest_clock_since_the_record() {
-        // This machine's offset is 0, and the last run was two hours ago by its clock.
+        // This machine's offset is 0, and the last run was two hours ago by its clock. Each case
+        // has the offsets of the witnesses, that of the Raft leader, the expected offset, and
+        // whether that is confirmed.
         let cases: [(&[i128], Option<i128>, i128, bool); 13] = [
+            // Clocks agree up to `TOLERANCE_MS`.
             (&[10_000], None, 0, true),
             (&[10_001], None, 0, false),
             (&[HOUR, HOUR], Some(0), HOUR, true),
             // Two pairs of instances disagree.
             (&[0, -HOUR, -HOUR], None, -HOUR, false),
             (&[0, HOUR, HOUR], None, 0, false),
+            // An earlier clock wins, unless it is before the last run by more than the tolerance.
             (&[-HOUR], None, -HOUR, false),
             (&[-3 * HOUR], None, 0, false),
             (&[-2 * HOUR - 10_000], None, -2 * HOUR - 10_000, false),
@@ -215,6 +221,8 @@ mod tests {
     fn a_time_is_refuted_only_if_it_was_unconfirmed_and_others_outvote_this_machine() {
         let testbed = Testbed::new();
         let service = Service::new(testbed.client(1));
+        // The verdict moves forward by an hour. `own` is this machine's offset at that moment, and
+        // `expected` says whether the step is a refutation.
         for (was_confirmed, own, is_confirmed, expected) in [
             (false, 0, true, true),
             (true, 0, true, false),

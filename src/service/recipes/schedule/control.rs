@@ -6,6 +6,10 @@
 //! The znode `paused` holds `resume` or, for a pause, anything else. `last` has the time up to
 //! which nothing remains to be run, and `notes` lists the next due times. Times in a `u64` are in
 //! milliseconds since the Unix epoch.
+//!
+//! The *leader* is the instance that has won the schedule's `election`, and its *record* is the
+//! stored progress of the schedule. The znode `rerun` requests a run of a given time. `outcomes`
+//! has the results of recent due times, and `runs` lists the recent attempts.
 
 use std::{str, time::SystemTime};
 
@@ -210,6 +214,7 @@ impl ScheduleControl {
         let Self { service, path } = self.clone();
         Operation::new(self.service.client(), async move {
             let path = path?;
+            // The data of a recipe's own znode names the kind of recipe.
             let Some(marker) = service.get(&path).await? else {
                 return Err(RequestError::Op(OpError::NoNode { path }).into());
             };
@@ -240,9 +245,9 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
         let txn = txn.guard(unchanged(path, mzxid));
 
         // This write overwrites the mtime of the previous command, which a leader may not have seen
-        // yet. Save that time in the list of pauses. A znode of version 0 needs no saving: the time
-        // of its command remains as the ctime, or is in the list already if the anchor has carried
-        // the pause over from a lost cluster.
+        // yet. Save that time in `list`, the znode with the start and the end of each pause. A
+        // command of version 0 needs no saving: its time remains as the ctime, or is in the list
+        // already if the anchor has carried the pause over from a lost cluster.
         if let Some((previous, stat)) = current.filter(|(_, stat)| stat.version > 0) {
             let with_list = async {
                 let stored = service.inner.read(list.clone()).await?;
@@ -253,6 +258,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
                 service.txn(txn.clone().then(put(&list, pauses.encode(), stored.is_some()))).await
             };
             match with_list.await {
+                // Another client has written, created or deleted one of the two znodes meanwhile.
                 Err(error) if is_outdated(&error) => continue,
                 // A quota or an ACL that refuses the list must not prevent the command.
                 Err(error) if error.op().is_some() => {}

@@ -62,6 +62,7 @@ impl Schedule {
     #[doc(alias = "crontab", alias = "timezone")]
     pub fn cron(expression: &str, zone: &str) -> Result<Self, Error> {
         let words: Vec<&str> = expression.split_whitespace().collect();
+        // A nickname, such as `@daily`, stands for a whole expression.
         let is_nickname = matches!(words[..], [word] if word.starts_with('@'));
         if !is_nickname {
             if words.len() != FIELDS.len() {
@@ -92,12 +93,14 @@ fn parse(expression: &str) -> Result<Cron, CronError> {
     // `sloppy_ranges` allows a step after a single value, as in `0/5`. With `dom_and_dow`, a day
     // must match both the day of the month and the day of the week.
     let parser = CronParser::builder().sloppy_ranges(true).dom_and_dow(needs_both_days);
-    // Under the default rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
+    // `NoWildcard` gives the behavior in the table at `Schedule::cron`. Under croner's default
+    // rule, `30 2,14 * * *` would skip a run in spring and repeat one in autumn.
     parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(expression)
 }
 
-/// Returns whether Debian's cron and Kubernetes agree that a day must match both of these fields.
-/// Each requires that if it takes either field to be unrestricted.
+/// Returns whether Debian's cron and Kubernetes agree that a due day must match both the day of the
+/// month and the day of the week, whose fields are `days`. Each of the two programs requires that
+/// if it takes either field to be unrestricted, and otherwise accepts a match of either.
 fn must_match_both(days: [&str; 2]) -> bool {
     // Debian's cron looks only at the first character. Kubernetes looks for an entry that selects
     // every day.
@@ -148,8 +151,9 @@ fn find_zone(name: &str) -> Result<TimeZone, Error> {
 fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
     let after = Timestamp::try_from(after).ok()?;
     let mut due = search(cron, zone.clone(), after)?;
-    // A fixed time in a gap runs when the gap ends. The search misses that time if the gap ends on
-    // the next day, and that day is not due, so look for such a gap before `due`.
+    // A *fixed time* is one whose minute and hour have neither `*` nor a step. In a gap, it runs
+    // when the gap ends. The search misses that time if the gap ends on the next day, and that day
+    // is not due, so look for such a gap before `due`.
     if cron.determine_job_type() == JobType::FixedTime {
         let changes = zone.following(after).map(|transition| transition.timestamp());
         let mut changes = changes.take_while(|change| *change < due);
@@ -215,6 +219,7 @@ mod tests {
             let mut moment = previous;
             while moment < due {
                 assert_eq!(schedule.next_after(moment), Some(due), "{text}, from {moment:?}");
+                // Just under ten minutes, so that the moments also fall between whole seconds.
                 moment += Duration::from_millis(599_999);
             }
             assert_eq!(schedule.next_after(due - Duration::from_nanos(1)), Some(due), "{text}");
@@ -224,6 +229,7 @@ mod tests {
 
     #[test]
     fn a_fixed_time_that_does_not_exist_runs_when_the_gap_ends() {
+        // On March 29, the clocks in Berlin jump from 02:00 to 03:00.
         let start = "2026-03-28T15:00+01:00";
         let times = ["2026-03-29T03:00+02:00", "2026-03-30T02:30+02:00"];
         assert_times("30 2 * * *", "Europe/Berlin", start, &times);
@@ -252,6 +258,7 @@ mod tests {
 
     #[test]
     fn a_fixed_time_that_occurs_twice_runs_the_first_time() {
+        // On October 25, the clocks in Berlin go back from 03:00 to 02:00.
         let start = "2026-10-24T15:00+02:00";
         let times = ["2026-10-25T02:30+02:00", "2026-10-26T02:30+01:00"];
         assert_times("30 2 * * *", "Europe/Berlin", start, &times);
@@ -275,6 +282,8 @@ mod tests {
 
     #[test]
     fn the_same_rules_hold_in_a_zone_that_changes_by_30_minutes() {
+        // The clocks jump from 02:00 to 02:30 on October 4. They go back from 02:00 to 01:30 on
+        // April 5, and the half hour that occurs twice is the `fold`.
         let zone = "Australia/Lord_Howe";
         let gap = ["2026-10-04T02:30+11:00", "2026-10-05T02:15+11:00"];
         assert_times("15 2 * * *", zone, "2026-10-04T00:00+10:30", &gap);
@@ -288,6 +297,7 @@ mod tests {
 
     #[test]
     fn the_documented_forms_of_days_are_accepted() {
+        // `due` is the first time after noon on Monday, February 2.
         for (expression, due) in [
             ("@daily", "2026-02-03T00:00Z"),
             ("0 0 L * *", "2026-02-28T00:00Z"),

@@ -2,6 +2,9 @@
 //!
 //! The list has each attempt with its result. A new leader also uses it to find the result of a run
 //! whose outcome its predecessor could not record.
+//!
+//! The *leader* is the instance that has won the schedule's election, and the *schedule's clock* is
+//! the wall-clock time on which its instances have agreed.
 
 use std::{
     sync::{
@@ -75,6 +78,7 @@ impl History {
 }
 
 impl RunReport {
+    /// Lists the run as a success.
     pub(super) fn complete(&self) {
         self.end(RunOutcome::Ok, String::new());
     }
@@ -110,6 +114,7 @@ impl RunReport {
             instance: name::of(client),
             message,
         };
+        // This drops the oldest runs if the list is full, and returns the encoded list.
         let data = run.append_to(&mut runs.lock());
         // The list gets its own write, so that a quota that refuses it does not stop the schedule.
         drop(leadership.put(path, data));

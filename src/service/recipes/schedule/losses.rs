@@ -40,6 +40,7 @@ impl Scheduler {
         // zero, because no attempt follows.
         if let (ScheduleOutcome::GivenUp, Some(supervisor)) = (entry.outcome, &self.supervisor) {
             let subject = Subject::Run(*entry.times.start());
+            // An entry that is given up covers a single time, and counts its attempts.
             supervisor.report(subject, FailureCause::GivenUp, loss.attempts, Duration::ZERO);
         }
         if let Some(on_loss) = &self.schedule.on_loss {

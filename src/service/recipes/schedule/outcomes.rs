@@ -8,7 +8,10 @@
 //!
 //! The znode also has some flags of the schedule's record, because the record's other znodes must
 //! keep the format of release 0.5. Most are about a *change* of the due times
-//! (`record/changes.rs`).
+//! (`record/changes.rs`). A change replaces the *old* times with *new* ones, and is in progress
+//! until the overdue old times have run. A time is *at-least-once* if it is recorded only after its
+//! run, and so may get several attempts. The `runs` that some functions take are the schedule's
+//! separate list of recent attempts.
 //!
 //! All times are in milliseconds since the Unix epoch.
 
@@ -403,13 +406,14 @@ fn flag(bit: u8, is_set: bool) -> u8 {
 const MARKER: &[u8] = b"quorate:outcomes\n";
 /// The number of entries in the stored form.
 const ENTRIES_MAX: usize = 16;
-/// Five times, the number of attempts, the flags and the number of entries.
+/// Five times (8 bytes each), the number of attempts (4), the flags (1) and the number of entries
+/// (1).
 const HEADER_BYTES: usize = 5 * 8 + 4 + 2;
-/// Two times, the number of attempts, the outcome and the flags.
+/// Two times (8 bytes each), the number of attempts (4), the outcome (1) and the flags (1).
 const ENTRY_BYTES: usize = 2 * 8 + 4 + 2;
-/// A flag of an entry, and of the open run in the header.
+/// A flag of an entry, and of the open run in the header: an operator has requested the run.
 const REQUESTED: u8 = 1;
-/// A flag of an entry.
+/// A flag of an entry: its loss has yet to be reported.
 const UNREPORTED: u8 = 2;
 /// A flag of the header: there is an open run. The further flags are the fields of [`Outcomes`]
 /// that `flags` pairs them with.
@@ -435,10 +439,15 @@ mod tests {
         outcomes.enter(6..=9, ScheduleOutcome::Done);
         outcomes.open = Some(OpenRun { due: 2, is_requested: true, since: 10 });
         let time = |time: u64| time.to_be_bytes().to_vec();
+        // `until`, `restored_at`, the attempted time and its count, the open run's time and start,
+        // the flags `REQUESTED | OPEN | UNLISTED`, and the number of entries.
         let header = [time(9), time(1), time(5), vec![0, 0, 0, 3], time(2), time(10), vec![7, 2]];
+        // After its times, an entry has its attempts, the code of its outcome (1 is `GivenUp` and 0
+        // is `Done`), and its flags (2 is `UNREPORTED`).
         let given_up = [time(5), time(5), vec![0, 0, 0, 3, 1, 2]];
         let done = [time(6), time(9), vec![0; 6]];
         let mut data = [MARKER, &header.concat(), &given_up.concat(), &done.concat()].concat();
+        // The value of `Outcomes::BYTES` is a part of the format.
         data.resize(415, 0);
         assert_eq!(outcomes.encode(), data);
         assert_eq!(Outcomes::parse(&data[..414]), None);
@@ -461,6 +470,8 @@ mod tests {
         let mut outcomes = Outcomes::new(0);
         outcomes.enter(1..=2, ScheduleOutcome::Missed);
         assert_eq!(outcomes.take_unreported().len(), 1);
+        // These two share an entry, but do not extend the reported one. The 16 entries after them
+        // displace both entries.
         outcomes.enter(3..=4, ScheduleOutcome::Missed);
         outcomes.enter(5..=6, ScheduleOutcome::Missed);
         for due in 7..23 {
@@ -501,6 +512,8 @@ mod tests {
         let mut outcomes = Outcomes::new(0);
         outcomes.enter(1..=1, ScheduleOutcome::Done);
         let mut outcomes = with_requests(outcomes, &[2]);
+        // Only the second range continues the entry before it. The first follows a request, and the
+        // last two are not later than that entry.
         for times in [5..=5, 6..=7, 7..=7, 3..=4] {
             outcomes.enter(times, ScheduleOutcome::Done);
         }
@@ -516,6 +529,7 @@ mod tests {
         outcomes.take_unreported();
         let mut data = outcomes.encode().to_vec();
         assert_eq!(Outcomes::parse(&data), Some(outcomes));
+        // The last byte of the header is the number of entries.
         data[MARKER.len() + HEADER_BYTES - 1] = 17;
         assert_eq!(Outcomes::parse(&data), None);
     }

@@ -91,6 +91,7 @@ impl Pauses {
         if self.czxid != czxid || self.times.is_empty() {
             *self = Self { czxid, mzxid: 0, converted: 0, times: vec![stat.ctime_ms] };
         }
+        // The list has this command already.
         if self.mzxid >= stat.mzxid.as_u64() {
             return;
         }
@@ -115,8 +116,9 @@ impl Pauses {
     /// Converts the new times to the schedule's clock, which is `skew` ahead of the Raft leader's.
     /// Returns whether a resumption is among them.
     ///
-    /// An earlier Raft leader with another clock may have dated them. No pause is therefore taken
-    /// to start before `running_at`, when the leader last saw none, and no time is after `now`.
+    /// An earlier Raft leader with another clock may have set those times. No pause is therefore
+    /// taken to start before `running_at`, when the schedule's leader last saw it unpaused, and no
+    /// time is after `now`.
     pub(super) fn convert(&mut self, skew: i128, running_at: u64, now: u64) -> bool {
         let mut has_resumption = false;
         for (index, time) in self.times.iter_mut().enumerate() {
@@ -126,7 +128,7 @@ impl Pauses {
                 if *time > 0 {
                     *time = u64::try_from(i128::from(*time) + skew).unwrap_or(0);
                 } else if is_end {
-                    // The date is 0 if the Raft leader has no wall clock. The pause then ends now,
+                    // A time is 0 if the Raft leader has no wall clock. The pause then ends now,
                     // and starts at `running_at`.
                     *time = now;
                 }
@@ -194,16 +196,21 @@ mod tests {
     #[test]
     fn each_command_is_added_and_converted_once() {
         let mut pauses = Pauses::default();
+        // A pause from 10 to 20. The arguments of `convert` are `skew`, `running_at` and `now`.
         for is_new in [true, false] {
             pauses.add(RESUME, &stat(10, 20));
             assert_eq!(pauses.convert(100, 0, 999), is_new);
         }
+        // A second pause begins. The data has the czxid, the mzxid, the number of converted times,
+        // and the times.
         pauses.add(b"", &stat(10, 30));
         assert_eq!(pauses.encode(), "quorate:pauses 10 30 2 110 120 30");
+        // Its start would be 130, but the schedule was seen running at 135.
         assert!(!pauses.convert(100, 135, 999));
         pauses.add(RESUME, &stat(10, 40));
         pauses.convert(100, 0, 999);
         assert_eq!(Pauses::parse(&pauses.encode()).as_ref(), Some(&pauses));
+        // A second resumption extends that pause to 160, which `now` limits to 150.
         pauses.add(RESUME, &stat(10, 60));
         pauses.convert(100, 0, 150);
         pauses.remove_passed(119);
@@ -211,6 +218,7 @@ mod tests {
         pauses.remove_passed(999);
         assert_eq!(pauses.times, [135, 150]);
 
+        // A znode with another czxid starts a new list.
         pauses.add(b"", &stat(70, 70));
         assert_eq!(pauses.encode(), "quorate:pauses 70 70 0 70");
     }
@@ -231,6 +239,7 @@ mod tests {
         }
         assert_eq!(pauses.ended()[14..], [29..30, 31..40]);
         assert_eq!(Pauses::parse(&[&pauses.encode()[..], b" 41"].concat()), None);
+        // This claims two converted times, but has only one time.
         assert_eq!(Pauses::parse(b"quorate:pauses 1 1 2 5"), None);
         assert_eq!(Pauses::parse(&pauses.encode()), Some(pauses));
     }

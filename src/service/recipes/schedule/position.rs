@@ -49,7 +49,7 @@ pub(super) struct Position {
 /// The commands of an operator that the schedule has yet to carry out.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Commands {
-    /// The pauses that the record has not passed. The last one may have no end yet.
+    /// The pauses whose due times the record has not skipped yet. The last one may have no end.
     pauses: Pauses,
     /// The time at which an operator has asked for a run now, which is also the due time of that
     /// run.
@@ -127,6 +127,7 @@ impl Scheduler {
                 the anchor, which is invalid"; "path" => %self.path);
             return Ok(None);
         };
+        // A requested run must not be repeated, and may have started after the position was taken.
         if !is_exact {
             position.give_up_requests();
         }
@@ -145,12 +146,14 @@ impl Scheduler {
             znodes.push((self.paths.paused.clone(), command));
             znodes.push((self.pauses_path.clone(), pauses.encode()));
         }
+        // A request for a run now has no data.
         if request.is_some() {
             znodes.push((self.paths.request.clone(), Bytes::new()));
         }
         if let Some(due) = rerun {
             znodes.push((self.paths.rerun.clone(), encode_request(*due)));
         }
+        // The encoded count leaves out the latest attempt, for which the second znode stands.
         if position.attempts.started > 0 {
             znodes.push((self.attempts_path.clone(), position.attempts.encode()));
             znodes.push((self.latest_attempt_path.clone(), Bytes::new()));

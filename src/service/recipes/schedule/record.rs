@@ -22,6 +22,10 @@
 //! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
 //! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
 //! remembers that the times from the end of the gap to 15:10 must not run again.
+//!
+//! `max_delay` is the lateness beyond which a schedule skips a due time, and `look_back` is the
+//! period before its first call from which a new schedule starts. To *enter* an outcome is to add
+//! it to the `Outcomes`.
 
 mod carrying;
 mod changes;
@@ -191,7 +195,8 @@ impl Record {
             // Nothing before the start is run, whatever `look_back` says. The previous cluster may
             // even have run later times, if its clocks were a little ahead.
             runs_after = lost_since.clamp(start, start.saturating_add(LEAP_MS));
-            // After a wrong clock, the schedule must not go back to times that may have run.
+            // A rewind can go back anywhere into the gap, so the gap must leave out the times that
+            // may have run: those up to `lost_since`, with a margin for clocks that differ.
             let unrun_from =
                 if downtime.is_some() { lost_since.saturating_add(LEAP_MS) } else { 0 };
             self.gap = unrun_from.min(start)..start;
@@ -454,6 +459,7 @@ impl Record {
         let is_record_wrong = is_confirmed || (is_in_gap && is_leap_recent);
         // Within the gap, the rewinds omit every time that has run. Elsewhere a run could repeat.
         let may_repeat_run = is_at_most_once && !is_in_gap;
+        // The caller has checked that `last` is after `now`.
         if !is_record_wrong || may_repeat_run || self.last - now > AHEAD_MAX_MS {
             return;
         }
@@ -497,7 +503,8 @@ impl Record {
     /// Moves forward to `time` without running anything, and records a leap as the gap.
     fn skip_to(&mut self, schedule: &Schedule, time: u64, outcome: ScheduleOutcome) {
         if self.gap.end == self.last {
-            // Nothing has run since the last leap, so its gap grows.
+            // The record still stands at the end of the gap, so nothing has run since the last
+            // leap, and its gap grows.
             self.gap.end = self.last.max(time);
         } else if time.saturating_sub(self.last) >= LEAP_MS {
             self.gap = self.last..time;
@@ -507,7 +514,8 @@ impl Record {
 
     /// Moves the record forward to `time`, and enters the outcome of each due time on the way.
     fn advance(&mut self, schedule: &Schedule, time: u64, fate: Fate) {
-        // All due times between two of these limits have the same outcome.
+        // The outcome can change at the attempted time, the latest restore, a change and the bounds
+        // of a rewind. All due times between two of these limits have the same outcome.
         let Outcomes { attempted, restored_at, .. } = self.outcomes;
         let mut limits = vec![time, attempted.due.saturating_sub(1), attempted.due, restored_at];
         limits.extend(self.changed_at);
@@ -546,7 +554,8 @@ impl Record {
                 return;
             }
             Fate::Decided(ScheduleOutcome::Missed) if Mutant::DropsOutcome.active() => return,
-            // These two outcomes claim that the job has not run, which may be untrue.
+            // These two outcomes claim that the job has not run. That may be untrue if a restore
+            // has lost the record of a run, if the time has had an attempt, or if it ran early.
             Fate::Decided(skipped @ (ScheduleOutcome::Missed | ScheduleOutcome::Paused)) => {
                 if limit <= self.outcomes.restored_at {
                     ScheduleOutcome::Unknown
@@ -627,6 +636,7 @@ impl Record {
         self.is_list_cut = false;
         while self.upcoming.len() < UPCOMING_MAX {
             let previous = self.upcoming.back().copied().unwrap_or(self.last);
+            // The list ends with the first time that is a year or more ahead.
             if previous - self.last >= HORIZON_MS {
                 return;
             }
@@ -732,7 +742,8 @@ const REWINDS_MAX: usize = 16;
 const HORIZON_MS: u64 = 366 * DAY_MS;
 /// The distance between the clock and the record from which one of them is suspect.
 const LEAP_MS: u64 = 60_000;
-/// The time after a leap within which a single clock can undo it.
+/// The time after a leap within which this machine's clock alone can cause a rewind, without a
+/// second machine that confirms it.
 const RECENT_MS: u64 = 3_600_000;
 /// A longer step of the clock is not the suspension of a machine.
 const SUSPENSION_MAX_MS: u64 = 366 * DAY_MS;

@@ -79,6 +79,7 @@ impl Share {
     /// Changes the state of this call, and the `counts` of its host with it.
     fn recount(&self, counts: &mut ScheduleCounts, change: impl FnOnce(&mut CallState)) {
         let mut state = self.state.lock();
+        // Take this call out of the counts, and add it again with its new state.
         counts.leaders -= usize::from(state.leads);
         counts.heavy_calls -= usize::from(state.is_heavy);
         counts.heavy_leaders -= usize::from(state.leads && state.is_heavy);
@@ -117,7 +118,8 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns whether the leader should look for a successor.
+    /// Returns whether the leader should look for a successor. `candidates` is the number of
+    /// instances that take part in this schedule, including the leader.
     ///
     /// If so, this turn stops counting as a leadership of its host at once. Otherwise all schedules
     /// that are due together would see the same excess, and all would leave.
@@ -205,6 +207,7 @@ mod tests {
         drop(Share::new(&client).begin_turn());
         let shares = [(); 4].map(|()| Share::new(&client));
         let mut turns = shares.each_ref().map(Share::begin_turn);
+        // The host leads four schedules. Its share is four with one candidate, and two with two.
         assert!(!turns[0].begin_handover(1));
         for _ in 0..2 {
             let ends = turns.each_mut().map(|turn| turn.begin_handover(2));
@@ -216,6 +219,7 @@ mod tests {
         }
 
         let [mut leaving, mut second, mut third, _fourth] = turns;
+        // A turn that leaves is subtracted only once, so there is still one too many after it.
         assert!(leaving.begin_handover(2) && leaving.begin_handover(2));
         drop(leaving);
         assert!(second.begin_handover(2) && !third.begin_handover(2));
@@ -225,8 +229,11 @@ mod tests {
     fn a_host_keeps_its_share_of_the_heavy_schedules_whatever_else_it_leads() {
         let testbed = Testbed::new();
         let client = testbed.client(1);
+        // Neither a heavy call that has ended nor the light ones count.
         Share::new(&client).set_heavy(true);
         let _light = [(); 20].map(|()| Share::new(&client));
+        // Other hosts lead these two. With the four below, there are six heavy schedules, so the
+        // share among three candidates is two.
         let elsewhere = [(); 2].map(|()| Share::new(&client));
         for share in &elsewhere {
             share.set_heavy(true);
@@ -245,15 +252,18 @@ mod tests {
         let testbed = Testbed::new();
         let client = testbed.client(1);
         let [other, share] = [(); 2].map(|()| Share::new(&client));
+        // The host's share of the two schedules is one, so a turn of `share` is always an excess.
         let _other_turn = other.begin_turn();
         let ends_early = |candidates| share.begin_turn().begin_handover(candidates);
 
+        // A handover at the regular end of a turn does not count as early.
         let mut whole = share.begin_turn();
         add_short_runs(&mut whole, 32);
         whole.complete_handover(2);
         drop(whole);
         assert!(ends_early(2));
 
+        // This handover is early.
         share.begin_turn().complete_handover(2);
         add_short_runs(&mut share.begin_turn(), 31);
         assert!(!ends_early(2) && ends_early(3));

@@ -107,6 +107,7 @@ impl Writer {
         let path = parse_path(path);
         Operation::new(&client, async move {
             let service = self.service()?;
+            // No permit is acquired here, so any valid count will do.
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
             let stored = service.read(definition.path.clone()).await?;
@@ -157,6 +158,8 @@ impl Semaphore {
         };
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
         let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
+        // Only in Curator's layout does the cluster delete the znodes of an unused semaphore.
+        // `is_shared` says that clients of other libraries may create these znodes too.
         let is_container = layout.uses_containers();
         let definition = Definition {
             path,
@@ -199,6 +202,7 @@ impl Semaphore {
 
     /// Acquires the permits, at once if they are free, and otherwise by way of a place.
     async fn acquire_permits(&self, attempt: &Attempt) -> Result<Claim, Error> {
+        // The znodes of this service's cancelled calls must not make a call with a timeout give up.
         attempt.await_releases(self.path()).await;
         // A call with a very short timeout fails here if it would have to wait.
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
@@ -248,6 +252,7 @@ impl Semaphore {
         };
 
         let places = places.iter().filter_map(|child| Key::new(Part::Mutex, &child.name));
+        // The demand of a place is the number of permits that it waits for.
         let requested: u64 = places.map(|place| place.demand()).sum();
         let held = permits_stat.await?.map_or(0, |stat| stat.children);
         let limit = self.sufficient_limit(&stored)?;
@@ -262,6 +267,7 @@ impl Semaphore {
         let service = attempt.inner();
         let mut stored = self.last_stored.lock().clone();
         let mut expects_absent = !self.probably_exists(attempt).await;
+        // Whether the cluster may accept the `creation`, which makes all znodes in one transaction.
         let mut can_create_at_once = true;
         loop {
             if expects_absent {
@@ -424,7 +430,8 @@ impl Semaphore {
                 attempt.set_blocked(false);
                 return Ok(stored);
             }
-            // The call now waits for other holders, so its timeout can end it.
+            // The call is now blocked by other holders, and not by the cluster, so its timeout can
+            // end it.
             attempt.set_blocked(true);
             seen = Some(coverage);
         }

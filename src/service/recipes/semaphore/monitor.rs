@@ -9,8 +9,12 @@
 //! in the queue, the task only waits for a [`Milestone`], so that a release does not reach every
 //! client.
 //!
-//! A [`QueueFollower`] ensures that the copy misses no place that is ahead of a waiter. A missed
-//! permit is harmless, because the waiter's transaction counts them again.
+//! A [`QueueFollower`] matches the pages of a listing with the later events, and so ensures that
+//! the copy misses no place that is ahead of a waiter. A missed permit is harmless, because the
+//! transaction with which a waiter takes its permits counts the existing ones again.
+//!
+//! A `Key` identifies a permit or a place, and sorts in the order of the queue. Curator and kazoo
+//! are the client libraries of ZooKeeper whose layouts of znodes a semaphore can use.
 
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -378,6 +382,7 @@ impl Task {
         // Data without a limit covers nothing. Each waiter checks the data, and reports the
         // conflict.
         let limit = Size::parse(definition.marker, &stored).map_or(0, |size| size.value);
+        // `capacity` is the limit, unless a mutant is active.
         let mut queue = Queue::new(capacity(limit));
         for key in keys {
             queue.insert(key);
@@ -506,9 +511,10 @@ impl QueueCopy {
     }
 }
 
-/// Returns a number that grows by one with each deletion of a child.
+/// Returns the number of children of `parent` that have ever been deleted.
 fn deletions(parent: &Stat) -> u64 {
-    // `cversion` counts creations and deletions, and `children` is their difference.
+    // `cversion` is the creations plus the deletions, and `children` is the creations minus the
+    // deletions.
     parent.cversion.saturating_sub(parent.children) / 2
 }
 
@@ -529,7 +535,7 @@ async fn next_events(watchers: &mut [Watcher]) -> Result<Option<Vec<Event>>, Err
 
 /// The interval at which a distant waiter checks for progress that its watch does not report.
 const MILESTONE_INTERVAL: Duration = Duration::from_secs(1);
-/// The most events that wait for the task.
+/// The credit of each watch: the most events that it buffers until the task reads them.
 const CREDIT: u32 = 1 << 14;
 /// The time after which the znodes are listed again even though events keep arriving.
 const COPY_AGE_MAX: Duration = Duration::from_secs(30);
@@ -562,6 +568,7 @@ mod tests {
         }
     }
 
+    /// Returns the place with this sequence number, which waits for one permit.
     fn place(number: u32) -> Key {
         let name = format!("{}{number:010}", place_prefix(Layout::Curator, "ab", 1));
         Key::new(Part::Mutex, &name).unwrap()
@@ -569,6 +576,7 @@ mod tests {
 
     /// Returns the waiter for one permit whose place has `number`, and was created at zxid 10. Its
     /// copy has the first `listed` places, and is complete up to `complete_to`. No task updates it.
+    /// The semaphore's limit is 1.
     fn waiter(number: u32, listed: u32, complete_to: u64) -> Waiter {
         let mut queue = Queue::new(1);
         for number in 0..listed {
@@ -596,6 +604,7 @@ mod tests {
     #[track_caller]
     fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Coverage) {
         let testbed = sole_member();
+        // The limit and the number of permits are both 1.
         let znodes = Semaphore::new(Layout::Curator, "/s".parse().unwrap(), 1, 1).unwrap().znodes;
         let task =
             Task { client: testbed.client(1), znodes, state: Arc::clone(&waiter.monitor.state) };
@@ -614,12 +623,14 @@ mod tests {
     #[test]
     fn a_waiter_trusts_only_a_copy_that_has_reached_its_place() {
         let covered = Coverage::Covered(Bytes::new());
+        // Both copies list the waiter's place, but only the first is complete up to its zxid, 10.
         assert_eq!(waiter(0, 1, 10).new_coverage(None), Some(Ok(covered)));
         assert_eq!(waiter(0, 1, 9).new_coverage(None), None);
     }
 
     #[test]
     fn a_waiter_that_is_newer_than_the_copy_learns_that_it_is_distant() {
+        // With 19 uncovered places ahead, the waiter is beyond the 16 that count as near.
         let choose = |task: &Task| assert!(task.choose_milestone().is_some());
         assert_woken(&waiter(20, 20, 9), choose, Coverage::Distant);
     }
@@ -638,6 +649,8 @@ mod tests {
                 acl: None,
                 acl_above: None,
             };
+            // The listing was one page at zxid 9, so it has place 0 already, and only place 1 is
+            // new.
             let mut places = QueueFollower::new(mutex.clone());
             places.listed(Zxid::new(9), None);
             let mut cursor =

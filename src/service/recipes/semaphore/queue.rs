@@ -107,6 +107,8 @@ impl Queue {
         // Releases alone can cover up to `limit` places, even if none of them is deleted because
         // their owners are dead. The milestone must therefore be at least that far ahead.
         let distance = usize::try_from(self.limit.max(NEAR_PLACES)).ok()?;
+        // Walk from `place` towards the front. The milestone is the `distance`-th uncovered place
+        // on that way.
         let ahead = self.uncovered.range(..place).rev().map(|(key, _)| key);
         let mut distant = ahead.filter(|key| key.part == Part::Mutex).skip(distance - 1);
         let milestone = distant.next()?;
@@ -173,11 +175,13 @@ const COUNT_MARK: &str = "-permits-";
 mod tests {
     use super::*;
 
+    /// Returns the place with the sequence number `number`, which waits for `count` permits.
     fn place(layout: Layout, count: u32, number: u32) -> Key {
         let name = format!("{}{number:010}", place_prefix(layout, "ab", count));
         Key::new(Part::Mutex, &name).unwrap()
     }
 
+    /// Settles the queue, and returns the znodes that have become covered.
     fn settled(queue: &mut Queue) -> Vec<Key> {
         let mut covered = Vec::new();
         queue.settle(|key| covered.push(key.clone()));
@@ -213,6 +217,7 @@ mod tests {
             queue.insert(key.clone());
         }
         assert_eq!(settled(&mut queue), places);
+        // One permit and the first place use up the limit. Inserting it again changes nothing.
         for _ in 0..2 {
             queue.insert(Key::new(Part::Permits, "0123").unwrap());
             assert_eq!(settled(&mut queue), []);
@@ -249,6 +254,7 @@ mod tests {
             queue.insert(key.clone());
         }
         settled(&mut queue);
+        // Place 39 is the fortieth, so releasing the 40 permits covers it.
         assert_eq!(queue.milestone(&places[39]), None);
         assert_eq!(queue.milestone(&places[40]), Some((&places[0], 1)));
     }

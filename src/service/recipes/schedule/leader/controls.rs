@@ -105,6 +105,7 @@ impl Leader<'_> {
             if self.is_still_undeletable(path, &stat).await {
                 continue;
             }
+            // A request for a run now has no data, and its due time is the time of its write.
             let is_for_now = *path == paths.request;
             let due = if is_for_now { Some(self.modified_at(&stat)) } else { parse_request(&data) };
             return Ok(Some(RunRequest { path: path.clone(), stat, due }));
@@ -136,7 +137,7 @@ impl Leader<'_> {
         !first_delete_worked
     }
 
-    /// Gives a requested run its one attempt. Returns whether this instance can go on.
+    /// Gives a requested run its one attempt. Returns whether this instance can go on leading.
     pub(super) async fn run_requested<J: Future<Output = ()>>(
         &mut self,
         request: RunRequest,
@@ -177,6 +178,7 @@ impl Leader<'_> {
         let Some(OpenRun { due, .. }) = self.record.outcomes.open else { return Ok(true) };
         info!(self.guard.term().logger(), "starting a requested run";
             "path" => %path, "due_ms" => due);
+        // Attempts are tracked only under a failure policy, which `supervisor` applies.
         let count = AttemptCount { due, started: 1 };
         // A requested run is never repeated, whatever the schedule does with its due times.
         let attempt = supervisor.clone().map(|supervisor| RunAttempt {
@@ -210,6 +212,7 @@ impl Leader<'_> {
     /// that has dated the znode may have a clock that is ahead, or no wall clock at all.
     fn modified_at(&mut self, stat: &Stat) -> u64 {
         let now = self.clock.now();
+        // Without a wall clock, the mtime is 0.
         if stat.mtime_ms == 0 { now } else { stat.mtime_ms.min(now) }
     }
 }

@@ -15,6 +15,13 @@
 //! outcome than `Done`. The *witnesses* are the candidates that the leader asks for their time.
 //! Times in a `u64` are in milliseconds since the Unix epoch by the agreed clock, and those in a
 //! `Duration` are on the monotonic clock.
+//!
+//! The record has these znodes: `last`, the time up to which nothing remains to be run; the
+//! *notes*, which list the next due times; the *outcomes* of recent due times; and the count of the
+//! *attempts* at the next one. `max_delay` is the lateness beyond which the schedule skips a time.
+//! A clock's *offset* is its wall-clock time minus this instance's monotonic time, and a clock
+//! *steps* if its offset jumps. A `Verdict` is the offset that the leader has chosen to run by, and
+//! is *confirmed* if two machines agree on it.
 
 mod controls;
 mod pausing;
@@ -87,16 +94,17 @@ pub(super) struct Leader<'a> {
     stored_notes: Option<Bytes>,
     stored_outcomes: Option<Bytes>,
     stored_attempts: Option<AttemptCount>,
-    /// Whether the znode that stands for the latest attempt exists. See [`AttemptCount::parse`].
+    /// Whether the znode of the attempts has a child, which stands for the latest attempt. See
+    /// [`AttemptCount::parse`].
     has_latest_attempt: bool,
     /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
     /// of all instances.
     is_restored: bool,
     /// The zxid of the last write to the leader's own znode, which fences the next run.
     fence_zxid: Zxid,
-    /// The fencing token of the next run. It is `None` before the first write. It is neither set
-    /// nor raised while an instance of release 0.3 is a candidate, because that would later issue a
-    /// lower token.
+    /// The fencing token of the next run, or `None` before this leader's first write. It is neither
+    /// set nor raised while an instance of release 0.3 is a candidate. That instance will use the
+    /// czxid of its znode as its token, which must not be lower than those of earlier runs.
     token: Option<Zxid>,
     /// The time of the last comparison of clocks.
     compared_at: Duration,
@@ -180,8 +188,8 @@ impl<'a> Leader<'a> {
         }
 
         let is_unwritten = stat.version == 0 && stored_notes.is_none();
-        // If all members were lost, the anchor may have kept the schedule's progress, from which a
-        // new record continues. That is `is_exact` if no run can have followed it.
+        // If all members were lost, the anchor may have kept the schedule's progress. A new record
+        // continues from that *inheritance*, which is *exact* if no run can have followed it.
         let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
         // A restore makes zxids jump, so a token far above the last write of the record reveals
         // one.
@@ -192,6 +200,7 @@ impl<'a> Leader<'a> {
         let is_first = is_unwritten && !is_restored && inheritance.is_none();
         let takeover = Takeover {
             is_first,
+            // Without an inheritance, the anchor may still tell for how long no cluster has run.
             downtime: if is_first { read_downtime(scheduler, stat.ctime_ms).await? } else { None },
             successful_request: outcomes
                 .as_ref()
@@ -247,6 +256,7 @@ impl<'a> Leader<'a> {
             return Ok(());
         }
 
+        // The agreement makes this leader's first write, which yields its token.
         if let Ok(agreed) = self.agree_on_time().until(scheduler.must_resign()).await {
             agreed?;
         }
@@ -335,9 +345,9 @@ impl<'a> Leader<'a> {
             };
 
             // Times that were just skipped are reported now, and not only at the next run. The
-            // exception is an at-most-once run that starts within the time of one write. It saves
-            // the record anyway, and another write now would delay it, so that the schedule could
-            // miss the following time.
+            // exception is an at-most-once run that starts within `write_time`, the time allowed
+            // for one write. That run saves the record anyway, and another write now would delay
+            // it, so that the schedule could miss the following time.
             let write_time = self.scheduler.service.client().shared().write_latency.allowance(1);
             let is_saved_soon = schedule.is_at_most_once && awaited.is_some() && wait < write_time;
             if self.record.outcomes.has_unreported() && !is_saved_soon {
@@ -428,7 +438,8 @@ impl<'a> Leader<'a> {
             self.take_over(&takeover, now);
         }
 
-        // Without a write, each later leader would take the record to be from before the restore.
+        // After a restore, the record is written even if it is unchanged. Each later leader would
+        // otherwise find its old mzxid, and take it to be from before the restore.
         if is_restored { self.save().await } else { self.save_changes().await }
     }
 
@@ -445,6 +456,8 @@ impl<'a> Leader<'a> {
             let now = clock::time_of(service, verdict.offset);
             let is_new_time =
                 is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
+            // A time is surprising if it is over a minute before the record, or over a minute after
+            // the next due time.
             if is_steady || !(is_new_time && self.record.is_surprising(schedule, now)) {
                 return Ok((readings, verdict));
             }

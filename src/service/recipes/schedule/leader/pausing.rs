@@ -32,7 +32,8 @@ pub(super) struct Pausing {
     /// The latest time at which this leader has found the schedule not to be paused. No new pause
     /// can have started before it.
     running_at: u64,
-    /// The zxid at which an earlier leader has last counted an attempt.
+    /// The mzxid of the znode that counts the attempts at a due time, as this leader found it when
+    /// it took over.
     pub(super) inherited_attempt_zxid: Option<Zxid>,
 }
 
@@ -55,6 +56,7 @@ impl Pausing {
 impl Leader<'_> {
     /// Returns whether the schedule is paused.
     pub(super) async fn check_pause(&mut self) -> Result<bool, Error> {
+        // `controls.paused` is a local copy of the znode. Its version grows with each change.
         if self.controls.paused.get().is_none() {
             self.pausing.resumption = None;
             self.pausing.running_at = self.clock.now();
@@ -86,8 +88,9 @@ impl Leader<'_> {
         self.pausing.resumption = None;
         if self.save_and_delete(&paths.paused, &stat).await? {
             let delete = Txn::new(Op::Delete { path: pauses_path.clone(), version: None });
-            // The guard keeps the list if a new pause has begun. If the delete fails, the list is
-            // void without its command, and the next pause replaces it.
+            // The guard requires that there is no command, and so keeps the list if a new pause has
+            // begun. If the delete fails, the list is void without its command, and the next pause
+            // replaces it.
             drop(self.guard.term().txn(delete.guard(unchanged(&paths.paused, None))));
         } else {
             // The resumption cannot be deleted, but the skipped times must still be stored.
@@ -141,6 +144,7 @@ impl Leader<'_> {
         let pauses_before = pauses.clone();
         pauses.add(command, stat);
 
+        // Measuring costs a write, so it is skipped if no time needs to be converted.
         let skew = if pauses.is_converted() { 0 } else { self.measure_skew().await? };
         let has_new_resumption = pauses.convert(skew, self.pausing.running_at, self.clock.now());
         if has_new_resumption {
@@ -161,6 +165,8 @@ impl Leader<'_> {
         }
 
         if pauses != pauses_before {
+            // `stored_last` is the time up to which the stored record has passed all due times. No
+            // later leader needs the pauses before it.
             pauses.remove_passed(self.stored_last);
             let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some()));
             // If this fails, a successor converts the times again.

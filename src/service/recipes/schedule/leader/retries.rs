@@ -6,6 +6,10 @@
 //! a deletion can take it back. The *outcomes*, the znode with the results of due times, note the
 //! attempt too, with or without a policy, because a time that has started must not be reported as
 //! missed. Times in a `u64` are in milliseconds since the Unix epoch.
+//!
+//! The *leader* is the instance that has won the schedule's election. Its *own znode* is its claim
+//! there, and the mzxid of that znode *fences* the writes of a run. `max_delay` is the lateness
+//! beyond which the schedule skips a due time.
 
 use std::{thread, time::Duration};
 
@@ -90,7 +94,8 @@ impl Leader<'_> {
         Ok(attempt)
     }
 
-    /// Takes over the attempts of earlier leaders, of which the last has begun at `began_at`.
+    /// Takes over the attempts of earlier leaders, of which the last has begun at `began_at`. The
+    /// recent `runs` may tell when it has ended.
     pub(super) fn inherit_attempts(&mut self, began_at: u64, runs: &[Run]) {
         let Some(count) = self.stored_attempts else { return };
         // A delay is inherited only if the counted time remains to be run, and its latest attempt
@@ -146,8 +151,8 @@ impl Leader<'_> {
     pub(super) async fn should_hand_over_attempt(&mut self, due: u64) -> Result<bool, Error> {
         match self.backoff.take() {
             Some(backoff) if backoff.due == due && backoff.has_failed_here => {
-                // `ahead_max` limits how far the successor's clock may be ahead. The time is
-                // overdue anyway, so no limit is needed.
+                // The successor has `ANSWER_MAX` to show that it is alive. `ahead_max` limits how
+                // far its clock may be ahead. The time is overdue anyway, so no limit is needed.
                 let ahead_max = Duration::MAX;
                 self.has_successor(ANSWER_MAX, ahead_max).await
             }
@@ -162,6 +167,7 @@ impl<'a> Refund<'a> {
         leadership: &'a Term,
         attempt: Option<&RunAttempt>,
     ) -> Self {
+        // Only at-least-once attempts under a policy are stored, and so can be taken back.
         let is_counted = attempt.is_some_and(|attempt| !attempt.is_at_most_once);
         let leadership = if is_counted { Some(leadership) } else { None };
         Self { scheduler, leadership, run: None }
@@ -183,7 +189,8 @@ impl Drop for Refund<'_> {
         // The run may have failed or timed out just before its leader was dropped.
         let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
         let service = &self.scheduler.service.inner;
-        // A shutdown, a drain and a full disk all give the run notice.
+        // A shutdown, a drain and a full disk all give the run notice. `is_lost` covers the last
+        // two.
         let had_notice =
             service.shutdown.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
         // The run itself may have caused the loss of the lease, so the attempt then stays counted,

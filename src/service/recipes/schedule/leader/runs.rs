@@ -4,7 +4,8 @@
 //! stored progress of the schedule. An at-most-once time and a requested run are recorded before
 //! they start, as the *open run*, and get only one attempt. An at-least-once time is recorded after
 //! its run. A *policy* is the application's failure policy, which limits the attempts. Times
-//! without a unit are in milliseconds since the Unix epoch.
+//! without a unit are in milliseconds since the Unix epoch. `max_delay` is the lateness beyond
+//! which the schedule skips a due time.
 
 use std::{
     sync::Arc,
@@ -41,7 +42,7 @@ enum Ended {
 }
 
 impl Leader<'_> {
-    /// Makes one attempt at a due time. Returns whether this instance can go on.
+    /// Makes one attempt at a due time. Returns whether this instance can go on leading.
     pub(super) async fn run<J: Future<Output = ()>>(
         &mut self,
         due: u64,
@@ -55,6 +56,8 @@ impl Leader<'_> {
             return Ok(false);
         }
 
+        // This is true for an at-most-once schedule. Each mutant reverses it for one kind of
+        // schedule.
         let records_first = if schedule.is_at_most_once {
             !Mutant::RecordsAfterRun.active()
         } else {
@@ -107,7 +110,7 @@ impl Leader<'_> {
     }
 
     /// Runs the job, and records the outcome unless a further attempt may follow. Returns whether
-    /// this instance can go on.
+    /// this instance can go on. `attempt` is `None` if there is no policy.
     pub(super) async fn attempt<J: Future<Output = ()>>(
         &mut self,
         occasion: Occasion,
@@ -175,6 +178,7 @@ impl Leader<'_> {
         // repeat the run.
         loop {
             match self.save().await {
+                // `op` is the cause of a rejection, and `is_outdated` detects an operator's edit.
                 Err(error) if error.op().is_some() && !is_outdated(&error) => {
                     self.retry(error).await?;
                 }

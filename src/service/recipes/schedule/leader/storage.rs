@@ -92,8 +92,9 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Reports the new losses of a record that is stored, and marks them as reported. If that write
-    /// fails, the next one carries the marks, or else a successor repeats the reports.
+    /// Reports the new losses of a record that is stored, and marks them as reported in the
+    /// outcomes. If writing those marks fails, the next write of the outcomes includes them. If
+    /// there is none, the next leader repeats the reports.
     pub(super) fn report_losses(&mut self) {
         let losses = self.record.outcomes.take_unreported();
         for loss in &losses {
@@ -105,7 +106,7 @@ impl Leader<'_> {
     }
 
     /// Writes the outcomes without waiting for the result. This does not write `last`, so the
-    /// outcomes must have no entry for a time after the stored one.
+    /// outcomes must have no entry for a time after `stored_last`.
     pub(super) fn write_outcomes_in_background(&mut self) {
         // Creating the znode may be refused, which only a write that is awaited can handle.
         if !self.has_room_for_outcomes() {
@@ -123,6 +124,8 @@ impl Leader<'_> {
     /// so the transaction is repeated without them if their znode cannot be created.
     pub(super) async fn write_with_outcomes(&mut self, txn: Txn) -> Result<(), Error> {
         let Scheduler { service, path, paths, outcomes_retry_at, .. } = self.scheduler;
+        // A znode at its full size can be rewritten under any quota. Otherwise a recent refusal
+        // postpones the next try.
         let has_room = self.has_room_for_outcomes();
         let is_postponed = service.now() < *outcomes_retry_at.lock();
         if !has_room && is_postponed {
@@ -146,8 +149,9 @@ impl Leader<'_> {
         Ok(())
     }
 
-    /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
-    /// That ends the fence of the last run, and yields the fence and the token of the next.
+    /// Submits a transaction that begins by setting the leader's own znode, and returns the new
+    /// stat of that znode. The new mzxid makes the cluster refuse late writes of the last run, and
+    /// is the fence and the token of the next.
     pub(super) async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
         // While this exists, the service warns if the cluster keeps the write waiting for too long.
         let _wait = self.scheduler.retrier.wait();

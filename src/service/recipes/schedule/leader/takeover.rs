@@ -25,7 +25,8 @@ pub(super) struct Takeover {
     pub(super) is_first: bool,
     /// The period in which the loss of the previous tree has kept the job from running.
     pub(super) downtime: Option<Downtime>,
-    /// The time of a requested run whose leader has stopped before it could enter the success.
+    /// The due time of a run that an operator has requested and that has succeeded, if the previous
+    /// leader has stopped before it could record that.
     pub(super) successful_request: Option<u64>,
 }
 
@@ -41,16 +42,17 @@ impl Leader<'_> {
     ) {
         if let Some(Inheritance { position, .. }) = &inheritance {
             self.record = position.record.clone();
-            // The flag says that the record's times come from this machine's clock. Those of an
-            // inherited record do not, even if this call has created its znode.
+            // This flag says that the record began on this machine's clock, and so may share its
+            // error. An inherited record did not, even if this instance has created its znodes.
             self.clock.has_begun_record = false;
         }
         // The last leader may have failed between storing a loss and reporting it.
         self.report_losses();
-        // Enter the outcomes that it has not stored, with the results that `runs` has.
+        // Record the outcomes that the last leader has not stored, using the results in `runs`.
         self.record.reconcile(&self.scheduler.schedule, runs);
         if let Some(stat) = attempts {
             self.inherit_attempts(stat.mtime_ms, runs);
+            // This shows whether an earlier leader has made an attempt since the end of a pause.
             self.pausing.inherited_attempt_zxid = Some(stat.mzxid);
         }
         // `runs` may also list a failed attempt that the outcomes lack.
@@ -62,7 +64,8 @@ impl Leader<'_> {
         }
     }
 
-    /// Logs it if this leader's due times differ from those that the record lists.
+    /// Logs a change of the schedule if this leader's due times differ from those that the record
+    /// lists.
     pub(super) fn log_change(&self, now: u64) {
         let Scheduler { schedule, path, .. } = self.scheduler;
         if self.record.is_changed_by(schedule) {
@@ -81,6 +84,7 @@ impl Leader<'_> {
         }
         self.record.adopt(schedule, now);
         if let Some(due) = takeover.successful_request {
+            // If that time is also waiting for its next attempt, it is now done.
             self.record.count_request_as_run(schedule, due);
         }
     }

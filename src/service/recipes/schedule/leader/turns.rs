@@ -19,8 +19,9 @@ impl Leader<'_> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let now = self.clock.now();
         let tenure = service.now().saturating_sub(self.tenure_began_at);
-        // While the record is far from the current time, as during a catch-up, a successor would
-        // first spend seconds on checking its clock.
+        // The *record* is the stored progress of the schedule. While it is surprisingly far from
+        // the current time, as during a catch-up, a successor would first spend seconds on checking
+        // its clock.
         if tenure < TENURE_MIN || self.record.is_surprising(schedule, now) {
             return Ok(false);
         }
@@ -30,8 +31,8 @@ impl Leader<'_> {
         let next_due = schedule.peek(self.record.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
-        // `allowance` doubles the measured time of each write, so this is the expected time of a
-        // handover.
+        // `allowance(n)` is twice the measured time of `n` writes, so half of the writes give the
+        // expected time of a handover. `RETRY_DELAY` (100 ms) serves as a lower bound.
         let handover = latency.allowance(HANDOVER_WRITES / 2).max(RETRY_DELAY);
         // Asking the successor and handing over take about `handover` each. A schedule that never
         // has that much time between two runs may be late once in a while, but only with a margin
@@ -51,7 +52,8 @@ impl Leader<'_> {
         }
 
         self.tenure_began_at = service.now();
-        // The answer may take half of the time until the next run, within limits.
+        // The successor's answer may take half of the time until the next run, up to `ANSWER_MAX`
+        // (1 s), but always gets the time of a handover.
         let patience = (idle / 2).min(ANSWER_MAX).max(handover);
         // A successor whose clock is ahead may find the next due time overdue, and skip it. Its
         // clock may therefore be ahead by at most `max_delay` plus a quarter of the idle time.
@@ -91,6 +93,7 @@ impl Leader<'_> {
                 // A candidate whose times have ended answers 0.
                 let next_due = schedule.peek(successor.time).unwrap_or(0);
                 let own_offset = self.clock.verdict().offset;
+                // `agree` allows a difference of 10 s in either direction.
                 return Ok(clock::agree(offset, own_offset)
                     && offset - own_offset <= i128::from(as_millis(ahead_max))
                     && successor.next_due == Some(next_due));

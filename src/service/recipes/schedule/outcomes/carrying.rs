@@ -3,14 +3,19 @@
 //! A position is the short form of a schedule's state that the anchor carries to the next tree, if
 //! all members are lost. A *loss* is an outcome other than `Done`. `read_position` reads the
 //! numbers in the order in which `write_position` writes them.
+//!
+//! An *entry* has the outcome of a range of due times. `until` is the time up to which the entries
+//! are complete, `restored_at` is that of the latest restore, and `attempted` counts the attempts
+//! at the latest time that was started.
 
 use super::{ENTRIES_MAX, Entry, Outcomes, ScheduleOutcome};
 use crate::service::recipes::schedule::position::Reader;
 
 impl Outcomes {
     /// Writes the outcomes, with only those entries on which the next leader acts: the losses that
-    /// it must report, and the latest due time, from which it finds the runs that a change of the
-    /// due times drops.
+    /// it must report, and the entry of the latest due time. If the next deployment has other due
+    /// times, the leader needs that time to find out whether a run is lost between the old and the
+    /// new ones.
     #[cfg(feature = "tcp")]
     pub(in super::super) fn write_position(&self, writer: &mut super::super::position::Writer) {
         // A position cannot hold a run that has started and has no outcome. The caller closes it
@@ -55,6 +60,7 @@ impl Outcomes {
             // Only a time that was given up has attempts, which are read below.
             let attempts = 0;
             let outcome_code = header >> FLAG_BITS;
+            // `header` also serves as the flags, because `from_parts` ignores its higher bits.
             let mut entry = Entry::from_parts(times, attempts, outcome_code, header)?;
             if entry.outcome == ScheduleOutcome::GivenUp {
                 entry.attempts = reader.number_up_to(u32::MAX)?;

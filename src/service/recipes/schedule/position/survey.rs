@@ -7,6 +7,10 @@
 //!
 //! The positions come from the znodes, so it does not matter which instance or client runs a
 //! schedule, or which release that has.
+//!
+//! A *survey* is one reading of all positions from a view of the tree. A schedule's own *record* is
+//! its progress, which its *leader*, the winner of its election, keeps in znodes. A *command* is an
+//! operator's pause, resumption or request for a run.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -97,6 +101,7 @@ impl Survey {
             // A new schedule has no position until its first leader has written the record, because
             // that leader may still move the start back (`Schedule::look_back`).
             if znodes.has_begun || position.is_some() {
+                // Each child of the election is a candidate.
                 let election = view.stat(&znodes.paths.election).ok().flatten();
                 let presence = match election {
                     Some(stat) if stat.children > 0 => Presence::HasCandidates,
@@ -195,12 +200,14 @@ impl Znodes {
                 }
             }
         }
+        // The list may also have a failed attempt that the outcomes lack.
         record.outcomes.note_failure(&runs);
         Position { record, attempts, attempted_at, commands: Commands::default() }
     }
 
     /// Returns the commands that remain for a record that has passed the times up to `last`.
     fn commands(&self, view: &View, last: u64) -> Commands {
+        // `paused` has the latest pause or resumption, and a separate list has the earlier ones.
         let mut pauses = Pauses::default();
         if let Ok((command, stat)) = view.read(&self.paths.paused) {
             if let Some((list, list_stat)) = self.read_child(view, Pauses::NAME) {

@@ -2,8 +2,14 @@
 //!
 //! A position is the short form of a schedule's state that the anchor carries to the next tree, if
 //! all members are lost. `read_position` reads the numbers in the order in which `write_position`
-//! writes them. The record's `last` is not written here, because it is the *base*, the first number
-//! of every position. The fields are explained in `record.rs`.
+//! writes them. The record's `last`, the time up to which nothing remains to be run, is not written
+//! here, because it is the *base*, the first number of every position.
+//!
+//! `upcoming` lists the due times after `last`. The `gap` is the latest period that the schedule
+//! has jumped over, and may return to if a wrong clock caused the jump. Each of the `rewinds` is a
+//! period that it had reached before such a return. `changed_at` is the moment from which new due
+//! times replace those of an earlier deployment. All times are in milliseconds since the Unix
+//! epoch.
 
 use std::collections::VecDeque;
 

@@ -9,6 +9,10 @@
 //! `last` is the time up to which nothing remains to be run, `upcoming` lists the times after it,
 //! and `changed_at` is the time of a change whose overdue times are still being run. Times without
 //! a unit are in milliseconds since the Unix epoch.
+//!
+//! The `outcomes` have *entries* with the results of recent due times, and the flags that describe
+//! a change. The *notes* are the stored form of `upcoming`. `look_ahead` and `peek` return the
+//! first due time of a schedule after a given time.
 
 use std::ops::RangeInclusive;
 
@@ -31,8 +35,8 @@ impl Record {
         }
 
         if let Some(changed_at) = &mut self.changed_at {
-            // A clock that was ahead may have set `changed_at`. Keeping that value would skip all
-            // due times up to it.
+            // If `changed_at` is over a minute (`LEAP_MS`) in the future, a clock that was ahead
+            // has set it. Keeping that value would skip all due times up to it.
             if *changed_at > now.saturating_add(LEAP_MS) {
                 *changed_at = now;
             }
@@ -61,7 +65,7 @@ impl Record {
     /// Returns whether the leader that has written `notes` has other times than `schedule`.
     pub(in super::super) fn has_other_times(notes: &[u8], schedule: &Schedule) -> bool {
         let Some(Notes { last, .. }) = Notes::parse(notes) else { return false };
-        // Only the list and the rewinds matter here, so the record needs no real stat or outcomes.
+        // Only the fields from the notes matter here, so the record needs no real stat or outcomes.
         let record = Self::new(last, &Stat::default(), notes, None);
         if record.upcoming.is_empty() {
             // The leader's times have ended, so any further time of `schedule` is a difference.
@@ -84,7 +88,8 @@ impl Record {
         let shares_previous =
             previous.is_some_and(|due| schedule.peek(due.saturating_sub(1)) == Some(due));
 
-        // The outgoing schedule has made no run, and the new one continues from the last run.
+        // The old schedule has made no run since it was adopted, and the new one continues from the
+        // last run.
         let is_rollback =
             self.outcomes.is_change_untried && (shares_previous || previous.is_none());
         // A rollback drops all passed times, and any other change at most the last of them.
@@ -130,7 +135,8 @@ impl Record {
             || (distance < passed.end() - previous && distance < new_next - old_next)
     }
 
-    /// Returns a time since which nothing has been due, if no due time has an entry.
+    /// Returns a time since which no due time has been passed. This is for a record whose outcomes
+    /// have no entry for any due time.
     fn idle_since(&self) -> u64 {
         match self.created_at {
             // Nothing has been due since the creation, with two exceptions. The ctime is 0 if the
