@@ -124,6 +124,9 @@ mod tests {
     #[test]
     fn every_short_sequence_is_sorted_and_collected_as_by_the_standard_library() {
         for len in 0..=5_u32 {
+            // The digits of `digits` in base `len` are the keys, which gives every sequence of
+            // `len` keys, with repetitions. Each key is paired with its position, which shows
+            // whether a sort is stable.
             for digits in 0..len.pow(len) {
                 let items: Vec<_> = (0..len).map(|at| (digits / len.pow(at) % len, at)).collect();
                 let mut expected = items.clone();

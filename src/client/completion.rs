@@ -179,7 +179,7 @@ impl<T> Future for Completion<T> {
     }
 }
 
-// Nothing in it is pinned.
+// The result is only ever moved out and never polled in place, so `T` need not be `Unpin`.
 impl<T> Unpin for Completion<T> {}
 
 impl<T> fmt::Debug for Completion<T> {
@@ -297,9 +297,9 @@ impl<T> fmt::Debug for Promise<T> {
 /// The reason why a request gets no response.
 #[derive(Debug)]
 pub(crate) enum Failure<'a> {
-    /// The request had no effect. For a session's write, the second field is a guard: until the
-    /// application reads the error and so drops it, the session's later writes fail instead of
-    /// overtaking this one.
+    /// The request had no effect. For a session's write, the second field is stored with the error,
+    /// and is dropped when the application reads that error. Until then, the session's later writes
+    /// fail instead of overtaking this one.
     Refused(Error, Option<UnreadRefusal>),
     /// The request timeout has passed.
     TimedOut,
@@ -338,8 +338,8 @@ struct Slot<T, D: ?Sized = dyn Send + Sync> {
 enum SlotState<T> {
     /// There is no result yet. The waker is that of the latest poll.
     Waiting(Option<Waker>),
-    /// The result has not been read. If it is a refusal, the second field is the guard of
-    /// `Failure::Refused`.
+    /// The result has not been read. If it is the refusal of a session's write, the second field
+    /// holds back that session's later writes, as described at `Failure::Refused`.
     Done(Result<T, Error>, Option<UnreadRefusal>),
     Taken,
 }
@@ -384,6 +384,7 @@ mod tests {
     use super::*;
     use crate::client::state::gate::RefusalGate;
 
+    /// A waker that counts how often it is woken.
     struct Counter(AtomicUsize);
 
     impl Wake for Counter {
@@ -443,8 +444,11 @@ mod tests {
         assert!(error.outcome_unknown(), "{error}");
     }
 
+    /// A `RefusalGate` holds back a session's writes until the application has seen the last
+    /// refusal. `gate.admits(gate.seen())` asks whether a write that is made now may proceed.
     #[test]
     fn a_refusal_is_seen_when_the_application_looks_at_it_or_drops_it() {
+        // `look` is whether the application reads the result. Otherwise it drops the completion.
         for look in [true, false] {
             let gate = RefusalGate::default();
             let (mut completion, promise) = Completion::<u64>::pair();

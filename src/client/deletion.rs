@@ -34,8 +34,8 @@ struct Steps {
 }
 
 impl Deletion {
-    /// Deletes a range up to its limit, in one transaction if it fits. That one is submitted before
-    /// this returns.
+    /// Deletes a range up to its limit, in one transaction if it fits. The first transaction is
+    /// submitted before this returns, so that it is ordered with the caller's other writes.
     pub(crate) fn of_range<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
         range: ChildRange,
         submit: S,
@@ -44,7 +44,8 @@ impl Deletion {
         Self::in_steps(range, steps, submit)
     }
 
-    /// Like [`of_range`](Self::of_range), but a limit other than 0 is the size of each step.
+    /// Like [`of_range`](Self::of_range), but deletes the whole range, and takes its limit as the
+    /// size of each step. This serves the deprecated `delete_range_in_steps`.
     pub(crate) fn with_limit_per_step<S: Fn(Txn) -> Completion<Written> + Send + Sync>(
         range: ChildRange,
         submit: S,
@@ -129,6 +130,7 @@ impl Deletion {
         let (nodes, more) = match written.outcome {
             Outcome::DeletedRange { nodes, more } => (nodes, more),
             Outcome::DeletedTree { nodes } => (nodes, false),
+            // A deletion submits only the two operations above, so no other outcome is expected.
             _ => (0, false),
         };
         self.nodes += nodes;
@@ -138,6 +140,7 @@ impl Deletion {
     }
 }
 
+/// Returns whether the cluster has refused a transaction for deleting too many znodes at once.
 fn is_too_large(error: &Error) -> bool {
     matches!(error.op(), Some(OpError::Limit { limit: LimitName::SubtreeNodes, .. }))
 }

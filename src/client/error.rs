@@ -1,4 +1,6 @@
 //! The error type of all handles.
+//!
+//! The host's *inbox*, as the public documentation calls it, is the mailbox of calls.
 
 use std::time::Duration;
 
@@ -347,6 +349,7 @@ impl Error {
         match self {
             Self::SessionOver { .. } => true,
             Self::Submit(error) => error.disposition() == Disposition::SessionLost,
+            // `Moved` means that the session has been attached elsewhere.
             _ => matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. })),
         }
     }
@@ -394,7 +397,8 @@ impl Error {
 mod tests {
     use super::*;
 
-    /// A caller that took a submitted write for one that was not done could apply it twice.
+    /// The argument of `error` is whether the request had reached the node. If a submitted write
+    /// were reported as having no effect, its caller could retry it and so apply it twice.
     #[test]
     fn a_request_that_a_replaced_node_has_taken_has_an_unknown_outcome() {
         let unknown = RequestError::Unknown(Unknown::NodeEnded);

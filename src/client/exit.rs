@@ -4,6 +4,7 @@
 //! that returns from `main` would exit before that, and its locks would be held until the session
 //! expires. So the main thread waits briefly in a thread-local destructor, on the platforms that
 //! run those. Sessions that still have handles stay open, because other threads may be using them.
+//! To *flush* a client is to wait until it has sent its pending requests.
 
 use std::{
     sync::{Arc, Weak},
@@ -23,8 +24,8 @@ static CLIENTS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 
 thread_local! {
     /// The value whose destructor flushes the clients. Only the main thread has one, because only
-    /// its end is the end of the process. It is created lazily, since dropping a spare one would
-    /// flush too.
+    /// the end of that thread is the end of the process. `then_some` would create and drop an
+    /// `ExitHook` on every other thread too, and so flush there.
     static HOOK: Option<ExitHook> = (thread::current().name() == Some("main")).then(|| ExitHook);
 }
 

@@ -166,6 +166,7 @@ impl Lease {
     pub fn remaining(&self) -> Completion<LeaseStat> {
         let op = ReadOp::Lease(self.cell.id);
         self.read(|session| {
+            // `pick!` builds the function that takes the stat out of a `ReadOutcome::Lease`.
             session.read_as(op, Consistency::Linearizable, pick!(Lease(stat) => stat))
         })
     }
@@ -213,22 +214,26 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// The state that the handles of a lease share. The host has a weak reference.
+/// The state that the handles of a lease share. The host has only a weak reference, so that its
+/// keep-alives stop when the last handle is dropped.
 pub(crate) struct LeaseCell {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
     /// Keeps the session open.
     session: Session,
+    /// The deadline that the last keep-alive has confirmed. It also wakes the streams of states.
     pub(crate) expiry: Expiry,
     /// Whether the lease has ended, or a handle has revoked it.
     over: AtomicBool,
 }
 
 impl LeaseCell {
+    /// Creates the state of a lease that is sure to live `until` that time on the client's clock.
     pub(crate) fn new(id: LeaseId, ttl: Duration, session: Session, until: Duration) -> Self {
         Self { id, ttl, session, expiry: Expiry::new(ttl, until), over: AtomicBool::new(false) }
     }
 
+    /// Marks the lease as ended, and wakes the streams that report its state.
     pub(crate) fn end(&self) {
         self.over.store(true, Ordering::Release);
         self.expiry.notify();

@@ -6,8 +6,9 @@
 //! Calls then stay here, and the host only fails those that have timed out. A *gate*
 //! (`state/gate.rs`) keeps the writes of a session from overtaking one that was refused.
 //!
-//! Besides the calls, the mailbox stores a few values that ports and listeners share with the host,
-//! because it is the part of a host that they can reach and that outlives a replaced node.
+//! Besides the calls, the mailbox stores a few values that the member's network listeners share
+//! with the host, because it is the part of a host that they can reach and that outlives a replaced
+//! node. A *port* is one such listener: the one for members, or the one for ZooKeeper clients.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -182,6 +183,9 @@ impl Mailbox {
             Some(deferred) if is_deferrable(call) => deferred.len(),
             _ => state.calls.len(),
         };
+        // Calls that their sender would never repeat, such as the release of a lock, are exempt
+        // from the bound (`is_bounded` is `false`). Losing one would leak a znode, a session or a
+        // watch.
         if queued >= self.calls_max && call.is_bounded() {
             #[cfg(feature = "metrics")]
             {
@@ -315,6 +319,8 @@ impl Mailbox {
         let mut state = self.state.lock();
         if let NodeGone::Closed(why) = gone {
             self.closed.get_or_init(|| why.clone());
+            // No host will follow, so the deferred calls fail too. Otherwise they wait for the next
+            // host.
             let deferred = state.deferred.take();
             state.calls.extend(deferred.unwrap_or_default());
         }
@@ -389,6 +395,8 @@ impl RemovedCalls {
                     self.cancelled.insert(ownership.id);
                     self.refused.push((call, Error::PlaceLost.into()));
                 }
+                // The contender was removed above before it could create a znode, so its release
+                // succeeds at once.
                 Call::Release { id, promise } if self.cancelled.contains(&id) => {
                     self.cancellations.push(promise);
                 }
@@ -400,8 +408,9 @@ impl RemovedCalls {
                         call.session_write().map(|(session, _)| session.host_gate.refuse());
                     self.refused.push((call, Failure::Refused(why.clone(), unread)));
                 }
-                // The call stays queued, so a release still takes effect later. Only the
-                // caller that waits for the release is told of the timeout.
+                // The call is overdue, but is of a kind that has no timeout or must not be lost. It
+                // stays queued, so a release still takes effect later. Only the caller that waits
+                // for a release is told of the timeout.
                 mut call => {
                     self.releases
                         .extend(call.take_release_promise().filter(Promise::has_completion));

@@ -213,9 +213,12 @@ impl Client {
         self.request(written, |reply| Call::Submit { request, reply })
     }
 
+    // Expands to the reads, writes and watches that `Client` and `Session` have in common
+    // (`calls.rs`).
     calls!();
 
-    /// Observes the leader of the election at `path`, in any layout. Returns immediately.
+    /// Observes the leader of the election at `path`, whichever `Layout` its candidates use for the
+    /// names of their znodes. Returns immediately.
     #[doc(alias = "getLeader")]
     pub fn observe(&self, path: &Path) -> Observation {
         let cell = Arc::new(Stream::new());
@@ -231,6 +234,7 @@ impl Client {
     /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min), 2 s to 1 h by
     /// default. [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
+        // `false`: this is a new session, and not the replacement of an unused one.
         self.open_or_reopen_session(ttl, false)
     }
 
@@ -242,6 +246,7 @@ impl Client {
         is_reopening: bool,
     ) -> Completion<Session> {
         let identities = self.identities.clone();
+        // Without a secret, the host draws a random one.
         self.request(identity, |promise| Call::Open {
             secret: None,
             is_reopening,
@@ -454,7 +459,8 @@ impl Client {
 
     /// Sends a call, and returns the completion for its result. `call` builds the call around the
     /// promise that the host fills. `decode` converts the host's result, and is `identity` where
-    /// that needs no conversion.
+    /// that needs no conversion. The decoders `written` and `done` yield the result of a write and
+    /// of a request without an outcome.
     pub(crate) fn request<R, T: Send + 'static>(
         &self,
         decode: impl Decode<R, T>,

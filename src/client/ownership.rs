@@ -105,8 +105,8 @@ impl Ownership {
         }
     }
 
-    /// Makes this znode part of the claim that `fence` represents, so that losing it ends that
-    /// claim.
+    /// Makes this znode part of a claim of several znodes, so that losing it ends that claim.
+    /// `fence` is the record of the znode that fences the claim's writes.
     pub(crate) fn bind_to(&self, fence: &Arc<Self>) {
         assert!(
             self.fencing_record.set(Arc::downgrade(fence)).is_ok(),
@@ -254,6 +254,7 @@ impl fmt::Debug for Ownership {
 /// Removes the fence from the result of a transaction that has it as its first operation.
 pub(crate) fn without_fence(done: Result<Written, Error>) -> Result<Written, Error> {
     match done {
+        // `held` tells which branch has run. Both branches start with the fence.
         Ok(Written { zxid, outcome: Outcome::Txn { held, results } }) => {
             let results = results.into_iter().skip(1).collect();
             Ok(Written { zxid, outcome: Outcome::Txn { held, results } })

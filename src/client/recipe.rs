@@ -51,7 +51,8 @@ pub struct Acquire<T> {
 }
 
 impl<T> Acquire<T> {
-    /// Starts a contender in `session`.
+    /// Starts a contender in `session`. `start` says whether it joins a queue, or takes over a
+    /// znode that the session has already created.
     pub(super) fn start(session: &Session, start: Start, guard: fn(Held) -> T) -> Self {
         let ownership = Arc::new(Ownership::new(session));
         let place = Held { ownership: Arc::clone(&ownership), session: session.clone() };

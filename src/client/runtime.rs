@@ -115,6 +115,7 @@ impl Client {
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
         let mut closing = Vec::with_capacity(services.len());
         for service in &services {
+            // Later calls of the service get this error. `false` says that they have had no effect.
             closing.push(Shutdown::shut_down(Arc::clone(service), Error::stopped(false)));
         }
         self.wait_for_jobs(&services, &mut closing);
@@ -137,10 +138,12 @@ impl Client {
         }
     }
 
-    /// Blocks until the jobs of the services that are `closing` have ended, or have had their time.
+    /// Blocks until the jobs of the services that are `closing` have ended, but at most for the
+    /// longest of their timeouts.
     ///
-    /// It does not wait for jobs that only the blocked thread could poll, as in a runtime with one
-    /// thread. Those could not use their time, and their session expires in either case.
+    /// This does not wait for jobs that only the blocked thread could poll, as in a runtime with
+    /// one thread. Such jobs could make no progress during the wait, and their session expires in
+    /// either case.
     fn wait_for_jobs(&self, services: &[Arc<dyn Shutdown>], closing: &mut [Closing]) {
         let mut remaining =
             closing.iter().map(|service| service.jobs_timeout).max().unwrap_or_default();

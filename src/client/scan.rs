@@ -167,6 +167,7 @@ impl Scan {
         let Some(child) = page.take_child() else {
             self.page = None;
             self.next_page = NextPage::None;
+            // `false`: a read has no effect that could be unknown.
             return Some(Err(Error::unexpected_response(false)));
         };
         self.left = self.left.map(|left| left - 1);
@@ -260,6 +261,7 @@ impl Iterator for Scan {
     }
 }
 
+// Implements `Stream` with this type of item, through the method `poll_next`.
 impl_stream!(Scan, Result<Child, Error>, poll_next);
 
 impl fmt::Debug for Scan {
@@ -274,6 +276,8 @@ impl fmt::Debug for Scan {
 fn scanned(output: Result<Output, Error>) -> Result<(ScanPage, (Lineage, Zxid)), Error> {
     match found(output)?.outcome {
         ReadOutcome::Scanned { page, snapshot } => Ok((page, snapshot)),
+        // Only a faulty member sends another outcome. `false`: a read has no effect that could be
+        // unknown.
         _ => Err(Error::unexpected_response(false)),
     }
 }

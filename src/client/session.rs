@@ -83,6 +83,8 @@ impl Session {
         self.client().txn_of(&self.handle.cell, txn, written)
     }
 
+    // Expands to the reads, writes and watches that `Client` and `Session` have in common
+    // (`calls.rs`).
     calls!();
 
     /// Grants the session an additional lease that expires after `ttl` without a keep-alive. The
@@ -280,7 +282,8 @@ impl Session {
         }
     }
 
-    /// Starts a contender, whose result is passed through `guard`.
+    /// Starts a contender. Once it holds the lock, `guard` wraps its position in the handle that
+    /// the caller gets.
     pub(crate) fn contend<T>(&self, start: Start, guard: fn(Held) -> T) -> Acquire<T> {
         Acquire::start(self, start, guard)
     }
@@ -343,8 +346,9 @@ impl Client {
         decode: impl Decode<Output, T>,
     ) -> Completion<T> {
         let session = Arc::clone(session);
-        // If the host refuses an earlier write that the caller has not seen by now, it withholds
-        // this one.
+        // `seen` counts the refused writes whose results the caller has read. If the host has
+        // refused a further one when it gets to this write, it fails this write with
+        // `Error::Withheld`.
         let seen = session.host_gate.seen();
         self.request(decode, |reply| Call::SessionTxn { session, seen, txn, reply })
     }

@@ -41,6 +41,7 @@ pub(crate) struct Shared {
     /// Wakes the host.
     pub(crate) signal: Arc<HostSignal>,
     pub(crate) clock: Clock,
+    /// The latest view of the tree, which handles read without waiting for a turn.
     pub(crate) published: Published,
     pub(crate) timers: Arc<Timers>,
     /// The open services, which are closed before the host stops.
@@ -158,6 +159,7 @@ impl Shared {
         self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
         for cell in followed.into_values() {
+            // `false`: following a path writes nothing, so no outcome is unknown.
             cell.end(gone.error(false));
         }
         self.writes.stop(&gone);

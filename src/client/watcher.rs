@@ -203,6 +203,8 @@ impl Observation {
     }
 }
 
+// These implement `Stream` with the given type of item, through the method `poll_next`. The
+// `into_stream` of a `Watcher` first calls `without_view`.
 super::streams::impl_stream!(Watcher, Result<Changes, Error>, poll_next, without_view);
 super::streams::impl_stream!(Observation, Result<Leadership, Error>, poll_next);
 

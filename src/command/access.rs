@@ -1,7 +1,9 @@
 //! Conversions between records and ACLs, identities and quotas.
 //!
 //! A *principal* is the party to which an entry of an ACL applies. A *digest* is ZooKeeper's term
-//! for a user name with a password hash, and a *subject* is the name in a certificate.
+//! for a user name with a password hash, and a *subject* is the name in a certificate. `World`
+//! stands for all clients, `Auth` for the client that sets the ACL, and `Ip` for the addresses that
+//! share the first `bits` bits of `addr`.
 //!
 //! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
 //! the member. Any other error makes every member ignore the command.
@@ -90,6 +92,7 @@ pub(crate) fn identities_from_bytes(mut bytes: Bytes) -> Result<Identities, Comm
     let invalid = || CommandError::Field("identities");
     let mut identities = Vec::new();
     while bytes.has_remaining() {
+        // As for an ACL, this bounds the memory that the decoder allocates.
         if identities.len() == Identities::MAX {
             return Err(invalid());
         }
@@ -194,15 +197,20 @@ mod tests {
         assert_eq!(identities_from_bytes(identity_bytes.clone()), Ok(identities));
         assert_eq!(identities_from_bytes(Bytes::new()), Ok(Identities::none()));
         assert!(acl_from_bytes(Bytes::new()).is_err(), "an empty list is none");
+        // A truncated ACL may decode only if the cut is between two entries.
         for end in 1..bytes.len() {
             if let Ok(shorter) = acl_from_bytes(bytes.slice(..end)) {
                 assert_eq!(acl_to_bytes(&shorter), bytes.slice(..end), "cut between two grants");
             }
         }
+        // 20 identities exceed `Identities::MAX`, which is 16.
         let many: Bytes = identity_bytes.repeat(4).into();
         assert_eq!(identities_from_bytes(many), Err(CommandError::Field("identities")));
+        // 66 entries exceed `Acl::GRANTS_MAX`, which is 64.
         let many: Bytes = bytes.repeat(11).into();
         assert_eq!(acl_from_bytes(many), Err(CommandError::Field("acl")));
+        // The known permissions are the five lowest bits, so 32 is one that a later release may
+        // define.
         let bits = proto::GrantRecord {
             rights: 32,
             principal: Some(grant_record::Principal::World(true)),

@@ -9,6 +9,10 @@
 //! number, shifted past the three bits of its wire type, which is 0 for a varint. All numbers here
 //! are below 16, so a key is one byte. A field with the value 0 or without content is omitted,
 //! unless it is optional.
+//!
+//! A `Step` is an operation with a flag for *null* data, which ZooKeeper clients tell from empty
+//! data. The field of null data is omitted, and `Step::given` returns `None` for it. The *open* ACL
+//! grants all permissions to everyone, and is encoded as a flag.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -23,7 +27,8 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// Appends a session's transaction as a length-delimited `CommandRecord`.
+/// Appends a session's transaction as a length-delimited `CommandRecord`. Returns `None`, without
+/// writing anything, for a command that this codec does not handle.
 pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
@@ -39,6 +44,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     // Each operation's record has a path, perhaps data, and then up to two varint fields, which are
     // pairs of a field number and a value.
     let (op_field, path, data, varints) = match &step.op {
+        // A TTL, a lease or an ACL other than the open one would need further fields.
         Op::Create { path, data, mode, acl }
             if !matches!(mode.lifetime(), Lifetime::Ttl(_))
                 && mode.lease().is_none()
@@ -65,8 +71,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
             None,
             [version.map(|version| (DELETE_VERSION, version)), None],
         ),
-        // `given` above returns `None` for ZooKeeper's null data, whose field is omitted. A put has
-        // no null data, so empty data is omitted like any default value.
+        // A put has no null data, so empty data is omitted like any default value.
         Op::Put { path, data } => {
             (TXN_PUT, path.as_str(), Some(data).filter(|data| !data.is_empty()), [None, None])
         }
@@ -74,6 +79,8 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         _ => return None,
     };
     let varints = || varints.into_iter().flatten();
+    // The two flags of a transaction: whether a ZooKeeper client has sent it, and whether it
+    // creates missing parents.
     let zookeeper = u64::from(txn.is_for_zookeeper());
     let creates_parents = u64::from(txn.creates_parents());
 
@@ -179,6 +186,7 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut command = Fields::new(record.get(..length)?);
     let mut fields = Fields::new(command.bytes(COMMAND_SESSION_TXN)?);
     command.end()?;
+    // The fields 1 to 4 of `SessionTxn`.
     let session = session(fields.number(1)).ok()?;
     let epoch = fields.number(2);
     let seq = fields.number(3);
@@ -319,7 +327,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Decodes a minimal varint of at most 63 bits. Also returns the remaining bytes.
+/// Decodes a minimal varint of at most 63 bits. Also returns the remaining bytes. Nine bytes cannot
+/// overflow a `u64`, and a longer number is left to the generated codec.
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (n, &byte) in bytes.iter().take(9).enumerate() {
@@ -374,16 +383,20 @@ mod tests {
         super::session_txn(record, record.len())
     }
 
+    /// Decodes `record` with the generated codec, which is the reference.
     fn generated(record: &Bytes) -> Option<Command> {
         let record = proto::CommandRecord::decode(record.clone()).ok()?;
         Command::from_record(record).ok()
     }
 
+    /// Like `record_of`, for a transaction of `op` and `guards`.
     fn record(op: Op, guards: &[Guard], numbers: [u64; 4]) -> Bytes {
         let txn = guards.iter().fold(Txn::new(op), |txn, guard| txn.guard(guard.clone()));
         record_of(txn, numbers)
     }
 
+    /// Encodes a session's transaction with the generated codec. `numbers` are the session's id,
+    /// its epoch, the sequence number, and the acknowledged sequence number.
     fn record_of(txn: Txn, numbers: [u64; 4]) -> Bytes {
         let [id, epoch, seq, acked] = numbers;
         let session = SessionId::new(id).expect("valid");
@@ -391,6 +404,8 @@ mod tests {
         command.to_record().encode_to_vec().into()
     }
 
+    /// Returns records of every shape that the fast codec handles. The sizes and numbers are chosen
+    /// so that lengths and varints of one byte and of several bytes occur.
     fn records() -> Vec<Bytes> {
         let path = Path::new("/app/config").expect("valid");
         let prefix = Path::sequential_prefix("/app/").expect("valid");
@@ -413,6 +428,8 @@ mod tests {
             },
         ];
         let numbers = [[1, 1, 1, 0], [(1 << 56) - 1, 1 << 40, (1 << 62) + 5, 77]];
+        // A create or a set without data also occurs with null data. Each transaction then occurs
+        // with a short and a long fence, without any flag, and with each flag.
         let txns = ops.into_iter().flat_map(|op| {
             let null =
                 matches!(&op, Op::Set { data, .. } | Op::Create { data, .. } if data.is_empty());
@@ -464,6 +481,7 @@ mod tests {
             Op::Get { path: path() },
             Op::DeleteTree { path: path() },
         ];
+        // Each case is a record, and whether the fast codec handles it.
         let slow = slow.map(|op| (record(op, &[], [1; 4]), false));
         let mut quick: Vec<_> = records().into_iter().map(|record| (record, true)).collect();
         let mode = CreateMode::Container;
@@ -481,6 +499,8 @@ mod tests {
         }
     }
 
+    /// Flips each bit of each record. If the fast decoder accepts the result, the generated one
+    /// must decode the same command.
     #[test]
     fn never_differs_from_the_generated_codec() {
         let mut taken = 0;
@@ -499,6 +519,7 @@ mod tests {
                 assert!(session_txn(&cut).is_none(), "a record that is cut off is none");
             }
         }
+        // The comparison would prove nothing if the fast decoder rejected nearly every flip.
         assert!(taken > 1_000, "many flips give another valid record: {taken}");
     }
 
@@ -506,7 +527,8 @@ mod tests {
     fn a_field_after_the_transaction_is_left_to_the_generated_codec() {
         let op = Op::Delete { path: Path::new("/a").expect("valid"), version: None };
         let original = record(op, &[], [1; 4]);
-        // A second sequence number, which replaces the first. Byte 1 is the length of the command.
+        // Append the field 3, `seq`, a second time with the value 9, which replaces the first. Byte
+        // 1 is the length of the `SessionTxn` record, which grows by these two bytes.
         let mut bytes = [&original[..], &[3 << 3, 9]].concat();
         bytes[1] += 2;
         let bytes = Bytes::from(bytes);

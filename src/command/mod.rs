@@ -2,7 +2,8 @@
 //!
 //! An entry has a version, the amount by which the replicated clock advances, and a batch of
 //! commands that is decoded lazily. Decoding validates every field, so the state machine only
-//! receives commands that it can apply.
+//! receives commands that it can apply. The *replicated clock* is the state machine's time, against
+//! which sessions and leases expire. Only entries advance it, so it is the same on every member.
 //!
 //! A command of an unknown version or kind stops the member, because a later release would apply
 //! it. One with an invalid field is ignored, identically on every member (docs/design/tree.md,
@@ -92,7 +93,8 @@ pub(crate) enum Command {
     /// Records the id of a member's store, if that is not known yet. From then on, the peers reject
     /// any other store under that member's id.
     PinStore { node: NodeId, store: StoreId },
-    /// Replaces the cluster's limits, but not its intervals.
+    /// Replaces the cluster's limits. The intervals in `limits` (of ticks, elections and renewals)
+    /// are ignored, because they are fixed at bootstrap.
     SetLimits { origin: Origin, limits: Parameters },
     /// Makes the state machine behave as in `release`, which every member must support. `origin` is
     /// `None` if the leader initiated it.
@@ -160,6 +162,7 @@ impl Entry {
             version: ENTRY_VERSION,
             advance_us,
             wall_ms,
+            // The commands are appended below.
             commands: Bytes::new(),
             needs_release: Release::OWN.to_u32(),
         };
@@ -363,6 +366,7 @@ impl Command {
             }
             Kind::AwaitVoters(record) => Self::AwaitVoters { count: record.count },
             Kind::AllowShortSessions(_) => Self::AllowShortSessions,
+            // 0 is no valid wait, and encodes its removal.
             Kind::SetRecovery(0) => Self::SetRecovery(None),
             Kind::SetRecovery(seconds) => {
                 let wait = RecoveryWait::decode(seconds).ok_or(CommandError::Field("recovery"))?;

@@ -1,7 +1,10 @@
 //! Conversions between transactions and records.
 //!
 //! The fields and their numeric codes are described in proto/quorate.proto. A [`Step`] is an
-//! operation, with a flag for *null* data, which ZooKeeper clients tell from empty data.
+//! operation, with a flag for *null* data, which ZooKeeper clients tell from empty data. The *open*
+//! ACL grants all permissions to everyone, and a create encodes it as the flag `open`. A lease id
+//! of 0 stands for no lease. The flag `zookeeper` marks the transaction of a ZooKeeper client,
+//! whose version counters are 32 bits wide.
 //!
 //! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
 //! the member. Any other error makes every member ignore the command.
@@ -77,6 +80,7 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
             other => Body::One(step_from_record(other)?),
         },
         Record::Branches(record) => {
+            // `then` runs if all guards hold, and `otherwise` if one fails.
             let then = steps_from_bytes(record.then, 0)?;
             let otherwise = record.otherwise.map(|bytes| steps_from_bytes(bytes, then.len()));
             Body::Many { then, otherwise: otherwise.transpose()? }
@@ -106,7 +110,8 @@ fn steps_to_bytes(steps: &[Step]) -> Bytes {
     out.freeze()
 }
 
-/// Decodes one branch. The limit is for both branches, and the other one has `earlier_steps`.
+/// Decodes one branch. `TXN_OPS_MAX` limits the operations of both branches together, and
+/// `earlier_steps` is the number of those that were decoded before this branch.
 fn steps_from_bytes(mut bytes: Bytes, earlier_steps: usize) -> Result<Vec<Step>, CommandError> {
     let mut steps = Vec::new();
     while bytes.has_remaining() {
@@ -350,6 +355,8 @@ fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
         Check::Czxid(czxid) => Record::Czxid(czxid.as_u64()),
         Check::Owner(owner) => Record::Owner(owner.as_u64()),
         Check::Compare { field, is, to } => Record::Compare(proto::CompareRecord {
+            // `FIELDS` lists every field. One that it lacked would get a code that no decoder
+            // accepts.
             field: FIELDS.iter().position(|known| known == field).unwrap_or(FIELDS.len()) as u32,
             relation: relation_code(*is),
             to: *to,
@@ -367,6 +374,7 @@ fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> 
     let check = match record.kind.ok_or(CommandError::UnknownKind)? {
         Record::Exists(exists) => Check::Exists(exists),
         Record::Unwritten(true) => Check::Unwritten,
+        // This field only selects a variant, so the encoder always writes `true`.
         Record::Unwritten(false) => return Err(CommandError::Field("unwritten")),
         Record::Version(version) => Check::Version(version),
         Record::Czxid(czxid) => Check::Czxid(Zxid::new(czxid)),

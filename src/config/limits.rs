@@ -1,4 +1,8 @@
 //! The table of resource limits, and of the settings on which a cluster must agree.
+//!
+//! A *replicated* limit applies to the whole cluster. The *intervals* are the tick interval, the
+//! election timeout and the renewal interval, for which the leader collects keep-alives. The
+//! *digest* is the hash by which members compare their states, and includes all these settings.
 
 use std::time::Duration;
 
@@ -14,7 +18,8 @@ use crate::{proto, time::as_micros};
 /// - [`Parameters`] has the intervals and the replicated limits, as numbers for the snapshot.
 ///
 /// The identifiers after `intervals` and `limits` name the variables that the table's expressions
-/// may use. Macro hygiene requires that the table itself supplies them.
+/// may use. Macro hygiene requires that the table itself supplies them. They are the `Config`, the
+/// `Limits` that are being checked, and the renewal interval in milliseconds.
 macro_rules! settings {
     (
         intervals($config:ident) {
@@ -332,6 +337,7 @@ mod tests {
     #[test]
     fn settings_are_in_the_order_of_the_record_fields() {
         for number in 1..=PARAMETERS {
+            // A record in which only the field `number` is set. The value 7 marks that field.
             let mut bytes = Vec::new();
             encoding::uint64::encode(number as u32, &7, &mut bytes);
             let record = proto::ParametersRecord::decode(&bytes[..]).unwrap();
@@ -340,6 +346,8 @@ mod tests {
             let given = settings.iter().position(|(_, value)| *value == 7);
             assert_eq!(given, Some(number - 1), "{settings:?}");
             assert_eq!(parameters.to_record().encode_to_vec(), bytes);
+            // `words` yields the input of the digest, which omits the zeros after the last field
+            // that is set.
             assert_eq!(parameters.words().count(), number, "what follows is younger");
         }
         let names: BTreeSet<_> = Parameters::from_record(proto::ParametersRecord::default())
@@ -357,6 +365,9 @@ mod tests {
             config.build().map(drop).unwrap_err().to_string()
         };
         let limits = Limits::default;
+        // The lower bounds that depend on other settings are twice the default renewal interval of
+        // 500 ms, `window_bytes_min` (2 * (4,000,000 + 8 KiB)), and `pending_bytes_min` (1,048,575
+        // + 64 KiB).
         for (limits, error) in [
             (
                 Limits { sessions_max: 0, ..limits() },

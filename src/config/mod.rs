@@ -68,7 +68,8 @@ pub struct Config {
     pub(crate) configured_voters: usize,
     /// The members that the deployment is configured with. Empty if they are unknown.
     pub(crate) configured_members: BTreeSet<NodeId>,
-    /// The modulus under which the id of a replacement equals the id that it replaces.
+    /// If set, ids that are equal modulo this number belong to the same server, which takes a new
+    /// id whenever it loses its store.
     pub(crate) id_modulus: Option<NonZeroU64>,
     pub(crate) tick_interval: Duration,
     pub(crate) heartbeat_ticks: u32,
@@ -111,6 +112,7 @@ pub struct Config {
 #[derive(Clone)]
 pub(crate) struct Backup {
     pub(crate) chunks: Arc<[Bytes]>,
+    /// The CRC-32C of all chunks together.
     pub(crate) crc: u32,
 }
 
@@ -434,7 +436,8 @@ impl ConfigBuilder {
         self
     }
 
-    /// Replaces the lower bounds that [`limits`](Self::limits) has derived.
+    /// Replaces the amounts of log to keep in memory and between snapshots, which
+    /// [`limits`](Self::limits) has derived.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn retention(mut self, retention: Retention) -> Self {
         self.config.retention = retention;
@@ -516,8 +519,7 @@ impl ConfigBuilder {
         self.found_at_once(true)
     }
 
-    /// Makes the node refuse the promotions and demotions that its owner, the code that runs the
-    /// node, has not announced.
+    /// Makes the node refuse every promotion and demotion, except those that its owner has chosen.
     #[cfg(feature = "tcp")]
     pub(crate) fn voters_chosen_by_owner(mut self) -> Self {
         self.config.owner_chooses_voters = true;

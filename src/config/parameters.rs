@@ -1,4 +1,8 @@
 //! Validation and comparison of the parameters that all replicas must agree on.
+//!
+//! `Parameters` is generated from the table in `limits.rs`. Times are in microseconds. `renewal_us`
+//! is the *renewal interval*, for which the leader collects keep-alives before it proposes them.
+//! The *replicated clock* is the state machine's time, which log entries advance.
 
 use thiserror::Error;
 
@@ -115,6 +119,8 @@ mod tests {
     #[test]
     fn each_parameter_is_possible_up_to_its_bound() {
         type Set = fn(&mut Parameters, u64);
+        // Each row has a function that sets one parameter, and the highest possible value of that
+        // parameter.
         let bounds: [(Set, u64); 8] = [
             (|parameters, value| parameters.ttl_us_min = value, defaults().ttl_us_max),
             (|parameters, value| parameters.payload_bytes_max = value, SIZE_BYTES_MAX as u64),
@@ -136,6 +142,9 @@ mod tests {
 
     #[test]
     fn only_a_ttl_below_the_minimum_and_four_renewal_intervals_shortens_the_interval() {
+        // Each row has the cluster's minimum TTL, the shortest TTL of any session, and the
+        // resulting renewal interval. The configured interval is 500, so four intervals are 2,000.
+        // A short session lowers the interval to a tenth of its TTL.
         for (ttl_us_min, shortest_us, expected) in [
             (1_000, None, 500),
             (1_000, Some(1_000), 500),

@@ -75,6 +75,7 @@ const OWN_DELAY_ELECTIONS_MAX: u64 = 6;
 mod tests {
     use super::*;
 
+    /// Returns the number of ticks that are skipped in `term`. No backoff lasts for 1,000 ticks.
     fn skipped(backoff: &mut Backoff, term: u64) -> usize {
         let mut skipped = 0;
         for _ in 0..1_000 {
@@ -86,8 +87,10 @@ mod tests {
     #[test]
     fn each_election_with_late_votes_lengthens_the_next_up_to_a_limit() {
         let mut backoff = Backoff::new(10);
+        // With an election timeout of 10 ticks, the failures add 2, 6, 14 and at most 30 timeouts.
         for (term, expected) in (1..).zip([0, 20, 60, 140, 300, 300]) {
             assert_eq!(skipped(&mut backoff, term), expected);
+            // Two late votes in one term count as one failure.
             backoff.late_vote(term);
             backoff.late_vote(term);
             assert_eq!(skipped(&mut backoff, term), 0, "the next pre-vote is not delayed");
@@ -97,6 +100,8 @@ mod tests {
     #[test]
     fn a_long_delay_lengthens_its_own_election_up_to_a_limit() {
         let mut backoff = Backoff::new(10);
+        // Each pair has the missed ticks and the skipped ticks. With an election timeout of 10
+        // ticks, a delay of up to 5 adds nothing, and a longer one adds its own length, up to 60.
         for (term, (ticks, expected)) in (1..).zip([(24, 24), (1, 0), (1_000, 60), (5, 0)]) {
             backoff.own_delay(term, ticks);
             assert_eq!(skipped(&mut backoff, term), expected);

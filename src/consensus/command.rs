@@ -3,10 +3,13 @@
 //! raft reports most rejections with one generic error, or not at all. Here each cause has its own
 //! error and is checked before calling raft (L6 in docs/design/raft.md, "Hazards").
 //!
-//! A *barrier* is a write of a term, a vote or a snapshot, during which raft must get no input. An
-//! *offer* is an entry in the anchor's record, with which one of two voters may go on alone, and a
-//! *confirmation* is a membership entry that names it (see `tie_break`). Ids such as C3 refer to
-//! the table of hazards.
+//! A *barrier* is a write of a term, a vote or a snapshot. While one is in flight, consensus is
+//! *blocked*, and raft must get no input. An *offer* is an entry in the anchor's record, with which
+//! one of two voters may go on alone, and a *confirmation* is a membership entry that names it (see
+//! `tie_break`). Ids such as C3 refer to the table of hazards.
+//!
+//! `raw` is raft's state machine. `Consensus::call` runs a closure on it, and returns `None` if
+//! consensus has *ended*, that is, stopped for good after a fault or a panic of raft.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -242,6 +245,7 @@ impl Consensus {
 
     /// Checks that this member leads, and has applied all membership entries.
     pub(super) fn check_no_change_pending(&self) -> Result<(), ChangeError> {
+        // A size of 0 checks everything about a proposal except for its own size.
         self.check_propose(0)?;
         if self.is_busy_with_tie_break() {
             return Err(ChangeError::TieBreak);

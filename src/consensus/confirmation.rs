@@ -103,6 +103,8 @@ impl MembershipEntry {
 mod tests {
     use super::*;
 
+    /// Returns a confirmation of offer 7 by leader 1, which names follower 2 if `has_follower` is
+    /// set. Their nonces are 10 and 20.
     fn confirmation(has_follower: bool) -> Confirmation {
         let process = |id| Process { member: NodeId::new(id).unwrap(), boot_nonce: 10 * id };
         let follower = has_follower.then(|| process(2));
@@ -126,6 +128,8 @@ mod tests {
     fn the_format_of_a_confirmation_is_stable() {
         let confirmation = Some(confirmation(true));
         let entry = MembershipEntry { change: None, confirmation, context: Bytes::new() };
+        // 42 is the protobuf key of the confirmation (field 5), and 10 is its length. Then follow a
+        // key and a value each for the offer, the leader, its nonce, the follower and its nonce.
         assert_eq!(entry.encode()[..], [42, 10, 8, 7, 16, 1, 24, 10, 32, 2, 40, 20]);
     }
 

@@ -200,6 +200,7 @@ mod tests {
         let data = Bytes::from(vec![7; 4096]);
         let at = data.as_ptr();
         let message = RaftMessage {
+            // The number of `MsgAppend`.
             kind: 3,
             entries: vec![LogEntry::new(2, 1, EntryKind::Normal, data)],
             ..RaftMessage::default()
@@ -216,6 +217,8 @@ mod tests {
     fn a_long_append_is_cut_into_appends_that_fit_together() {
         let mut raft = eraftpb::Message::default();
         raft.set_msg_type(eraftpb::MessageType::MsgAppend);
+        // An append of the entries 5 to 24 to member 2, which follow entry 4 of term 3. Their terms
+        // vary, so that each part must name another term for its preceding entry.
         (raft.to, raft.term, raft.index, raft.log_term) = (2, 9, 4, 3);
         let entries = (5..25)
             .map(|index| {
@@ -226,6 +229,7 @@ mod tests {
         codec::set_entries(&mut raft, entries);
         let mut out = Vec::new();
         outgoing(raft, 1024, &mut out);
+        // Each of the 20 entries counts as 300 + 64 bytes, so two fit into 1,024.
         assert_eq!(out.len(), 10);
         let (mut index, mut term) = (4, 3);
         for (_, part) in &out {

@@ -26,7 +26,8 @@ impl Consensus {
         }
     }
 
-    /// Returns the position of the last entry that this member knows to be committed.
+    /// Returns the position of the last entry that this member knows to be committed. If that
+    /// entry's term is unknown, the term is 0, which orders the position before every real one.
     pub(crate) fn last_commit(&self) -> Commit {
         let index = self.commit();
         Commit { term: self.term_at(index).unwrap_or(0), index }

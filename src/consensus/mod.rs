@@ -334,6 +334,8 @@ impl Consensus {
         if !self.may_vote {
             self.note_catch_up_target(kind, &mut message);
         }
+        // Two deliberate bugs: a heartbeat commits the follower's whole log, and every candidate's
+        // log counts as up to date.
         if kind == MessageType::MsgHeartbeat && Mutant::TailCommitted.active() {
             message.commit = self.last_index();
         }
@@ -356,6 +358,7 @@ impl Consensus {
         message: RaftMessage,
     ) -> Result<(), Rejected> {
         let only_commits = message.entries.is_empty();
+        // In a request for a pre-vote, these two fields name the candidate's last entry.
         let log_end = (message.log_term, message.index);
         let message = convert::incoming(kind, from, self.id, message);
         // raft appends its response to the queue of outgoing messages.

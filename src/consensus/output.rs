@@ -4,6 +4,11 @@
 //! Each of raft's `Ready`s becomes a [`Batch`]. Messages that depend on the batch's write are held
 //! back, and [`Consensus::persisted`] returns them once that write is durable. A write of a term, a
 //! vote or a snapshot is a barrier: raft gets no input until it is durable.
+//!
+//! Consensus is *blocked* while a barrier is in flight. `Consensus::call` runs a closure on raft's
+//! state machine, and returns `None` if consensus has *ended*, that is, stopped for good after a
+//! fault or a panic of raft. A snapshot is *staged* once its data is on disk, before raft learns of
+//! it.
 
 use std::mem;
 
@@ -119,6 +124,8 @@ impl Consensus {
                 self.call("persisted", |raw| raw.on_persist_ready(write.number));
             }
         }
+        // `settle` updates the state that depends on the durable log, such as whether a node that
+        // has lost entries may vote again.
         self.settle();
         // A node that has stopped must not vote or acknowledge any more.
         if self.ended.is_some() { Vec::new() } else { write.held }
@@ -222,6 +229,7 @@ impl Consensus {
             messages.extend(now);
             held = later;
         }
+        // These deliberate bugs send the held messages before the write is durable.
         let mutant =
             if changes_term_or_vote { Mutant::VoteBeforeSync } else { Mutant::AckBeforeSync };
         if mutant.active() {
@@ -328,6 +336,8 @@ impl Batch {
         converted
     }
 
+    /// Takes the reads that a quorum has confirmed. `read_index` gives every read a context of 16
+    /// bytes.
     fn take_reads(&mut self, ready: &mut Ready) {
         for read in ready.take_read_states() {
             if let Ok(context) = <[u8; 16]>::try_from(read.request_ctx.as_slice()) {

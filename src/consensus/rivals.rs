@@ -35,6 +35,8 @@ impl Consensus {
             response.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !response.reject
         });
         let role = self.role();
+        // Only a node that has yet to request votes can postpone its campaign, and only a voter can
+        // win the election in its place.
         if !is_granted
             || !matches!(role, Role::Follower | Role::PreCandidate)
             || !self.raw.store().members().is_voter(from)

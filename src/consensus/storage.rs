@@ -274,6 +274,8 @@ mod tests {
     use super::*;
     use crate::wire::{EntryKind, LogEntry};
 
+    /// Returns a store with the entries 2 to 9 of term 2, which are applied up to 4. Each counts as
+    /// 100 bytes, including `ENTRY_OVERHEAD`. The voters are 1 and 2, and entry 5 adds learner 3.
     fn store() -> TailStore {
         let members =
             |learners: &[u64]| Members { voters: vec![1, 2], learners: learners.to_vec() };
@@ -293,6 +295,7 @@ mod tests {
     fn a_snapshot_waits_until_the_change_that_names_its_receiver_is_applied() {
         let mut store = store();
         let unavailable = StorageError::SnapshotTemporarilyUnavailable.into();
+        // The arguments are the lowest index that raft accepts, and the receiver.
         assert_eq!(store.snapshot(0, 3), Err(unavailable));
         let snapshot = store.snapshot(0, 2).unwrap();
         assert_eq!(snapshot.get_metadata().index, 4);
@@ -306,20 +309,25 @@ mod tests {
     fn the_tail_is_cut_at_both_ends_and_counted() {
         let mut store = store();
         assert_eq!(store.bytes(), 800);
+        // An empty entry, which counts as 64 bytes, replaces the entries 7 to 9.
         store.append(vec![Entry { index: 7, term: 3, ..Entry::default() }]);
         assert_eq!((store.last(), store.bytes()), (7, 564));
+        // The compaction stops at the applied index, so the entries 5 to 7 remain.
         store.compact(9);
         assert_eq!((store.first(), store.bytes()), (5, 264));
         assert_eq!(store.term_at(4), Some(2), "kept for the place before");
         assert_eq!(store.term_at(3), None);
         assert_eq!(store.members_at(3), None);
         assert_eq!(store.members_at(4).map(|m| m.learners.len()), Some(0));
+        // `entries` takes the first index, the end of the range, and a limit in bytes. It ignores
+        // the context.
         let context = || GetEntriesContext::empty(false);
         assert_eq!(store.entries(5, 8, Some(150), context()).unwrap().len(), 1);
         assert_eq!(store.entries(5, 8, None, context()).unwrap().len(), 3);
         let compacted = StorageError::Compacted.into();
         assert_eq!(store.entries(4, 6, None, context()), Err(compacted));
         assert_eq!(store.entries(5, 8, Some(200), context()).unwrap().len(), 2);
+        // One range ends beyond the log, and the other is reversed.
         for (low, high) in [(5, 9), (7, 6)] {
             let unavailable = StorageError::Unavailable.into();
             assert_eq!(store.entries(low, high, None, context()), Err(unavailable));
@@ -332,11 +340,13 @@ mod tests {
     #[test]
     fn memory_is_bounded_after_many_changes_and_a_burst_of_entries() {
         let mut store = store();
+        // `compact` frees memory only if the capacity exceeds four times `CAPACITY_KEPT`.
         let last = 5 * CAPACITY_KEPT as u64;
         store.append(
             (10..=last).map(|index| Entry { index, term: 2, ..Entry::default() }).collect(),
         );
         store.set_applied(last);
+        // These changes fill the history, and so displace the memberships before index 10.
         for index in 10..10 + MEMBERSHIPS_MAX as u64 {
             store.set_members(index, Members { voters: vec![index], learners: Vec::new() });
         }

@@ -17,6 +17,9 @@
 //! wrong suspicion only demotes a healthy voter.
 //!
 //! None of this state is saved. A confirmation names processes, so it is void after a restart.
+//!
+//! A *process* is one run of a member, which its random *boot nonce* identifies. `raw` is raft's
+//! state machine, and `Consensus::call` runs a closure on it.
 
 use bytes::Bytes;
 use raft::{
@@ -126,6 +129,7 @@ impl Consensus {
         // The log is checked here and not only at the claim. By the time that a claim succeeds, the
         // partner may have returned and promoted another voter.
         let is_allowed = self.claimable_offer().is_some() || Mutant::ChecksOnlyAtClaim.active();
+        // raft must get no input while it is blocked by the write of a term, a vote or a snapshot.
         if !is_allowed || self.is_blocked() {
             return None;
         }
@@ -248,11 +252,13 @@ impl Consensus {
             return None;
         }
         let log = &self.raw.raft.raft_log;
+        // `false` rules out an asynchronous fetch, which a log in memory never needs.
         let context = GetEntriesContext::empty(false);
         // The entries are missing only during the installation of a snapshot.
         let unapplied = log.entries(self.applied_index() + 1, None, context).ok()?;
 
         for entry in unapplied.into_iter().map(convert::entry_from_raft) {
+            // A membership entry without data has neither a change nor a confirmation.
             if entry.kind != EntryKind::Membership || entry.data.is_empty() {
                 continue;
             }

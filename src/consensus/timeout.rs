@@ -39,6 +39,8 @@ mod tests {
 
     #[test]
     fn timeouts_are_in_range_repeat_and_use_the_whole_range() {
+        // The count of each timeout from 10 to 19 ticks. The calls pass the seed 7, the role 0 and
+        // an election timeout of 10 ticks.
         let mut seen = [0u32; 10];
         for term in 0..1000 {
             for id in 1..=5 {
@@ -48,12 +50,17 @@ mod tests {
                 seen[(ticks - 10) as usize] += 1;
             }
         }
+        // An even distribution of the 5,000 timeouts would give 500 each.
         assert!(seen.iter().all(|&count| count > 300), "{seen:?}");
+        // The largest configured timeout must not overflow.
         assert!(timeout_ticks(1, 1, 1, 0, u32::MAX) >= u32::MAX - 1);
     }
 
     #[test]
     fn voters_rarely_time_out_together() {
+        // Each row has the ids of three voters, and the most of 1,000 terms in which the two
+        // shortest of their timeouts may be equal. The calls pass the seed 3, the role 0 and an
+        // election timeout of 10 ticks.
         for (ids, together_max) in [
             ([1, 2, 3], 100),
             ([1, 4, 6], 250),

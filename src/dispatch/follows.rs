@@ -11,6 +11,10 @@
 //! Each follower starts as a *group* of one, with its own watch and snapshot. Groups that follow
 //! the same znodes are merged when their watches have delivered the same transaction, so that later
 //! changes are recorded only once.
+//!
+//! The *scope* of a follower says which znodes at its path it copies: the one znode
+//! (`Scope::Value`), the subtree, or the ephemeral children. A *check* is a periodic read that
+//! finds the changes which an ACL has hidden from a watch (`checks`).
 
 mod checks;
 

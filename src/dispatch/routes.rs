@@ -7,6 +7,10 @@
 //! - a *runner*, which drives a contender or an observer (`contenders`);
 //! - a *group of followers*, which are local copies of the same path (`follows`);
 //! - a *connection*, which is a client in another process. The host's server takes its outputs.
+//!
+//! A *gateway* is the means by which a protocol adapter, such as the ZooKeeper listener, submits
+//! the requests of its clients. The *server* is the part of a member's host that serves all
+//! connections.
 
 use std::{
     cell::Cell,

@@ -245,6 +245,8 @@ impl Sessions {
             return None;
         }
         handle.has_unreported_gap = false;
+        // The gate fails the handle's later writes until the returned value is dropped, which
+        // happens when the application reads the result.
         Some(handle.cell.host_gate.refuse())
     }
 

@@ -103,6 +103,7 @@ impl TaskQueue {
     /// Waits until the queued tasks have run, or the disk appears to hang.
     #[cfg(feature = "tcp")]
     pub(super) fn flush(&self) {
+        // Nothing is ever sent on this channel. The wait ends when the task drops the sender.
         let (reached, barrier) = crossbeam_channel::bounded(0);
         let _ = self.tasks.send_timeout(BackgroundTask(Work::Barrier(reached)), DISK_TIMEOUT);
         let _ = barrier.recv_timeout(DISK_TIMEOUT);

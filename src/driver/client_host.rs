@@ -2,7 +2,8 @@
 //! a *worker*.
 //!
 //! It combines a [`LinkLoop`], which serves the handles through one member at a time, with
-//! [`ClientChannels`], which make reliable connections from the transport's messages.
+//! [`ClientChannels`], which make reliable connections from the transport's messages. Such a
+//! connection is a *channel*, and to *dial* is to open one to a member.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -208,6 +209,8 @@ impl ClientHost {
             more,
             // The caller compares this time with its own clock, which is behind by `lag`.
             next_tick: next.saturating_sub(lag),
+            // These are the background tasks of a member's log and tree, which a client does not
+            // have.
             housework: Vec::new(),
             // The link does not track whether it has woken a handle, so any turn may have.
             told: true,
@@ -224,6 +227,7 @@ impl ClientHost {
 
     /// Blocks until the client has work, at most for `timeout`.
     pub fn wait(&self, timeout: Duration) {
+        // As in `woken`, `false` says that the host is not blocked on a disk.
         self.context.shared.signal.wait_for_work(false, timeout);
     }
 
@@ -265,6 +269,7 @@ impl ClientHost {
 
 impl Drop for ClientHost {
     fn drop(&mut self) {
+        // No result needs a turn any more, so this thread may block on a handle again.
         self.context.shared.signal.loop_thread().clear();
         self.link_loop.end("the `ClientHost` was dropped");
     }
@@ -294,8 +299,11 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
+            // A client of member 1, on a transport whose messages have at most 1,200 bytes.
             ClientHost::new(ClusterId::named("test"), NodeId::new(1), 1_200).expect("it is valid")
         };
+        // Each case has a part of the expected error, and a change that breaks an invariant. Here,
+        // the link is told of a connection although no channel is open.
         assert_detected::<ClientHost>(
             valid,
             ClientHost::check_invariants,

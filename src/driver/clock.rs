@@ -269,6 +269,7 @@ mod tests {
 
     #[test]
     fn only_a_gain_beyond_the_allowed_drift_adds_up() {
+        // The clock gains `gain_ms` in each second. The allowed drift of 1% is 10 ms per second.
         let lead_after_an_hour = |gain_ms| {
             let gain = Duration::from_millis(gain_ms);
             (0..3_600).fold(Duration::ZERO, |lead, _| add_gain(lead, gain, Duration::from_secs(1)))
@@ -283,15 +284,21 @@ mod tests {
         let mut clock = WallClock::NEW;
         let second = Duration::from_secs(1);
         let start = 1_700_000_000 * second;
+        // Compares readings of the two clocks, with `wall` counted from the arbitrary date `start`.
+        // Returns the total length of all pauses, and of those detected after the monotonic time 5
+        // s.
         let mut after = |mono, wall| {
             clock.compare(mono, start + wall);
             [clock.pauses.since(Duration::ZERO), clock.pauses.since(5 * second)]
         };
         assert_eq!(after(second, second), [Duration::ZERO; 2]);
+        // A jump of 10 ms is below `JUMP_MIN`.
         assert_eq!(after(2 * second, 2 * second + second / 100), [Duration::ZERO; 2]);
+        // The wall clock jumps forward by 30 s, which is counted once.
         let first = [30 * second, Duration::ZERO];
         assert_eq!(after(3 * second, 33 * second), first);
         assert_eq!(after(4 * second, 34 * second), first);
+        // The wall clock is set back, which undoes no pause. It then jumps forward by 4 s.
         assert_eq!(after(5 * second, 5 * second), first, "it was put back");
         assert_eq!(after(6 * second, 10 * second), [34 * second, 4 * second]);
     }

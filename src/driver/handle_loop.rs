@@ -15,7 +15,8 @@
 //!
 //! A *write queue* holds the writes of one `Service`. In each turn it *accepts* the writes that
 //! were made since the last one, and only accepted writes are submitted. A node is *blocked* while
-//! it waits for its disk.
+//! it waits for its disk. A `PlaceholderEndpoint` serves the handles while their member has no
+//! node.
 
 use std::sync::Arc;
 

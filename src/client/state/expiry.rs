@@ -21,6 +21,7 @@ use crate::{
     time::as_micros,
 };
 
+/// The deadline of one session or lease, with the means to wake its observers.
 #[derive(Debug)]
 pub(crate) struct Expiry {
     /// The TTL at the creation. `until` subtracts it from the deadline to get the time of the last
@@ -28,8 +29,9 @@ pub(crate) struct Expiry {
     ttl: Duration,
     /// The deadline that the latest renewal has confirmed, in microseconds on the client's clock.
     until_us: AtomicU64,
-    /// The number of renewals that have arrived after the lease had run out. A service takes
-    /// several as a sign that its short TTL is too short.
+    /// The number of renewals that have arrived after the lease had run out. If a service has a
+    /// short TTL from `fast_takeover`, it takes several of these as a sign that this TTL is too
+    /// short.
     late_renewals: AtomicU64,
     /// Wakes the observers.
     changed: Notify,

@@ -242,7 +242,8 @@ mod tests {
 
     type Znodes = BTreeMap<Path, Bytes>;
 
-    /// Sets or deletes a znode of `tree`, and records that.
+    /// Sets the znode `/name` of `tree` to one byte, or deletes it if `data` is `None`. Records
+    /// that change in `feed`.
     fn write(feed: &Feed, tree: &mut Znodes, name: u64, data: Option<u8>) {
         let path = Path::new(&format!("/{name}")).unwrap();
         let data = data.map(|byte| Bytes::from(vec![byte]));
@@ -257,6 +258,7 @@ mod tests {
         feed.record([(kind, (path, data))].into_iter(), &mut Vec::new());
     }
 
+    /// Applies the changes that the follower with this id has not read yet to its `copy`.
     fn read(feed: &Feed, follower: u64, copy: &mut Znodes) {
         let mut unread = Vec::new();
         feed.read(follower, &mut unread);
@@ -268,12 +270,16 @@ mod tests {
         }
     }
 
+    /// Returns the number of changes that the feed keeps in memory.
     fn retained(feed: &Feed) -> usize {
         let in_journal = feed.journal.lock().changes.len();
         in_journal + feed.inbox.lock().changes.len()
     }
 
-    /// Runs the steps that the digits of `schedule` select, with two znodes and two followers.
+    /// Runs the 21 steps that the octal digits of `schedule` select, with two znodes and two
+    /// followers. The low bit of a digit is the number of the znode or follower. The other two bits
+    /// select the action: 0 sets the znode, and 1 deletes it. With 2 or 3, the follower joins, or
+    /// reads if it has joined already. In even steps, 2 makes it leave instead of reading.
     fn check_schedule(mut schedule: u64) {
         let feed = Feed::after(Zxid::ZERO);
         let mut tree = Znodes::new();
@@ -302,12 +308,14 @@ mod tests {
             read(&feed, *follower, copy);
             assert_eq!(*copy, tree);
         }
+        // Every follower has read everything. Without any follower, nothing empties the inbox.
         assert!(copies.is_empty() || retained(&feed) == 0);
     }
 
     #[test]
     fn each_follower_reads_the_current_tree_whenever_it_has_joined() {
         for seed in 0..5_000_u64 {
+            // The multiplier of Fibonacci hashing spreads a small seed over all digits.
             check_schedule(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         }
     }
@@ -316,6 +324,7 @@ mod tests {
     fn a_follower_that_is_never_read_retains_no_short_lived_znodes() {
         let feed = Feed::after(Zxid::ZERO);
         let mut tree = Znodes::new();
+        // Follower 1 reads while every second znode exists, and follower 2 never reads.
         feed.join(1, &Notify::default());
         feed.join(2, &Notify::default());
         for name in 0..100 {
@@ -324,6 +333,8 @@ mod tests {
                 read(&feed, 1, &mut Znodes::new());
             }
             write(&feed, &mut tree, name, None);
+            // Only the last znode that follower 1 has read remains: its creation in the journal,
+            // and its deletion in the inbox.
             assert!(retained(&feed) <= 2);
         }
     }
@@ -331,6 +342,7 @@ mod tests {
     #[test]
     fn only_the_followers_that_have_seen_the_current_version_are_woken() {
         let feed = Feed::after(Zxid::ZERO);
+        // Records one transaction, and returns the number of followers that it wakes.
         let record = || {
             let mut woken = Vec::new();
             feed.record([(EventKind::DataChanged, (Path::root(), None))].into_iter(), &mut woken);
@@ -339,7 +351,9 @@ mod tests {
         for follower in 0..10 {
             feed.join(follower, &Notify::default());
         }
+        // A follower that was woken is not woken again until it has looked at the feed.
         assert_eq!([record(), record()], [10, 0]);
+        // Follower 3 looks, and finds the version after two transactions.
         assert_eq!(feed.observe(3, &Notify::default()), 2);
         assert_eq!([record(), record()], [1, 0]);
     }

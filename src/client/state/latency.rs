@@ -74,12 +74,17 @@ mod tests {
     fn the_writes_of_one_interruption_do_not_count_as_sustained() {
         let millis = Duration::from_millis;
         let latency = WriteLatency::default();
+        // Each call gives the latency of a write, and then the time of its response.
         latency.record(millis(5), millis(100));
         latency.record(millis(5), millis(200));
+        // One interruption delays four writes until 1,500 ms. Only one of them becomes a sample, so
+        // the other sample stays at 5 ms, and three writes are allowed 3 * 2 * 5 ms.
         for submitted_at in [198, 300, 400, 500] {
             latency.record(millis(1_500 - submitted_at), millis(1_500));
             assert_eq!(latency.sustained_allowance(3), millis(30));
         }
+        // This write begins after the interruption, and is slow too. It is the faster of the two
+        // samples, so one write is allowed 2 * 700 ms.
         latency.record(millis(700), millis(2_200));
         assert_eq!(latency.sustained_allowance(1), millis(1_400));
     }

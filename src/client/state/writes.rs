@@ -94,6 +94,7 @@ impl WriteQueues {
     pub(crate) fn insert(&self, id: u64, queue: Arc<dyn WriteQueue>) -> Result<(), Error> {
         let mut state = self.state.lock();
         if let Some(gone) = &state.gone {
+            // `false`: the queue's writes have not been submitted, so they have had no effect.
             return Err(gone.error(false));
         }
         let before = state.listed.insert(id, (queue, false));
@@ -125,7 +126,7 @@ impl WriteQueues {
     /// Returns the woken queues, which the host must advance in this turn.
     ///
     /// The host calls this before it empties its mailbox, and advances the queues afterwards. So no
-    /// write overtakes an earlier call, such as the release of a permit.
+    /// write overtakes an earlier call, such as the release of a lock.
     pub(crate) fn accept(&self) -> Vec<Arc<dyn WriteQueue>> {
         let mut state = self.state.lock();
         let QueuesState { listed, woken, .. } = &mut *state;

@@ -6,6 +6,10 @@
 //!
 //! A contender asks for an ordinary watch on its znode. This file turns that request into a tracked
 //! claim, whose status arrives under a [`WatchId`] too.
+//!
+//! A `Runner` drives one state machine of `crate::recipes`, such as a contender. After an input, a
+//! runner is *dirty*, which makes the next `Runners::pump` perform its actions and publish its
+//! state.
 
 use super::{ArmedWatch, Runner, Runners, refusals::Refusal};
 use crate::{
@@ -33,7 +37,7 @@ impl Runners {
 
 impl Runner {
     /// Returns the claim to track in place of a watch, if `filter` selects the znode of this
-    /// runner's own contender.
+    /// runner's own contender. `from` is the zxid after which that watch would start.
     pub(super) fn own_claim(&mut self, filter: &Filter, from: Zxid) -> Option<Claim> {
         let contention = self.contention()?;
         if !contention.contender.is_own(filter) {

@@ -3,6 +3,10 @@
 //! A *contender* is the state machine for one position in the queue of a lock or an election. The
 //! lock is *granted* when the call that waits for it completes. For that, the contender must be
 //! first in the queue, the endpoint must track its znode, and the session's lease must be valid.
+//!
+//! A *runner* drives the contender. The `RunnerStatus` that the methods here return tells it to
+//! keep running, to look again at the next tick (`AwaitsRenewal`), to go on deleting the znode
+//! without a caller (`Orphaned`), or to end (`Over`).
 
 use std::{mem, sync::Arc};
 

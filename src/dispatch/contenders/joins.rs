@@ -81,13 +81,16 @@ mod tests {
         let [busy, other] = [1, 2].map(|id| SessionId::new(id).unwrap());
         let limit = ADMITTED_MAX as u64;
         let mut joins = Joins::default();
+        // Three contenders of the busy session have to wait: `limit`, `limit + 1` and `limit + 2`.
         for id in 0..limit + 3 {
             let expected = if id < limit { JoinStage::Admitted } else { JoinStage::Waiting };
             assert_eq!(joins.enter(busy, id), expected);
         }
+        // Another session has a limit of its own. The id only has to differ from those above.
         assert_eq!(joins.enter(other, u64::MAX), JoinStage::Admitted);
         assert_eq!(joins.leave(other, u64::MAX), None);
 
+        // The first waiter gives up, so the next two free slots go to the other waiters.
         assert_eq!(joins.leave(busy, limit), None);
         assert_eq!(joins.leave(busy, 0), Some(limit + 1));
         assert_eq!(joins.leave(busy, 1), Some(limit + 2));

@@ -139,7 +139,8 @@ impl Runners {
         grant: Promise<()>,
     ) {
         let id = ownership.id;
-        // A contender that starts as a holder, with an adopted znode, needs no position.
+        // A contender that takes over an existing znode, such as a semaphore's permit, holds it
+        // from the start, and so needs no position.
         let shares_queue = contender.held().is_none()
             && self.queues.add_contender(contender.path(), session.client().identities());
         let contention = Contention {

@@ -7,6 +7,9 @@
 //!
 //! The shared queue is only a cache. A contender lists the queue itself if the cache has failed,
 //! has stalled or does not contain its znode.
+//!
+//! A runner in `Runners::dirty` has its actions performed, and its state published, by the next
+//! `Runners::pump`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -191,6 +194,8 @@ impl Runners {
     fn bypass_queue(&mut self, id: u64) {
         if let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) {
             contention.must_list_itself = true;
+            // `NotDone` makes the contender repeat its request. The failure says nothing about the
+            // tree, so it has no zxid.
             self.feed(id, Input::Listed { zxid: Zxid::ZERO, result: Err(Failure::NotDone) });
         }
     }

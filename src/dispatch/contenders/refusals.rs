@@ -2,7 +2,8 @@
 //!
 //! A *runner* drives one state machine of `crate::recipes`, such as the contender for a lock. The
 //! machine sees a refusal as a failed action, and tries again. If that cannot help, the calls that
-//! wait for the machine end with the error.
+//! wait for the machine end with the error. The failure that the machine gets is `NotDone`, which
+//! says that the action has had no effect.
 
 use super::{Machine, Runners};
 use crate::{
@@ -52,6 +53,8 @@ impl Refusal {
 
     fn new(retry: Input, error: SubmitError) -> Self {
         let is_fatal = match error.disposition() {
+            // `Elsewhere` means that this member cannot serve the request for now. It may recover,
+            // and a remote client may move to another member.
             Disposition::Retry | Disposition::Elsewhere => false,
             Disposition::SessionLost | Disposition::Permanent => true,
         };

@@ -4,7 +4,9 @@
 //! whether it still exists. Observers check the znode that they watch in the same way. A contender
 //! whose delete was denied or refused, which is called an *orphan*, tries it again.
 //!
-//! A *sweep* is one pass over all of these. Each is a state machine that a *runner* drives.
+//! A *sweep* is one pass over all of these. Each is a state machine that a *runner* drives. A
+//! runner in `Runners::dirty` has its actions performed, and its state published, by the next
+//! `Runners::pump`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -73,6 +75,9 @@ impl Runners {
                     }
                 }
                 Machine::Orphan(contender, _) => {
+                    // These are the failures of the orphan's refused requests. They were kept back
+                    // until now, because the orphan repeats a request as soon as it learns of the
+                    // failure.
                     for input in runner.at_next_sweep.drain(..) {
                         contender.handle(input);
                     }

@@ -1,8 +1,10 @@
 //! Translates the calls of handles into endpoint requests, and endpoint outputs into their results.
 //!
 //! A *handle* is a value through which the application calls the host, such as a `Client` or a
-//! `Session`. Each call has a *promise*, which receives its result. *Runners* drive contenders and
-//! observers, and *followers* are local copies of paths.
+//! `Session`. Each call has a *promise*, which receives its result. A *waiter* is the recipient of
+//! the response to a request. *Runners* drive contenders and observers. *Followers* are local
+//! copies of paths, and those that share a watch form a *group*. A *connection* is a client in
+//! another process, which identifies each of its requests and watches by a number.
 //!
 //! Invariants: every promise is filled, by an output or when the endpoint ends. Waiters are woken
 //! only after a whole batch of promises is filled. Otherwise each response would cost two thread
@@ -113,6 +115,7 @@ impl Dispatcher {
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
             Call::EndScan(zxid) => endpoint.end_scan(zxid),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
+            // A recipe has found that an ACL has hidden a change from this follower.
             Call::Reload(id) => self.follows.request_reload(id, self.now),
             Call::Open { secret, is_reopening, ttl, identities, promise } => {
                 self.open_session(secret, is_reopening, ttl, identities, promise, endpoint);
@@ -121,6 +124,7 @@ impl Dispatcher {
                 self.attach_session(key, identities, promise, endpoint);
             }
             Call::Close { session, promise } => self.close_session(&session, promise, endpoint),
+            // The session asks for a TTL below the cluster's minimum, for `fast_takeover`.
             Call::Shorten { session, ttl } => {
                 self.routes.sessions.shorten(endpoint, &session, ttl, self.now);
             }
@@ -370,6 +374,7 @@ impl Dispatcher {
                     Err(error) => return grant.fill(Err(error)),
                 };
                 let mut contender = Contender::new(layout, path);
+                // The prefix is the name of the contender's znode without its sequence number.
                 contender.contend(layout.prefix(role, id), data);
                 contender
             }

@@ -222,6 +222,7 @@ impl Dispatcher {
         match owner {
             Some(Owner::Handle(handle)) => {
                 handle.cell.end(cause);
+                // The session's contenders for locks and elections end with it.
                 self.runners.session_over(session, endpoint, &mut self.routes);
             }
             Some(Owner::Connection(client)) => {
@@ -231,7 +232,8 @@ impl Dispatcher {
         }
     }
 
-    /// Asks for a new lease in `session`.
+    /// Asks for a new lease in `session`. That is a write, so it must not overtake a refused one.
+    /// `seen` counts the refusals that the caller had read when it made the call.
     pub(super) fn grant_lease(
         &mut self,
         session: Session,

@@ -3,7 +3,9 @@
 //! A watch is *armed* once the member has registered it. It delivers events only while it has
 //! *credit*: each event uses one, and the owner returns it when it has room for another. The owner
 //! is a handle, a *runner* (which drives a contender or an observer), a *group* of followers of one
-//! path, or a connection.
+//! path, or a connection. A *connection* is a client in another process, which identifies each of
+//! its watches by a number. It is a remote client, or the client of a *gateway*, such as the
+//! ZooKeeper listener.
 
 use std::{cell::Cell, sync::Arc};
 
@@ -61,6 +63,7 @@ impl Dispatcher {
         buffer: u32,
     ) {
         let stream = Arc::new(Stream::new());
+        // The `Cell` counts the credit that the handle has yet to return.
         self.routes.watch(id, WatchOwner::Handle(Arc::clone(&stream), Cell::new(0)));
         let mailbox = Arc::clone(&self.shared.mailbox);
         promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));

@@ -10,6 +10,10 @@
 //! Each group therefore counts the znodes that its copy may have, and periodically asks for their
 //! number in the tree. The read is denied if the path is unreadable. If the tree has fewer znodes,
 //! a deletion was hidden, and the group is loaded again.
+//!
+//! A group with `Scope::Value` follows a single znode, and any other follows znodes below its path.
+//! A group is *in sync* once its watch has caught up after its snapshot, and *reloading* while a
+//! remote client waits for a new snapshot.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

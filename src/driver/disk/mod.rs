@@ -449,23 +449,28 @@ mod tests {
         wire::{EntryKind, LogEntry},
     };
 
+    /// Returns a runner for a new write-ahead log in `fs`.
     fn runner(fs: &MemoryFs) -> JobRunner {
         let (cluster, node) = (ClusterId::named("disk"), NodeId::new(1).unwrap());
         let opened = Log::open(Arc::new(fs.clone()), Path::new("/d"), cluster, node);
         JobRunner::new(opened.unwrap().0, node)
     }
 
+    /// Returns the job for `write`. `number` identifies its token, whose other parts do not matter
+    /// here.
     fn job(number: u64, write: Write) -> Job {
         let boot = Boot { counter: 1, nonce: 1 };
         let dropped = Arc::new(AtomicBool::new(false));
         Job::Write(write, Token::new(NodeId::new(1).unwrap(), boot, number, dropped))
     }
 
+    /// Returns a write of small entries of term 2, with the indexes `from` to `to` inclusive.
     fn entries(from: u64, to: u64) -> Write {
         let entry = |index| LogEntry::new(index, 2, EntryKind::Normal, Bytes::from_static(b"x"));
         Write { entries: (from..=to).map(entry).collect(), ..Write::default() }
     }
 
+    /// Returns the number of fsyncs of the log so far.
     fn syncs(runner: &JobRunner) -> u64 {
         match &runner.log {
             Log::Wal(wal) => wal.status().syncs,
@@ -473,6 +478,8 @@ mod tests {
         }
     }
 
+    /// Returns a line for each result other than a chore. Each token is consumed with `spend`,
+    /// because a token that is merely dropped tells its node to stop.
     fn describe(results: VecDeque<JobResult>) -> Vec<String> {
         let tell = |end| match end {
             JobResult::Durable(token) => {
@@ -500,6 +507,8 @@ mod tests {
         let snapshot = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let step = Write { snapshot, ..Write::default() };
         let local = Write { local: Some("me".into()), ..Write::default() };
+        // The first three writes are merged, and share one fsync. `step` only begins a snapshot,
+        // and needs none. The member's local record and entry 7 take one each.
         let jobs = [entries(1, 2), entries(3, 3), entries(4, 6), step, local, entries(7, 7)];
         let jobs = jobs.into_iter().zip(1..).map(|(write, number)| job(number, write));
         runner.run(jobs.collect::<Vec<_>>(), &mut results);
@@ -523,6 +532,9 @@ mod tests {
         let (mut runner, mut results) = (runner(&MemoryFs::new()), VecDeque::new());
         let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
         let large = Write { entries: vec![large], ..Write::default() };
+        // A scrub reads only full segments of the log. The first segment holds 1 MiB, so the large
+        // entry does not fit into it. The scrub between the writes is number 0, and finds nothing
+        // to read.
         runner.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut results);
         assert_eq!(describe(results).len(), 2, "the first segment is full");
         let mut reads = Vec::new();
@@ -534,6 +546,7 @@ mod tests {
                 reads.push(scrub);
             }
         }
+        // The rest of the `EAGER_SCRUBS` read data, and then one in `SCRUBS_PER_READ`.
         assert!(reads.into_iter().eq((1..10).chain([120, 240])));
     }
 
@@ -541,6 +554,7 @@ mod tests {
     fn a_failed_fsync_fails_all_that_shared_it_and_all_that_follows() {
         let fs = MemoryFs::new();
         let mut runner = runner(&fs);
+        // The next fsync fails.
         fs.arm(&[Fault::FailSync(1)]);
         let mut results = VecDeque::new();
         runner.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut results);

@@ -69,6 +69,7 @@ impl Queue {
 
     /// Returns a channel that disconnects when the log is closed. Call this before any job runs.
     pub(in crate::driver) fn log_closed(&self) -> Receiver<()> {
+        // Nothing is ever sent. The runner holds the sender, and drops it after the log.
         let (open, closed) = crossbeam_channel::bounded(0);
         if let Some(runner) = &mut self.state.lock().runner {
             runner.log_open = Some(open);

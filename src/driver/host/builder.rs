@@ -176,6 +176,7 @@ impl HostBuilder {
     /// Fails if the storage cannot be opened, or if it or the transport does not match the
     /// configuration.
     pub fn open(self, storage: impl Into<Storage>) -> Result<Host, HostError> {
+        // A blocking open cannot be cancelled, so it passes a flag that is not set.
         self.open_cancellable(storage.into(), Arc::default())
     }
 
@@ -189,6 +190,8 @@ impl HostBuilder {
         if heals {
             Healing::configure(&mut config)?;
         }
+        // `restored` is the state that the storage holds. In a simulation, `store_seed` supplies
+        // the random bytes for the store's id and the boot nonce.
         let (log, restored) = storage.open(&config, random.store_seed(), is_closed)?;
 
         // Without a transport, an outbox collects the messages that each turn returns.
@@ -202,6 +205,7 @@ impl HostBuilder {
             }
         };
 
+        // A standalone host is never replaced by another, so its handles close when it ends.
         let mut host = Host::standalone(config, log, restored, transport, inbox, heals)?;
         if let Some(clock) = clock {
             host.simulate(clock, random);

@@ -88,6 +88,7 @@ impl Host {
     fn deliver_claim_updates(&mut self) {
         if self.node.has_claim_updates() {
             self.woke_handles = true;
+            // A holder that learns of the removal must not read an older tree afterwards.
             self.renew_view();
             self.dispatcher.deliver_claim_updates(&mut self.node);
             self.server.deliver(&mut self.node, &mut self.dispatcher);
@@ -114,6 +115,8 @@ impl Host {
     /// before the node applies committed entries, so that all three proceed in parallel.
     fn next_ready(&mut self) -> Option<Ready> {
         let runs_jobs_elsewhere = self.disk.runs_jobs_elsewhere();
+        // The meter runs the closure once, and records its metrics. `ready_ahead` passes the new
+        // entries and messages to its callback before it applies committed entries.
         self.meter.drain(&mut self.node, &self.shared.clock, |node| {
             if runs_jobs_elsewhere {
                 node.ready_ahead(Some(&mut |ready| {

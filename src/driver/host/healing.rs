@@ -3,7 +3,8 @@
 //!
 //! A *server* is a process with a fixed number. If it loses its store, it must join under a new
 //! member id, whose remainder modulo [`MODULUS`] is still that number. The [`Supervisor`] decides
-//! when a server does that, and which membership changes the leader makes for it.
+//! when a server does that, and which membership changes the leader makes for it. A *joiner* is a
+//! node that waits to be added to a running cluster, and never bootstraps one.
 //!
 //! Invariant: only a node without cluster state and without writes in flight is replaced. The next
 //! node uses the same open store, which then records the new id.
@@ -41,7 +42,7 @@ pub(super) struct Healing {
 }
 
 impl Healing {
-    /// Checks the server numbers, and derives the settings that the policy needs.
+    /// Checks the server numbers, and derives the settings that self-healing needs.
     pub(super) fn configure(config: &mut Config) -> Result<(), ConfigError> {
         let founders = config.founders.iter().flatten();
         let highest =
@@ -239,17 +240,21 @@ mod tests {
     use super::*;
     use crate::{ClusterId, store::MemoryStore, task::Clock};
 
-    /// The founder may adopt a bootstrap while the supervisor's request waits for a write.
+    /// The supervisor's request to replace the node waits for the writes in flight. Meanwhile, a
+    /// founder may obtain the state of a cluster, which a replacement would lose.
     #[test]
     fn a_node_that_has_obtained_data_is_not_replaced() {
         let id = NodeId::new(1).unwrap();
         let config = Config::founding(ClusterId::named("test"), id, [id]).found_at_once(true);
         let builder = Host::builder(config.build().unwrap()).self_healing();
+        // The test needs no passing of time, and its single host needs no distinct random bytes.
         let builder = builder.simulated(Clock::new(|| Duration::ZERO), || [7; 16]);
         let mut host = builder.open(MemoryStore::new()).unwrap();
+        // The only founder bootstraps within these turns.
         while host.turn(host.now()).more {}
         assert!(host.node.has_state() && !host.node.is_writing());
 
+        // This stands for a request that the supervisor has made while the node was still empty.
         host.healing.as_mut().unwrap().must_reopen = true;
         assert!(!host.rejoin());
     }

@@ -220,6 +220,7 @@ impl Host {
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
         if self.has_ended {
+            // `false`: a host that has ended has no work left.
             return self.finish_turn(false, now.mono);
         }
 
@@ -262,6 +263,7 @@ impl Host {
     /// See [`client`](crate::client).
     pub fn client(&self) -> Client {
         if !self.has_ended {
+            // If this thread blocks on the handle and no turn ever runs, an error is logged.
             self.shared.signal.loop_thread().note_client(&self.shared.logger());
         }
         Client::new(Arc::clone(&self.shared), Identities::none())
@@ -281,6 +283,7 @@ impl Host {
             // Outside a simulation, the probes use the system's clock. The handles' clock stands
             // still until the first turn, so a host that is never turned would seem alive.
             let clock = if is_simulated { self.shared.clock.clone() } else { self.clock.handle() };
+            // A self-healing host is known by its server number, and not by its member id.
             let is_numbered = self.healing.is_some();
             let permission = Arc::clone(&self.stop_permission);
             Probes::new(self.client(), &self.node, is_numbered, clock, self.sleep_max(), permission)
@@ -366,7 +369,8 @@ impl Host {
         }
     }
 
-    /// Takes the gauges that the host has published, so that they can be retired later.
+    /// Takes the gauges that the host has published as metrics. They keep their last values until
+    /// the caller retires them.
     #[cfg(feature = "tcp")]
     pub(super) fn take_gauges(&mut self) -> super::Gauges {
         self.meter.take_gauges()
@@ -480,6 +484,7 @@ impl Host {
     /// Fails all pending requests, and stops taking input.
     fn end(&mut self, why: &str) {
         self.has_ended = true;
+        // No result needs a turn any more, so this thread may block on a handle again.
         self.shared.signal.loop_thread().clear();
         if let Some(probes) = self.probes.get() {
             probes.stop(why);
@@ -562,10 +567,13 @@ mod tests {
 
     #[test]
     fn a_violated_invariant_ends_the_host() {
+        // Three hosts that have bootstrapped their cluster. `now` is their virtual time.
         let mut testbed = Testbed::new();
         let mono = *testbed.now.lock().expect("it is not poisoned");
         let host = testbed.hosts[0].as_mut().expect("it runs");
         assert_eq!(host.check_invariants(), Ok(()));
+        // The node stops as if its own check had found this violation. The text is arbitrary, as is
+        // the wall clock of the turn below.
         host.node.end_with_violation("a gap".to_owned());
         let ended = host.turn(Now { mono, wall_ms: 7 }).ended.expect("it has ended");
         assert!(ended.to_string().contains("a gap"), "{ended}");
