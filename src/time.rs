@@ -34,9 +34,10 @@ pub(crate) struct Downtime {
 }
 
 impl Downtime {
-    /// The time after the founding within which a schedule must start to count as one that the
-    /// previous cluster had, and so to report the runs that it has missed. An empty tree does not
-    /// say which schedules those were.
+    /// The time after the founding within which a schedule (a job that runs at set times) counts as
+    /// restarted. Such a schedule reports the runs that it has missed during the downtime, while
+    /// one that starts later counts as new. The time is the only evidence, because the new
+    /// cluster's empty tree does not say which schedules the previous cluster had.
     #[cfg(feature = "driver")]
     pub(crate) const RESTART_MAX: Duration = Duration::from_secs(300);
 
@@ -120,7 +121,8 @@ pub(crate) fn as_micros(duration: Duration) -> u64 {
 /// Returns the earliest local time at which a session or lease can expire, given that the request
 /// that opened, granted or renewed it was made at `requested_at`.
 ///
-/// This is a safety rule: the leader's clock may run faster than the local one by `drift_ppm`.
+/// The leader's clock may run faster than the local one by `drift_ppm` parts per million, so the
+/// TTL is shortened by that share. Otherwise a holder could rely on an expired lease.
 pub(crate) fn lease_deadline(requested_at: Duration, ttl: Duration, drift_ppm: u32) -> Duration {
     const MILLION: u128 = 1_000_000;
     let safe_ppm = MILLION.saturating_sub(drift_ppm.into());
@@ -129,8 +131,8 @@ pub(crate) fn lease_deadline(requested_at: Duration, ttl: Duration, drift_ppm: u
     requested_at.saturating_add(Duration::from_micros(safe_us))
 }
 
-/// Returns the timeout of a layer that waits for requests with `timeout`. It is 5% longer, so that
-/// the more precise error of a request arrives first.
+/// Returns the timeout for a caller that waits for requests whose own timeout is `timeout`. It is
+/// 5% longer, so that the request's more precise error arrives first.
 #[cfg(feature = "driver")]
 pub(crate) fn with_margin(timeout: Duration) -> Duration {
     timeout.saturating_add(timeout / 20)
@@ -144,8 +146,11 @@ mod tests {
     fn a_lease_deadline_allows_for_drift_and_rounds_down() {
         let second = Duration::from_secs(1);
         assert_eq!(lease_deadline(second, 10 * second, 0), 11 * second);
+        // A drift of 100,000 ppm shortens the TTL by a tenth.
         assert_eq!(lease_deadline(second, 10 * second, 100_000), 10 * second);
+        // Slightly less than a microsecond rounds down to nothing.
         assert_eq!(lease_deadline(second, Duration::from_micros(1), 1), second);
+        // A drift above 100% and an enormous TTL saturate.
         assert_eq!(lease_deadline(second, 10 * second, u32::MAX), second);
         assert_eq!(lease_deadline(Duration::MAX, Duration::MAX, 0), Duration::MAX);
     }

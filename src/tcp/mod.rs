@@ -133,9 +133,12 @@ impl TcpTransport {
         Self::bind_answering(id, cluster, listen, inbox, options, discovery::ANY_HOST)
     }
 
-    /// Like [`bind_with`](Self::bind_with). Discovery requests that are addressed to the id
-    /// `receiver` are answered from the start, at first with an empty response. A requester would
-    /// take a refusal for a sign of another cluster.
+    /// Like [`bind_with`](Self::bind_with). `receiver` is the placeholder id to which the discovery
+    /// requests (probes) for this transport are addressed, because their senders do not know the
+    /// real id: `ANY_NODE` for a `Member`, and `ANY_HOST` for other hosts.
+    ///
+    /// Such requests are answered from the start, with an empty response until the owner of the
+    /// transport provides one. A requester would take a refusal for a sign of another cluster.
     pub(crate) fn bind_answering(
         id: NodeId,
         cluster: ClusterId,
@@ -154,7 +157,8 @@ impl TcpTransport {
                 Listener::Application(acceptor, address.unwrap_or(streams::UNKNOWN_ADDRESS))
             }
         };
-        // The network needs the registration, which exists only inside the closure.
+        // The network needs its registration with the event loop, which exists only inside the
+        // closure. `spawn` runs the closure before it returns, so `made` is set if it succeeds.
         let mut made = None;
         let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |registration| {
             let network = Network::new((id, cluster), listener, inbox, options, registration)?;
@@ -227,8 +231,8 @@ pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, TcpError> {
     if peers.is_empty() { Err(wrong(text)) } else { Ok(peers) }
 }
 
-/// Returns whether `text` has the form `host:port`. A host with colons must be an IPv6 address.
-/// Otherwise the port is missing, or there is more than one.
+/// Returns whether `text` has the form `host:port`. A host with colons must be an IPv6 address,
+/// because in any other host a colon means that the text has a second port.
 pub(crate) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
@@ -365,8 +369,9 @@ impl TcpHandle {
         self.network.lock().park(peer, address);
     }
 
-    /// Sets the address under which the peers know this member, so that an empty founder can check
-    /// that no other process has it. For `quorate serve`, and exempt from semantic versioning.
+    /// Sets the address under which the peers know this member, so that a founder without data can
+    /// probe that address before a bootstrap, to check that no other process answers there. For
+    /// `quorate serve`, and exempt from semantic versioning.
     #[doc(hidden)]
     pub fn set_own_address(&self, address: String) {
         self.network.lock().own_address = Some(address);
@@ -399,12 +404,14 @@ impl TcpHandle {
     }
 
     /// Returns the source of an incoming connection whose hello named another member as its
-    /// receiver, if one has arrived since the last call.
+    /// receiver, if one has arrived since the last call. Such a connection suggests that a cluster
+    /// already exists, so it delays a bootstrap.
     pub(crate) fn take_misdirected(&self) -> Option<std::net::IpAddr> {
         self.network.lock().take_misdirected().values().next().copied()
     }
 
-    /// Changes the member's id to one that no peer has seen before, and forgets all peers.
+    /// Changes the member's id to one that no peer has seen before, and forgets all peers. A
+    /// `Member` keeps its transport across its nodes, each of which may have another id.
     pub(crate) fn set_id(&self, id: NodeId) {
         self.network.lock().set_id(id);
     }

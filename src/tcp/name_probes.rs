@@ -1,12 +1,15 @@
 //! The discovery requests of a host that is not part of a `Member` (docs/design/identity.md, "The
 //! bootstrap check").
 //!
-//! A connection reaches one address of a name, and outlives a change of that name. These requests
-//! reach all of its present addresses. Each request and each response carries the sender's
-//! *presence*: the encoded `PeerProbe` in which a node describes itself.
+//! Before it bootstraps a cluster, such a host asks its peers whether one exists already. A *name*
+//! is the `host:port` of a peer, which may resolve to several socket addresses. A regular
+//! connection reaches only one of them, and stays open if the name later resolves to others. These
+//! requests reach all present addresses of the name. Each request and each response carries the
+//! sender's *presence*: the encoded `PeerProbe` in which a node describes itself.
 //!
 //! A socket address is *settled* once it has answered, or has shown no sign of a process of this
-//! cluster. A member is *pending* until all addresses of its name are settled.
+//! cluster. A member is *pending* until all addresses of its name are settled, and the bootstrap
+//! waits for it.
 
 use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -57,7 +60,8 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
     network.lock().set_discovery_handler(Arc::new(handler(&shared, receiver)));
     // The host calls this periodically, with its presence and the members to ask now.
     NameProbes::new(move |presence, members| {
-        // The handler takes its lock while the network is locked, so the order must be the same.
+        // The handler locks the state while the network is locked. Locking the two in the other
+        // order here could deadlock.
         let mut network = network.lock();
         let now = network.local().clock.now();
         let mut state = shared.lock();
@@ -76,11 +80,15 @@ pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> Na
         Findings {
             pending: pending.map(|(id, _)| *id).collect_set(),
             presences: mem::take(&mut state.presences),
+            // The sender and the intended receiver of each connection that was meant for another
+            // member id. Such a connection is a further sign of an existing cluster.
             misdirected: network.take_misdirected().keys().copied().collect_set(),
         }
     })
 }
 
+/// Returns the callbacks that answer other hosts' requests with this node's presence, and that
+/// record the outcomes of this host's own requests.
 fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
     let responder = Arc::clone(state);
     let prober = Arc::clone(state);
@@ -96,7 +104,8 @@ fn handler(state: &Arc<Mutex<State>>, receiver: NodeId) -> DiscoveryHandler {
 }
 
 impl State {
-    /// Records that `id` is to be asked at `address`. Returns `false` if that must wait.
+    /// Records that `id` is to be asked at `address`. Returns `false` instead if an earlier release
+    /// at that address has refused a request within `EARLIER_RELEASE_PAUSE`.
     fn ask(&mut self, id: NodeId, address: &str, now: Duration) -> bool {
         let member = self.members.entry(id).or_insert_with(|| ProbedMember {
             address: String::new(),
@@ -120,8 +129,9 @@ impl State {
         {
             // `is_running` means that a process of this cluster has responded, but authentication
             // has failed. It may have the cluster's data, so the member is pending again. Any other
-            // outcome settles the address. That includes an empty presence, from a transport that
-            // has no host yet, because that may last long.
+            // outcome settles the address. That includes an empty presence, which comes from a
+            // transport that has no host yet. It may stay without one for long, so the bootstrap
+            // does not wait for it.
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
                 member.settled.get_or_insert_default().remove(&outcome.socket);
             } else if let Some(settled) = &mut member.settled {
@@ -155,5 +165,6 @@ impl State {
 const PRESENCES_MAX: usize = 4 * MEMBERS_MAX;
 /// The size above which a presence is ignored. It is ten times the size of a valid one.
 const PRESENCE_BYTES_MAX: usize = 1 << 10;
-/// The interval between requests to a member that refuses them, and warns of each.
+/// The interval between requests to a member of a release that refuses them. It is long, because
+/// that member logs a warning for each request.
 const EARLIER_RELEASE_PAUSE: Duration = Duration::from_secs(60);

@@ -1,11 +1,13 @@
 //! All connections of one member, as a service of an event loop.
 //!
-//! The sending thread writes to the socket directly. The event loop reads, and writes only the
-//! bytes that a socket did not accept. Frames are thus sent and delivered without a thread switch.
+//! The thread that sends a frame writes to the socket directly. The event loop reads, and writes
+//! only the bytes that a socket did not accept. Frames are thus sent and delivered without a thread
+//! switch.
 //!
 //! A *probe* here is a discovery request, which asks an address for the member behind it. A peer is
 //! *parked* if it is known to be running, but a `Member` needs no connection to it
-//! (docs/design/instances.md, "Connections").
+//! (docs/design/instances.md, "Connections"). A *returned frame* is one for a peer whose address is
+//! unknown, which travels back on the connection that this peer has opened.
 
 use std::{
     collections::BTreeMap,
@@ -168,7 +170,8 @@ impl Network {
         } else {
             let max = self.local.options.peers_max;
             let is_free = |number: &usize| self.peers.values().all(|peer| peer.number() != *number);
-            // The peer's socket numbers derive from this one. 0 belongs to the listener.
+            // The event loop knows each socket by a number. Those of the peer's sockets derive from
+            // the one that is chosen here. 0 belongs to the listener.
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
             self.parked.remove(&id);
@@ -203,6 +206,7 @@ impl Network {
     /// Sends a discovery request to every address of `address`. The discovery handler receives the
     /// results.
     pub(super) fn probe(&mut self, address: String, request: Bytes) {
+        // A closed transport sends no requests.
         if self.inbound.is_some() {
             self.probes.start(address, request, &self.local);
             self.local.registration.service_waker().wake();
@@ -232,6 +236,7 @@ impl Network {
         self.peers.remove(&peer);
         self.parked.insert(peer, address);
         if let Some(inbound) = &mut self.inbound {
+            // A parked peer gets no returned frames either. See `send`.
             inbound.drop_returned_frames(peer);
         }
     }
@@ -321,6 +326,8 @@ impl Network {
             let dialed = self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone()));
             dialed.chain(self.parked.clone()).collect_map()
         };
+        // `more` and `turn.more` say that work is left. `clients_next` and `turn.next` are the
+        // times at which a turn is due even without an event.
         let (more, clients_next) = self.clients.turn(&self.local, addresses, now);
 
         let mut next = turn.next.min(clients_next);
@@ -337,13 +344,15 @@ impl Network {
         if turn.more || more { NextTurn::Again } else { NextTurn::Within(next.saturating_sub(now)) }
     }
 
-    /// Passes an event to the owner of the socket: a remote client's connection, a dialed peer or
-    /// discovery request, or else the incoming side.
+    /// Passes a readiness event to the owner of the socket `number`: a remote client's connection,
+    /// a dialed peer or discovery request, or else the incoming side.
     fn notice(&mut self, number: usize, event: &Event) {
         if self.clients.notice(number, event) {
             return;
         }
         let mut dialed = self.peers.values_mut().chain(self.probes.requests());
+        // A dialed peer may try several addresses at once, each on its own socket. `socket.dial` is
+        // the part of the number that identifies the peer.
         let socket = SocketNumber::new(number);
         match dialed.find(|peer| peer.number() == socket.dial) {
             Some(peer) => peer.notice(socket, event),
@@ -355,6 +364,7 @@ impl Network {
         }
     }
 
+    /// Registers all sockets with another event loop.
     fn move_to(&mut self, registration: Registration) -> io::Result<()> {
         for peer in self.peers.values_mut().chain(self.probes.requests()) {
             peer.move_to(&self.local, &registration)?;

@@ -31,8 +31,8 @@ use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 /// `handshakes_max` it waits in the same queue as the clients.
 ///
 /// All listeners of a process also refuse clients while three quarters of its limit of open files
-/// are in use, for whatever purpose. The rest is for handshakes, members and the store; below a
-/// limit of 512, that is up to half.
+/// are in use, for whatever purpose. The rest is kept for handshakes, members and the store. If the
+/// limit is below 512, up to half of it is kept.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpOptions {
@@ -53,7 +53,7 @@ pub struct TcpOptions {
     /// in use. Default: 16,384.
     ///
     /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
-    /// there are free places.
+    /// there are free places, so that a host that leaks connections cannot lock out the others.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
@@ -155,12 +155,14 @@ impl TcpOptions {
     pub(super) fn warn(&self, address: SocketAddr) {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &self.certificates {
+            // Certificates authenticate the port, so the warning below does not apply.
             if let Err(why) = certificates.check_as_member() {
                 slog::warn!(self.logger, "peers will refuse this member: its certificate {}", why);
             }
             return;
         }
-        // No other process can reach members that are connected within this one.
+        // Members that are connected by in-process streams have no port that another process could
+        // reach.
         let has_port = self.streams.as_ref().is_none_or(|streams| !streams.is_in_process);
         if has_port && self.secret.is_none() && !address.ip().is_loopback() {
             slog::warn!(self.logger, "the member port is unauthenticated, so any process that \
@@ -354,14 +356,19 @@ mod tests {
     #[test]
     #[ignore = "slow"]
     fn the_largest_frame_of_any_member_passes() {
+        // Build the largest transaction: one create with the largest payload, and the most
+        // operations and guards. Paths of the greatest length are budgeted only for as many
+        // operations as release 0.1 accepts (`FIRST_TXN_OPS_MAX`).
         const LONGEST: usize = Release::FIRST_PATH_BYTES_MAX;
         let path = Path::new(&format!("/{}", "x".repeat(LONGEST - 1)));
         let path = path.expect("it is just short enough");
         let data = Bytes::from(vec![7; SIZE_BYTES_MAX]);
+        // The greatest lease id, which has the longest encoding.
         let lease = LeaseId::new((1 << 56) - 1).expect("below 2^56");
         let mode = CreateMode::SequentialLeased(lease);
         let guard = Guard { path: path.clone(), check: Check::Owner(lease) };
         let mut txn = Txn::all([Op::Create { path: path.clone().into(), data, mode, acl: None }]);
+        // A list is the largest operation without a payload, because it has three paths or names.
         let mut list = List::of(path);
         list.after = Some("y".repeat(LONGEST));
         list.prefix = "y".repeat(LONGEST);
@@ -369,12 +376,15 @@ mod tests {
         for _ in 1..ops {
             txn = txn.then(Op::List(list.clone()));
         }
+        // The remaining operations add only their overhead.
         for _ in ops..TXN_OPS_MAX as usize {
             txn = txn.then(Op::Exists { path: Path::root() });
         }
         for _ in 0..Txn::GUARDS_MAX {
             txn = txn.guard(guard.clone());
         }
+        // Wrap it in a command, an entry and a frame. Numbers are encoded as varints, so `u64::MAX`
+        // takes the most bytes.
         let [epoch, seq, acked] = [u64::MAX; 3];
         let session = lease.session();
         let command = Command::SessionTxn { session, epoch, seq, acked, txn }.encode();
@@ -390,10 +400,13 @@ mod tests {
             from,
             to,
             incarnation: Incarnation { store: StoreId::from_bytes([255; 16]), boot },
+            // Kind 3 is raft-rs's `MsgAppend`.
             body: Body::Raft(RaftMessage { kind: 3, entries: vec![entry], ..head }),
         };
         let (bytes, max) = (frame.encode().len(), TcpOptions::default().frame_bytes_max);
         assert!(bytes <= max, "{bytes} bytes");
+        // The limit also has a fixed allowance for each operation, which the small operations do
+        // not use up. That explains a surplus of several MiB, but no more than 9.
         assert!(max - bytes < 9 << 20, "much more than any frame needs: {bytes} bytes");
     }
 }

@@ -40,11 +40,13 @@ use crate::{id::NodeId, net::Stream};
 /// A peer that this member dials.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// Identifies this peer to the event loop. The numbers of its sockets are derived from it.
+    /// Identifies this peer to the event loop, which knows each socket by a number. The numbers of
+    /// this peer's sockets are derived from this one.
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
-    /// The socket addresses with which an attempt continues after a failure.
+    /// The socket addresses with which an attempt continues after a failure: the remaining ones of
+    /// the peer's name, and the one at which the peer was last reached.
     fallback: Fallback,
     /// The start time of the current attempt.
     attempt_started_at: Duration,
@@ -56,9 +58,10 @@ pub(super) struct Peer {
     omits_tls: bool,
     /// Whether the peer has made contact during this attempt.
     was_contacted: bool,
-    /// The `queued_*` fields include the batch that is being written.
+    /// The counters and the address. The `queued_*` fields include the frames that have left
+    /// `queue` but are not completely written yet.
     status: PeerStatus,
-    /// The member that has last refused a hello because it was addressed to another id.
+    /// The member that last refused a hello because the hello was addressed to another id.
     other_member: Option<NodeId>,
     /// Whether an attempt has failed because the two sides do not accept each other's credentials.
     lacks_credentials: bool,
@@ -80,7 +83,7 @@ struct Outage {
 enum State {
     /// Ready to be dialed.
     Due,
-    /// Backing off. Frames are dropped until the next attempt, because they would be stale.
+    /// Waiting for the next attempt. Frames are dropped until then, because they would be stale.
     BackingOff {
         until: Duration,
     },
@@ -100,8 +103,10 @@ enum Next {
 #[derive(Debug)]
 struct Connection {
     stream: Stream,
+    /// The frames that are being written together. Once a part of it has been written (`is_begun`),
+    /// it takes no further frames.
     batch: FrameBatch,
-    /// The bytes received from the peer: probe responses and small frames.
+    /// The unparsed bytes from the peer: probe responses and returned frames.
     returned: BytesMut,
     established_at: Duration,
     /// The time at which the last liveness probe was queued.
@@ -166,7 +171,8 @@ impl Peer {
         // without TLS.
         let tries = 1 + u64::from(local.options.accept_unproven);
         let has_failed = self.status.failures >= tries;
-        // The lookup and the handshake may have taken long, and have their own limits.
+        // The timeout counts only from the end of the handshake, because the lookup and the
+        // handshake may take long, and have their own limits.
         let is_late = matches!(&self.state, State::Connected(connection)
             if now.saturating_sub(connection.established_at) >= DISCOVERY_TIMEOUT);
         if !has_failed && !is_late {
@@ -175,6 +181,7 @@ impl Peer {
 
         let why =
             self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
+        // A failed authentication shows that a process of this cluster runs at the address.
         Some(Err(ProbeError { why, member: self.other_member, is_running: self.lacks_credentials }))
     }
 
@@ -229,13 +236,14 @@ impl Peer {
     /// whether the peer has left a connection from another IP address open.
     pub(super) fn contacted(&mut self, has_moved: bool, local: &LocalContext, now: Duration) {
         match &mut self.state {
-            // The count of failures is kept, so that a peer that connects but cannot be dialed does
-            // not reset the backoff.
+            // `backoff_level` is kept, so that a peer that connects but cannot be dialed does not
+            // reset the backoff.
             State::BackingOff { .. } => self.state = State::Due,
             // The connection leads to the address that the peer has left.
             State::Connected(_) if has_moved => self.restart(local, now),
             State::Connected(connection) => connection.is_suspect = true,
             State::Connecting(_) => self.was_contacted = true,
+            // An attempt is about to start, or has reached a process already.
             _ => {}
         }
     }
@@ -324,11 +332,14 @@ impl Peer {
             }
             State::Connecting(connecting) => {
                 let progress = connecting.step(options.connect_timeout, &local.registration, now);
+                // The fallback must not repeat an address that this attempt has already tried.
                 self.fallback.dialed(connecting);
                 match progress? {
                     // The peer has made contact, so it runs, and this attempt probably waits at an
                     // address that the peer has left. Start over, but only once a distant peer has
-                    // had time to respond at each address.
+                    // had time to respond at each address. `is_open` means that a socket is waiting
+                    // for a response, and `stagger` is the delay with which the last address is
+                    // dialed.
                     Progress::Waiting(timeout) if self.was_contacted && connecting.is_open() => {
                         let stale_at =
                             self.attempt_started_at + STALE_ATTEMPT + connecting.stagger();
@@ -376,6 +387,7 @@ impl Peer {
             cluster: local.cluster,
             from: local.id,
             to: self.status.peer,
+            // This side reads returned frames, which release 0.1 does not.
             accepts_frames: true,
             has_secret,
             is_member: true,
@@ -441,6 +453,7 @@ impl Peer {
         status.failures += 1;
         status.last_failure = Some(fault.to_string());
         self.lacks_credentials |= fault.is_authentication();
+        // If another member runs at the peer's address, the status names that member.
         let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
         status.answered_by = if is_other { self.other_member } else { None };
 
@@ -449,7 +462,8 @@ impl Peer {
         status.queued_bytes = 0;
         // Unlike `clear`, this frees the memory of a queue that has grown large.
         self.queue = VecDeque::new();
-        // A long-lived connection resets the backoff, regardless of which side closed it.
+        // A connection that has lasted longer than a full backoff and a dial is no failure in a
+        // row, so it resets the backoff, regardless of which side closed it.
         let lifetime = now.saturating_sub(self.attempt_started_at);
         if lifetime > options.backoff_max + options.connect_timeout {
             self.backoff_level = 0;
@@ -554,12 +568,14 @@ impl Connection {
             self.last_probed = now;
         }
         let next = self.last_probed.saturating_add(options.probe_interval);
-        // A partly written batch delays the probe.
+        // If the probe is overdue, a partly written batch has delayed it. The socket's next event
+        // then causes a turn, so only the timeout needs a timer.
         Ok(if now >= next { silent_at } else { next.min(silent_at) })
     }
 }
 
-/// Returns the next complete returned frame. All other bytes are probe responses.
+/// Returns the next complete returned frame, which follows the byte `RETURNED_FRAME_TAG` and its
+/// length. The bytes before that tag are probe responses, and are discarded.
 fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
     let start =
         returned.iter().position(|byte| *byte == RETURNED_FRAME_TAG).unwrap_or(returned.len());
@@ -600,7 +616,8 @@ const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
 const STALE_ATTEMPT: Duration = Duration::from_millis(600);
 /// The size of the tag (1 byte) and the length (4 bytes) that precede a returned frame.
 const RETURNED_PREFIX_BYTES: usize = 5;
-/// Enough reads for the largest response.
+/// The number of reads from a connection in one turn, which is enough for the largest discovery
+/// response.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / RETURNED_FRAME_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -615,9 +632,11 @@ mod tests {
         let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids are not 0"));
         for attempt in 0..100 {
             let pause = backoff(&options, ids[0], ids[1], attempt);
+            // Ten doublings of the default minimum already exceed the default maximum.
             let whole = (options.backoff_min * (1 << attempt.min(10))).min(options.backoff_max);
             assert!(pause >= whole / 2 && pause <= whole, "{attempt}: {pause:?}");
         }
+        // Two members that dial the same peer must not pause for the same times.
         let pauses = |from, to| (0..8).map(move |at| backoff(&options, from, to, at));
         let here: Vec<_> = pauses.clone()(ids[0], ids[1]).collect();
         let there: Vec<_> = pauses(ids[2], ids[1]).collect();

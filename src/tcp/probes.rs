@@ -32,8 +32,9 @@ pub(super) struct Probes {
 /// The requests to one name.
 #[derive(Debug, Default)]
 struct Name {
-    /// The latest request, which each address gets when its turn comes.
+    /// The latest request, which is sent to each address in `due` once a socket is free.
     request: Bytes,
+    /// The DNS lookup in progress.
     lookup: Option<Lookup>,
     /// The result of the latest lookup.
     sockets: Vec<SocketAddr>,
@@ -49,12 +50,15 @@ struct Name {
 impl Probes {
     /// Sends `request` to each address of `address` that has no request in flight.
     pub(super) fn start(&mut self, address: String, request: Bytes, local: &LocalContext) {
-        // The caller repeats its requests, so one beyond the limit can be dropped.
+        // More names than sockets could not be asked at once. The caller repeats its requests, so
+        // the request to a further name can be dropped.
         if self.names.len() >= SOCKETS_MAX && !self.names.contains_key(&address) {
             return;
         }
         let name = self.names.entry(address.clone()).or_default();
         name.request = request;
+        // Only a host name that this transport dials itself needs a lookup. If one is in progress,
+        // its result serves this request too.
         if local.options.streams.is_some() {
             name.make_due(None);
         } else if let Ok(socket) = address.parse() {
@@ -69,6 +73,7 @@ impl Probes {
 
     /// Advances the requests, and reports their results. Returns the time of the next turn.
     pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Duration {
+        // Without a handler, nothing could receive the results.
         let Some(handler) = &local.discovery_handler else { return Duration::MAX };
         for name in self.names.values_mut() {
             let waker = local.registration.service_waker();
@@ -95,13 +100,15 @@ impl Probes {
         self.names.values_mut().flat_map(|name| name.in_flight.values_mut())
     }
 
-    /// Gives the free sockets to the names in turn, so that a large one cannot take them all.
+    /// Starts requests to the addresses that are due. Each free socket goes to the name with the
+    /// fewest requests in flight, so that a name with many addresses cannot take them all.
     fn send_due(&mut self, handler: &DiscoveryHandler, local: &LocalContext) {
         if self.names.values().all(|name| name.due.is_empty()) {
             return;
         }
         let used = self.requests().map(|peer| peer.number()).collect_set();
-        // The numbers up to `peers_max` belong to the listener and to regular peers.
+        // Each connection has a number by which the event loop knows it. The numbers up to
+        // `peers_max` belong to the listener and to regular peers.
         let first = local.options.peers_max + 1;
         for number in (first..first + SOCKETS_MAX).filter(|number| !used.contains(number)) {
             let waiting = self.names.iter_mut().filter(|(_, name)| !name.due.is_empty());
@@ -132,6 +139,7 @@ impl Name {
         }
     }
 
+    /// Queues a request to `socket`, unless one is already in flight.
     fn make_due(&mut self, socket: Option<SocketAddr>) {
         if !self.in_flight.contains_key(&socket) {
             self.due.insert(socket);
@@ -154,6 +162,7 @@ impl Name {
             )
         };
         if let Some(fault) = self.failure.take() {
+            // `silent` means that no process of this cluster is known to run at the name.
             report(None, Err(ProbeError::silent(fault.to_string())));
         }
         let mut next = Duration::MAX;
@@ -170,5 +179,6 @@ impl Name {
     }
 }
 
-/// The maximum number of discovery requests in flight.
+/// The maximum number of discovery requests in flight, and of names that are being probed. Each
+/// request uses a socket.
 const SOCKETS_MAX: usize = 2 * MEMBERS_MAX;

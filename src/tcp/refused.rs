@@ -14,8 +14,9 @@ use crate::net::Stream;
 pub(super) struct Refused(VecDeque<(Stream, Duration)>);
 
 impl Refused {
-    /// Shuts down the write side of `stream`, and closes it later. The caller must have removed it
-    /// from the event loop, because nothing handles its events any longer.
+    /// Shuts down the write side of `stream`, and closes it later. If too many are kept, the oldest
+    /// is closed at once. The caller must have removed `stream` from the event loop, because
+    /// nothing handles its events any longer.
     pub(super) fn keep(&mut self, mut stream: Stream, now: Duration) {
         stream.finish();
         if self.0.len() == KEPT_MAX {

@@ -9,7 +9,7 @@
 //!
 //! A connection is *touched* if it may have work, so that a turn need not visit thousands of idle
 //! ones. A `Member` can replace its node while the sockets stay open, and each node gets its own
-//! queue.
+//! queue. A connection's *number* identifies it both to the event loop and to the node.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -54,7 +54,8 @@ pub(super) struct RemoteConnections {
     remote_queue: Option<Arc<RemoteQueue>>,
     /// The id of the latest queue. Each node gets a new one.
     last_queue_id: u64,
-    /// The buffer into which the queue's messages are taken, kept for its allocation.
+    /// The buffer into which the queue's messages are taken, each with the number of its
+    /// connection. It is kept for its allocation.
     responses: Vec<(u64, ServerMessage)>,
     /// The events for the node that this turn has collected, each with its socket number.
     connection_events: Vec<(u64, ConnectionEvent)>,
@@ -158,6 +159,7 @@ impl RemoteConnections {
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
         *self.by_address.entry(address.ip()).or_default() += 1;
+        // The node tells a new client the addresses of the other members.
         self.needs_addresses = true;
         self.connection_events
             .push((number as u64, ConnectionEvent::Connected(with_superuser(identities, local))));
@@ -165,7 +167,8 @@ impl RemoteConnections {
     }
 
     /// Reads requests and writes responses, a bounded amount. Returns whether work remains, and the
-    /// time at which a turn is due even without an event. `addresses` returns those of the peers.
+    /// time at which a turn is due even without an event. `addresses` returns the addresses of the
+    /// other members.
     pub(super) fn turn(
         &mut self,
         local: &LocalContext,
@@ -184,6 +187,7 @@ impl RemoteConnections {
             if self.close_idle(local, now) < IDLE_CLOSES_MAX {
                 self.next_idle_check = now.saturating_add(IDLE_CHECK_INTERVAL);
             }
+            // The addresses may change, so they are refreshed at the same interval.
             self.needs_addresses = true;
         }
         self.hand_over(local, addresses);
@@ -223,7 +227,8 @@ impl RemoteConnections {
         }
 
         if remote_queue.outgoing.is_over() {
-            // The clients reconnect to another member, or to the next node of this one.
+            // The node has stopped. The clients reconnect to another member, or to the next node of
+            // this member.
             self.remote_queue = None;
             self.connection_events.clear();
             for number in self.connections.keys().copied().collect::<Vec<_>>() {
@@ -271,6 +276,7 @@ impl RemoteConnections {
         local: &LocalContext,
         addresses: impl Fn() -> BTreeMap<NodeId, String>,
     ) {
+        // A member without remote clients needs no queue.
         if self.connection_events.is_empty() && self.connections.is_empty() {
             return;
         }
@@ -424,9 +430,11 @@ impl RemoteConnection {
         }
     }
 
-    /// Encodes the next queued messages into one frame.
+    /// Replaces `out` with one frame of the next queued messages, or empties it if none can be
+    /// sent.
     fn fill(&mut self) {
         self.written = 0;
+        // Free a large buffer, because the connection may now become idle.
         if self.out.capacity() > OUT_BYTES_KEPT {
             self.out = Vec::new();
         }
@@ -458,7 +466,7 @@ fn connection_identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> 
     all
 }
 
-/// Adds the superuser identity if one of `identities` is a superuser.
+/// Adds the superuser identity if the option `superusers` lists one of `identities`.
 fn with_superuser(mut identities: Vec<Identity>, local: &LocalContext) -> Identities {
     if identities.iter().any(|identity| local.options.superusers.contains(identity)) {
         identities.push(Identity::Super);
@@ -472,10 +480,10 @@ const READ_BYTES: usize = 64 << 10;
 const OUT_BYTES: usize = 64 << 10;
 /// The capacity of the write buffer that an idle connection keeps.
 const OUT_BYTES_KEPT: usize = 1 << 10;
-/// The frames that one turn writes to a connection, so that the others get their turns.
+/// The number of frames that one turn writes to a connection, so that the others get their turns.
 const WRITES_PER_TURN: usize = 8;
-/// The idle connections that one turn closes. In a partition, thousands of clients fall silent
-/// together, and closing them all at once can delay heartbeats enough to cause an election.
+/// The number of idle connections that one turn closes. In a partition, thousands of clients fall
+/// silent together, and closing them all at once can delay heartbeats enough to cause an election.
 const IDLE_CLOSES_MAX: usize = 128;
 /// The interval between checks for idle connections, each of which visits all of them.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);

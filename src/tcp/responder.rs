@@ -4,6 +4,9 @@
 //! *challenge*, and checks the *proof* that answers it. A *welcome* then accepts or refuses the
 //! connection. The modules `hello` and `secret` have the formats. A peer is *unproven* if it has
 //! shown no secret or certificate.
+//!
+//! The socket is non-blocking, so each step returns `None` until its message has arrived. `fill`
+//! reads the available bytes into a buffer, up to the given length.
 
 use std::io::{self, Write as _};
 
@@ -56,6 +59,7 @@ impl Responder {
                     }
                     // During a migration to TLS, peers without certificates are still accepted.
                     Some(_) if local.options.accept_unproven => {}
+                    // `Clear` means that the initiator has sent clear text where TLS is required.
                     Some(_) => return Err(TcpRefusal::Clear.into()),
                 }
             }
@@ -63,6 +67,8 @@ impl Responder {
         fill(stream, &mut self.hello, HELLO_BYTES)?;
         let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
         let hello = Hello::decode(bytes)?;
+        // The hello must be meant for this cluster and this member, unless it is a discovery
+        // request, which has a placeholder as its receiver, or comes from a client.
         let checked = hello.check(local.cluster, local.id, local.discovery_receiver());
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
@@ -82,7 +88,8 @@ impl Responder {
     }
 
     /// Challenges the sender of `hello` if a secret is required. Returns the encoded welcome once
-    /// the sender is authenticated.
+    /// the sender is authenticated. With a secret, an HMAC follows the welcome, which proves that
+    /// this side knows the secret too.
     pub(super) fn authenticate(
         &mut self,
         hello: &Hello,
@@ -113,6 +120,7 @@ impl Responder {
         fill(stream, &mut self.proof, PROOF_BYTES)?;
         let Some(&bytes) = self.hello.first_chunk() else { return Ok(None) };
         let Some(&proof) = self.proof.first_chunk() else { return Ok(None) };
+        // Several secrets are accepted during a rotation, and for clients.
         let mut refusal = TcpRefusal::Unproven;
         // The proof covers the hello, so the proof of a client cannot be reused for a member.
         for secret in options.secrets_for(hello) {
@@ -130,6 +138,8 @@ impl Responder {
 }
 
 /// Refuses a client that has no credentials and has connected to an address that requires them.
+/// `unproven_clients_at` lists the local addresses that do not, and a wildcard address in that list
+/// matches all.
 fn check_unproven_client(
     hello: &Hello,
     stream: &Stream,
@@ -166,7 +176,7 @@ impl From<TcpRefusal> for Rejection {
 impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // This is how `Stream` reports TLS errors.
+            // `Stream` reports TLS errors as invalid data.
             #[cfg(feature = "tls-no-provider")]
             io::ErrorKind::InvalidData => {
                 Self { claimed: crate::tls::explain(error), ..TcpRefusal::Untrusted.into() }

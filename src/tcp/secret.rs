@@ -12,9 +12,10 @@
 //!            0 32 HMAC-SHA-256 of "quorate answers", hello, challenge, proof, welcome
 //! ```
 //!
-//! The accepting side answers the hello with a challenge, and the dialing side sends the proof.
-//! Each field above has its offset and its size in bytes. The two HMACs start with different
-//! labels, so that neither can be replayed as the other.
+//! The accepting side answers the hello with a challenge, and the dialing side sends the proof. The
+//! hello, in which the dialing side says who it is, and the welcome, which accepts or refuses it,
+//! are defined in the module `hello`. Each field above has its offset and its size in bytes. The
+//! two HMACs start with different labels, so that neither can be replayed as the other.
 
 use std::{fmt, io};
 
@@ -80,7 +81,8 @@ impl ClusterSecret {
         Some(mac)
     }
 
-    /// Answers a challenge.
+    /// Returns the proof that answers `challenge`. It covers `hello` too, so that it is valid for
+    /// no other sender or receiver.
     pub(super) fn prove(
         &self,
         hello: &[u8; HELLO_BYTES],
@@ -103,6 +105,7 @@ impl ClusterSecret {
         challenge: &[u8; CHALLENGE_BYTES],
         proof: &[u8; PROOF_BYTES],
     ) -> Result<(), TcpRefusal> {
+        // This checks the proof's magic number, version and checksum.
         verified_body(proof, PROOF_MAGIC)?;
         let head = &proof[..HEAD_BYTES];
         let mac = &proof[HEAD_BYTES..HEAD_BYTES + HMAC_BYTES];
@@ -181,6 +184,7 @@ pub(crate) fn read_handshake(data: &[u8]) {
     let _ = data.first_chunk().map(Welcome::decode);
     let Some((hello, rest)) = data.split_first_chunk() else { return };
     let _ = Hello::decode(hello);
+    // The fuzzer does not know this secret, so it cannot produce a valid proof.
     let secret = ClusterSecret(vec![7; SECRET_BYTES_MIN]);
     if let Some((challenge, rest)) = rest.split_first_chunk() {
         let proof = rest.first_chunk().map(|proof| secret.check(hello, challenge, proof));
@@ -198,10 +202,11 @@ pub(crate) fn handshake_seeds() -> Option<Vec<u8>> {
     Some([&hello[..], &challenge, &proof].concat())
 }
 
-/// 128 bits, if the secret is random.
+/// The minimum length of a secret, which gives a random one 128 bits.
 pub(super) const SECRET_BYTES_MIN: usize = 16;
 pub(super) const CHALLENGE_MAGIC: &[u8; 4] = b"QRTC";
 const PROOF_MAGIC: &[u8; 4] = b"QRTP";
+// The last 4 bytes of a challenge and of a proof are the checksum.
 pub(super) const CHALLENGE_BYTES: usize = HEAD_BYTES + 4;
 pub(super) const PROOF_BYTES: usize = HEAD_BYTES + HMAC_BYTES + 4;
 pub(super) const HMAC_BYTES: usize = 32;
@@ -220,10 +225,12 @@ mod tests {
     #[test]
     fn only_who_knows_the_secret_proves_it_and_each_proof_counts_once() {
         let (ours, other) = (secret("0123456789abcdef"), secret("0123456789abcdeg"));
+        // The HMACs treat the hello and the welcome as opaque, so any bytes will do.
         let hello = [7; HELLO_BYTES];
         let (first, second) = (challenge().expect("random"), challenge().expect("random"));
         let proof = ours.prove(&hello, &first).expect("random");
         assert_eq!(ours.check(&hello, &first, &proof), Ok(()));
+        // Another secret, challenge or hello invalidates the proof, and so does any changed bit.
         assert_eq!(other.check(&hello, &first, &proof), Err(TcpRefusal::Unproven));
         assert_eq!(ours.check(&hello, &second, &proof), Err(TcpRefusal::Unproven));
         assert_eq!(ours.check(&[8; HELLO_BYTES], &first, &proof), Err(TcpRefusal::Unproven));

@@ -128,7 +128,8 @@ impl TcpStatus {
                 peer.dropped_full + peer.dropped_unreachable + peer.dropped_oversize;
         }
         traffic.received_bytes = self.inbound.received_bytes;
-        // Include zero counts, because a series that starts at 1 shows no increase.
+        // Include the reasons that have not occurred. If a series first appeared with the value 1,
+        // a query for its increase would miss that first refusal.
         traffic.refused = REFUSALS.iter().map(|refusal| (metric_label(*refusal), 0)).collect();
         traffic.refused.extend(
             self.inbound.refused.iter().map(|(reason, count)| (metric_label(*reason), *count)),

@@ -46,8 +46,8 @@ impl PemFiles {
         self.read_if(|_| Ok(()))
     }
 
-    /// Reads the files again. Fails if peers would refuse the new certificate but accept `old`. If
-    /// they refuse both, nothing is lost by taking the new one.
+    /// Reads the files again. Fails if peers would refuse the new certificate but accept the one in
+    /// `old`, the configuration in use. If they refuse both, nothing is lost by taking the new one.
     pub(super) fn read_successor(&self, old: &Current) -> Result<Current, TlsError> {
         let names = self.member_names.lock().clone();
         let defect = |current: &Current| current.chain.as_ref()?.check(names.as_ref()).err();
@@ -63,7 +63,7 @@ impl PemFiles {
         &self,
         accept: impl FnOnce(&Current) -> Result<(), TlsError>,
     ) -> Result<Current, TlsError> {
-        // Look before reading, so that a concurrent change is picked up by the next reload.
+        // Take the versions before reading, so that the next reload picks up a concurrent change.
         let seen = self.file_versions();
         let current = self.build()?;
         accept(&current)?;
@@ -79,6 +79,7 @@ impl PemFiles {
         })
     }
 
+    /// Reads the files, and builds the configurations for outgoing and incoming connections.
     fn build(&self) -> Result<Current, TlsError> {
         let (provider, versions) = self.protocols()?;
         let unusable = |error: rustls::Error| self.unusable(explain(error));
@@ -116,7 +117,8 @@ impl PemFiles {
             Arc::clone(&authorities),
             Arc::clone(&provider),
         );
-        // Building a verifier fails if there are no authorities.
+        // Building a verifier fails if there are no authorities. There is then no configuration
+        // that requires a client certificate, and the optional one requests none.
         let required = verifier.clone().build().ok();
         let optional = verifier.allow_unauthenticated().build();
         let optional = optional.unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth());
@@ -144,7 +146,8 @@ impl PemFiles {
         Ok(store)
     }
 
-    /// Returns a provider with the enabled cipher suites, and the versions that have one.
+    /// Returns a crypto provider with the enabled cipher suites, and the TLS versions that have at
+    /// least one of those suites.
     fn protocols(
         &self,
     ) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), TlsError> {
@@ -154,6 +157,7 @@ impl PemFiles {
             None => TlsVersion::Tls12,
         };
         provider.cipher_suites.retain(|suite| self.source.versions.contains(&version(suite)));
+        // The error lists the suites that could have been named, so collect them before filtering.
         let supported = provider.cipher_suites.iter().map(iana_name).collect();
         if let Some(names) = &self.source.cipher_suites {
             provider.cipher_suites.retain(|suite| names.contains(&iana_name(suite)));

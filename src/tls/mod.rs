@@ -115,6 +115,7 @@ impl Certificates {
     pub fn has_member_name(&self, cluster: &str) -> bool {
         let chain = self.current.lock().chain.clone();
         let members = MemberCertificates::new(self.clone(), cluster).ok();
+        // A chain is never empty, and starts with the certificate itself.
         members.zip(chain).is_some_and(|(members, chain)| members.is_member(&chain.certificates[0]))
     }
 
@@ -123,7 +124,8 @@ impl Certificates {
         self.current.lock().chain.as_ref()?.ends_at()
     }
 
-    /// Returns the validity of the certificate in the chain that expires first, except a root.
+    /// Returns the validity period of the certificate in the chain that expires first. Root
+    /// certificates are ignored.
     fn validity(&self) -> Option<std::ops::RangeInclusive<SystemTime>> {
         let chain = self.current.lock().chain.clone()?;
         let (leaf, issuers) = chain.certificates.split_first()?;
@@ -192,8 +194,10 @@ impl fmt::Debug for Current {
 #[derive(Clone, Debug)]
 pub struct MemberCertificates {
     certificates: Certificates,
+    /// The names by which a certificate is recognized as a member's.
     names: MemberNames,
-    /// Whether `names` includes the one under which the peers accept this member.
+    /// Whether `names` includes the name under which the peers accept this member. See
+    /// `with_unknown_own_name`.
     knows_own_name: bool,
 }
 

@@ -32,8 +32,8 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 /// binary format.
 fn read(path: &Path) -> Result<String, String> {
     let bytes = crate::small_file::read(path).map_err(|error| error.to_string())?;
-    // Concatenated files can have a byte order mark before each section, and lack a line break
-    // after it. The parser would skip such a section.
+    // In concatenated files, a section can start with a byte order mark, or on the same line as the
+    // end of the previous section. The parser would skip such a section.
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
     let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     match bytes[..] {
@@ -47,7 +47,7 @@ fn read(path: &Path) -> Result<String, String> {
     }
 }
 
-/// The markers of PKCS #8 and of OpenSSL's traditional format.
+/// The markers of an encrypted key, in PKCS #8 and in OpenSSL's traditional format.
 const ENCRYPTION_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 const ENCRYPTED: &str = "the key is encrypted with a password, which is not supported: decrypt it \
     with `openssl pkey -in FILE -out plain.key`";

@@ -55,15 +55,16 @@ impl CertificateReloader {
         let Some(period) = self.certificates.validity() else { return };
         let since_epoch = |time: &SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let ends_at = since_epoch(period.end());
-        // Short-lived certificates are usually renewed with a third of their life left, so a
-        // warning at a quarter means that the renewal is overdue.
+        // `notice` is the time from the first warning to the expiry. Short-lived certificates are
+        // usually renewed with a third of their life left, so a warning at a quarter means that the
+        // renewal is overdue.
         let notice = NOTICE_MAX.min(ends_at.saturating_sub(since_epoch(period.start())) / 4);
         let port = self.port.as_ref().map_or("client", |(port, _)| port);
         let expiry = CertificateExpiry { port, ends_at, renew_by: ends_at.saturating_sub(notice) };
         if let Some((_, mailbox)) = &self.port {
             mailbox.set_certificate(expiry);
         }
-        // There is a warning from `renew_by` on.
+        // This is `None` before `renew_by`.
         let warning = expiry.warning(now);
         if warning != self.warning {
             if let Some(warning) = &warning {
@@ -74,8 +75,8 @@ impl CertificateReloader {
     }
 
     /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
-    /// `now` and the result are on the caller's monotonic clock, and only the wall time of `wall`
-    /// is used.
+    /// `now` and the result are on the caller's monotonic clock. `wall` only supplies the date for
+    /// the expiry check. `service_waker` wakes the caller when a reload has finished.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -84,6 +85,8 @@ impl CertificateReloader {
     ) -> Duration {
         let logger = &self.logger;
         let reloaded = self.reload.as_mut().and_then(|reload| reload.poll(service_waker));
+        // Check the expiry at each interval, and again after a reload, which may have replaced the
+        // certificate.
         let checks_expiry = reloaded.is_some() || now >= self.next_reload_at;
         match reloaded {
             Some(Ok(true)) => info!(logger, "reloaded the certificates"),

@@ -15,7 +15,7 @@ use rustls::{
 
 use super::{causes::explain, subject::validity};
 
-/// The names of which the certificate of a member must have one.
+/// The names that identify a member. A member's certificate must have at least one of them.
 #[derive(Clone, Debug)]
 pub(super) struct MemberNames {
     /// `member.CLUSTER`.
@@ -53,7 +53,8 @@ impl Chain {
     /// Checks that peers would accept this chain now, as that of a member if `names` is given.
     ///
     /// Only members are known to trust the same CAs as this process. For other peers, only the
-    /// validity period is checked. The error completes a sentence about the certificate.
+    /// validity period is checked. The error is a phrase whose subject is the certificate, such as
+    /// "has expired".
     pub(super) fn check(&self, names: Option<&MemberNames>) -> Result<(), String> {
         let leaf = &self.certificates[0];
         let intermediates = &self.certificates[1..];
@@ -100,8 +101,8 @@ impl Chain {
     }
 }
 
-/// A verifier that accepts a server with any of the names of members. That of `rustls` accepts
-/// exactly one name.
+/// A verifier that accepts a server with any of the names of members. The verifier of `rustls`
+/// accepts exactly one name.
 #[derive(Debug)]
 pub(super) struct MemberVerifier {
     pub(super) chain: Arc<Chain>,

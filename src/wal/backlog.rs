@@ -1,10 +1,11 @@
 //! Reading a long log in pieces (docs/design/storage.md, "Opening").
 //!
-//! Recovery verifies the whole log, but keeps only its end. The committed entries before that are
-//! read a second time while the node applies them.
+//! Recovery, the reading of the log when a store is opened, verifies all of it, but keeps only its
+//! end. The committed entries before that are read a second time while the node applies them.
 //!
 //! The end that stays in memory is the *window*. An entry that leaves it is *released*, and the
-//! released entries form the *backlog*.
+//! released entries form the *backlog*. A *batch* is the data of one write to the log, and the
+//! *manifest* lists the log's files and snapshots, the current snapshot first.
 
 use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
 
@@ -31,7 +32,7 @@ impl Window {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max, last_released: 0 }
     }
 
-    /// Returns `true` if no entry is ever released, because the log is not streamed.
+    /// Returns `true` if no entry is ever released, because the option `stream_entries` is off.
     pub(super) fn keeps_all(&self) -> bool {
         self.bytes_max == usize::MAX
     }
@@ -52,8 +53,8 @@ impl Window {
     }
 
     /// Removes the oldest entry if the window is too large, and the entry is committed and not the
-    /// last one. The others must stay, because a later batch of the log may replace an uncommitted
-    /// entry, and must follow on from the last one.
+    /// last one. An uncommitted entry must stay, because a later batch may replace it. The last
+    /// entry must stay, because recovery checks that the next batch follows on from it.
     pub(super) fn release(&mut self, commit: u64) -> Option<LogEntry> {
         let is_releasable = self.entries.len() > 1 && self.entries[0].index <= commit;
         if self.bytes <= self.bytes_max || !is_releasable {
@@ -97,7 +98,7 @@ pub(super) fn backlog(
                 take(mem::take(&mut piece));
             }
         };
-        // An empty window releases every entry as soon as it is committed. Opening has already
+        // A window of size 0 releases every entry as soon as it is committed. Opening has already
         // checked that no durable batch is missing, so this pass needs no watermark (the last batch
         // known to be durable).
         let no_watermark = 0;
@@ -120,5 +121,6 @@ fn memory_bytes(entry: &LogEntry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD_BYTES
 }
 
-/// The entry itself, and the headers in the buffer of its batch.
+/// The estimated memory of an entry beyond its data: the `LogEntry` itself, and its headers in the
+/// buffer of its batch, which the data shares.
 const ENTRY_OVERHEAD_BYTES: usize = 192;

@@ -1,8 +1,9 @@
 //! Background file maintenance, which runs on another thread so that it does not delay log writes.
 //!
-//! A *spare* is a segment file that is ready before the log needs it. To *scrub* a file is to read
-//! it back and verify its checksums, which finds bit rot before a restart depends on the data. A
-//! batch is identified by its log sequence number (LSN).
+//! A *chore* is one such task. A *segment* is a file of the log, and a *spare* is a segment file
+//! that is ready before the log needs it. To *scrub* a file is to read it back and verify its
+//! checksums, which finds bit rot before a restart depends on the data. A *batch* is the data of
+//! one write to the log, and is identified by its log sequence number (LSN).
 
 use std::{
     fmt, io,
@@ -30,8 +31,8 @@ use crate::{
 pub struct Chore {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) dir: PathBuf,
-    /// The store that issued the task. The result returns it, so that a later store in the same
-    /// directory can ignore that result.
+    /// The store that issued the task. `ChoreDone` repeats this id, so that a later store in the
+    /// same directory can ignore the result.
     pub(super) store: StoreId,
     pub(super) work: Work,
 }
@@ -75,7 +76,7 @@ pub(super) struct SegmentScrub {
     pub(super) offset: u64,
     /// The LSN of the next batch.
     pub(super) lsn: u64,
-    /// The checksum of the batch before it, which seeds its own.
+    /// The checksum of the previous batch, which seeds the checksum of the next one.
     pub(super) chain: u32,
     /// The LSN of the first batch after this segment.
     pub(super) end_lsn: u64,
@@ -139,6 +140,7 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
 fn create_zeroed(fs: &dyn Fs, path: &Path, length: u64) -> Result<(), WalError> {
     let io = |op, error| WalError::io(op, path, error);
     let mut file = fs.create(path).map_err(|error| io("create", error))?;
+    // Nothing reads these zeros, so they should not fill the page cache.
     file.bypass_cache();
 
     let zeros = vec![0; ZEROS_BYTES.min(length) as usize];
@@ -188,6 +190,7 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
         WalError::corrupt(&path, offset, reason)
     };
     let stop = place.offset + SCRUB_BYTES;
+    // A segment starts with a header of one sector, which has the seed of its first checksum.
     if place.offset == 0 {
         let header = SegmentHeader::decode(&read(0, SECTOR as u64)?)
             .filter(|header| header.first_lsn == place.lsn)
@@ -196,6 +199,7 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
         place.offset = SECTOR as u64;
     }
     while place.lsn < place.end_lsn && place.offset < stop {
+        // The batch must be the expected one, and must end within the file.
         let header = BatchHeader::decode(&read(place.offset, SECTOR as u64)?)
             .filter(|header| {
                 header.lsn == place.lsn
@@ -215,8 +219,8 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
 
 /// The size of one write of zeros.
 const ZEROS_BYTES: u64 = 1 << 20;
-/// The bytes of a new segment per sync. With more syncs, a slow disk would fill segments sooner
-/// than it prepares them.
+/// The number of zeros that are written to a new segment between syncs. With more frequent syncs,
+/// the log would fill segments on a slow disk faster than spares are prepared.
 pub(super) const SYNC_INTERVAL_BYTES: u64 = 4 * ZEROS_BYTES;
 /// The number of bytes that one scrub task reads.
 const SCRUB_BYTES: u64 = 4 << 20;

@@ -7,9 +7,10 @@
 //!
 //! A batch holds log entries, Raft's *hard state* (term, vote and commit index) and the *local
 //! record*, which is the member's own unreplicated data. A snapshot is *staged* from the time at
-//! which its file is complete until the manifest lists it. A *chore* is a maintenance task. An
-//! error is *transient* (`is_passing`) if it is a lack of space, descriptors or memory that has
-//! left durable data intact. See docs/design/storage.md.
+//! which its file is complete until the manifest lists it. A *chore* is a maintenance task, such as
+//! a *scrub*, which reads files back to find bit rot. An error is *transient* (`is_passing`) if it
+//! is a lack of space, descriptors or memory that has left durable data intact. Any other error
+//! *poisons* the log, which then refuses all writes. See docs/design/storage.md.
 
 mod install;
 mod room;
@@ -186,7 +187,8 @@ impl Wal {
         open::open(fs, dir, cluster, node, options)
     }
 
-    /// Builds the log from the state that `open` has recovered.
+    /// Builds the log from the state that `open` has recovered. `manifest.snapshots` has the
+    /// current snapshot first.
     pub(super) fn assemble(
         (fs, dir, lock, options): (Arc<dyn Fs>, PathBuf, Box<dyn FsFile>, WalOptions),
         mut manifest: Manifest,
@@ -195,8 +197,8 @@ impl Wal {
         staged: Option<SnapshotFile>,
         spares: Vec<Spare>,
     ) -> Result<Self, WalError> {
-        // The manifest may be older than the staged snapshot, and would then give that snapshot's
-        // serial number to another file.
+        // Each snapshot file has a unique serial number in its name. The manifest may be older than
+        // the staged snapshot, and would then give that snapshot's number to another file.
         if let Some(staged) = &staged {
             manifest.next_serial = manifest.next_serial.max(staged.serial + 1);
         }
@@ -214,6 +216,7 @@ impl Wal {
             next_lsn: recovered.next_lsn,
             previous_crc: recovered.previous_crc,
             carried: recovered.carried,
+            // The log has no entries if a snapshot has replaced them all.
             last_index: recovered.last_index.max(snapshot),
             snapshot_writer: None,
             staged,
@@ -303,8 +306,9 @@ impl Wal {
         let is_preparing = is_running(|work| matches!(work, Work::Prepare { .. }));
         let is_verifying = is_running(|work| matches!(work, Work::Verify(_)));
 
-        // A spare comes first, because a write would have to wait for its creation. Removals are
-        // never paused, because they free space.
+        // A spare comes first, because without one a write would have to wait for its creation. The
+        // current snapshot is verified so that the files that it makes obsolete can be dropped.
+        // Removals are never paused, because they free space.
         let current = self.manifest.snapshots.first().copied();
         let work = if self.spares.is_empty() && !is_preparing && !self.chores_paused {
             Work::Prepare { name: self.spare_name(), length: self.next_segment_bytes() }
@@ -442,7 +446,8 @@ impl Wal {
             }
             Ok((sectors_for(BATCH_HEADER_BYTES + body) * SECTOR) as u64)
         };
-        // An empty segment counts as having no room here, because its first batch is larger.
+        // An empty segment counts as having no room here, because its first batch needs more space
+        // than the write alone. `ensure_empty_segment` keeps the segment if it has that space.
         let room = match (&self.active, self.segments.back()) {
             (Some(active), Some(segment)) if active.offset > 0 => segment.length - active.offset,
             _ => 0,
@@ -501,7 +506,8 @@ impl Wal {
         let repeats_carried = is_first_batch && !Mutant::HardStateNotCarried.active();
         let carried = if repeats_carried { &self.carried } else { &nothing };
         if is_first_batch {
-            // The buffer adds the sector stamp, so skip it in the encoded header.
+            // The segment's header is written with its first batch. The buffer adds the stamp of
+            // each sector itself, so the stamp in the encoded header is skipped.
             let header = SegmentHeader {
                 store: self.manifest.store,
                 sequence: segment.sequence,
@@ -553,6 +559,7 @@ impl Wal {
             // in its local record, so the manifest can drop the mark.
             self.manifest.tail_cut_lsn = 0;
         }
+        // Record the batch outside the segment, so that opening can detect its later loss.
         watermark::write(&*self.lock, &self.dir, &self.manifest, self.next_lsn - 1)
     }
 
@@ -578,6 +585,7 @@ impl Wal {
         let from = dir.join(&*spare);
         let length = *length;
         let file = self.fs.open(&from).map_err(|error| WalError::io("open", &from, error))?;
+        // The spare already has this name if an earlier attempt has failed after the rename.
         if *spare != name {
             self.fs
                 .rename(&from, &path)
@@ -587,6 +595,8 @@ impl Wal {
         }
         self.fs.sync_dir(&dir).map_err(|error| WalError::io("sync", &dir, error))?;
 
+        // If the manifest cannot be written, its copy in memory is restored, so that a retry starts
+        // the same segment.
         let before = (self.manifest.active_segment, self.manifest.active_length);
         self.manifest.active_segment = sequence;
         self.manifest.active_length = length;
@@ -626,7 +636,8 @@ impl Wal {
         format!("{SPARE_PREFIX}{boot:x}-{made:x}.log")
     }
 
-    /// Writes the manifest, recording the LSN of the last synced batch.
+    /// Writes the manifest, recording the LSN of the last synced batch, and reserves disk space for
+    /// the next one.
     fn write_manifest(&mut self) -> Result<(), WalError> {
         self.manifest.synced_lsn = self.next_lsn - 1;
         self.manifest.write_reserved(&*self.fs, &self.dir, self.reservation.take())?;
@@ -685,7 +696,7 @@ impl Wal {
         }
     }
 
-    /// Returns a file in the log's directory that all users of the machine can read.
+    /// Returns a file of the store that all users of the machine can read, if there is one.
     #[cfg(feature = "driver")]
     pub(crate) fn find_exposed(&self) -> Option<PathBuf> {
         self.fs.find_exposed(&self.dir)
@@ -694,7 +705,7 @@ impl Wal {
 
 impl fmt::Debug for Wal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its buffers have the hashes of passwords.
+        // The buffers are omitted, because they can contain the hashes of passwords.
         f.debug_struct("Wal").field("dir", &self.dir).finish_non_exhaustive()
     }
 }

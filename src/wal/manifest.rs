@@ -38,7 +38,7 @@ pub(super) struct Manifest {
     pub(super) synced_lsn: u64,
     /// The LSN of a damaged last batch that opening has truncated although it may have been
     /// acknowledged, or 0. The member must not vote after such a loss, so this stays set until the
-    /// node has recorded that in the log.
+    /// node has recorded the loss in the log.
     pub(super) tail_cut_lsn: u64,
     /// The serial number for the next snapshot file.
     pub(super) next_serial: u64,
@@ -178,14 +178,15 @@ impl Manifest {
         if bytes.get(..8) != Some(MAGIC) {
             return Err(corrupt("invalid manifest magic number"));
         }
-        // The checksum comes before the version, so that a damaged version field is not mistaken
-        // for a newer format.
+        // The checksum is verified before the version, so that a damaged version field is not
+        // mistaken for a newer format.
         let mut without_crc = bytes.to_vec();
         let crc = u32_at(bytes, CRC_AT).ok_or_else(short)?;
         without_crc[CRC_AT..CRC_AT + 4].fill(0);
         if crc != crc32c::crc32c(&without_crc) {
             return Err(corrupt("checksum mismatch"));
         }
+        // The version follows the 8-byte magic number.
         let found = u32_at(bytes, 8).ok_or_else(short)?;
         if found != FORMAT_VERSION {
             return Err(WalError::Version {
@@ -194,6 +195,7 @@ impl Manifest {
                 supported: FORMAT_VERSION,
             });
         }
+        // The 16-byte ids of the cluster and the store are at the offsets 16 and 32.
         let id = |at: usize| bytes.get(at..)?.first_chunk::<16>().copied();
         // The numbers are in the order in which `encode` writes them.
         let number = |place: usize| u64_at(bytes, NUMBERS_AT + 8 * place).ok_or_else(short);
@@ -259,13 +261,15 @@ pub(super) const MANIFEST_TEMPORARY: &str = "MANIFEST.tmp";
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 
 const MAGIC: &[u8; 8] = b"QRMANIF1";
+/// The offset of the 4-byte checksum. It covers the whole file, with zeros in its own place.
 const CRC_AT: usize = 12;
 /// The offset from which the manifest consists of 64-bit numbers.
 const NUMBERS_AT: usize = 48;
-/// The numbers before the list of snapshots. The last of them is the length of that list.
+/// The count of the numbers before the list of snapshots. The last of them is the length of that
+/// list.
 const FIXED_NUMBERS: usize = 12;
 const FIXED_BYTES: usize = NUMBERS_AT + FIXED_NUMBERS * 8;
-/// The numbers that describe one snapshot.
+/// The count of the numbers that describe one snapshot.
 const SNAPSHOT_NUMBERS: usize = 5;
 const SNAPSHOT_BYTES: usize = SNAPSHOT_NUMBERS * 8;
 /// The maximum length of a manifest of any format version. A newer manifest must be reported as

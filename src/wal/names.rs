@@ -38,11 +38,14 @@ impl FileKind {
         }
     }
 
+    /// Like `of`, for a name without the suffix of temporary files.
     fn of_finished(name: &str) -> Option<Self> {
         if name == MANIFEST {
             return Some(Self::Manifest);
         }
-        // The arrays have the width to which each number in the name is padded.
+        // Each array has the widths to which the numbers in the name are padded. A segment has its
+        // sequence number, a spare has the boot counter and a count within that boot, and a
+        // snapshot has its index, its term and a serial number.
         if let Some([sequence]) = numbers(name, SEGMENT_PREFIX, [16], SEGMENT_SUFFIX) {
             return Some(Self::Segment(sequence));
         }

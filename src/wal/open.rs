@@ -6,7 +6,7 @@
 //! lock file is the LSN of a batch that is known to have been synced. The *tail* is the end of the
 //! last segment, where a crash may have left an incomplete batch. Opening *cuts* that off. A
 //! *spare* is an unused segment file, and a snapshot is *staged* if it is complete but not listed.
-//! See docs/design/storage.md, "Opening".
+//! *Recovery* is the reading of the segments. See docs/design/storage.md, "Opening".
 
 use std::{io, path::Path, sync::Arc};
 
@@ -78,11 +78,14 @@ pub(super) fn open(
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
     drop_covered(&mut manifest, &mut recovered.segments, recovered.next_lsn);
+    // All recovered batches are durable by now. The new boot gets a random nonce, by which peers
+    // tell it from a boot of a copy of the store that has the same counter.
     manifest.synced_lsn = recovered.next_lsn - 1;
     manifest.boot.counter += 1;
     manifest.boot.nonce =
         u64::from_le_bytes(random_bytes(&options, "nonce", manifest.boot.counter)?);
     manifest.write(&*fs, dir)?;
+    // The sizing decides which spares are worth keeping.
     let usual_batch_bytes = 0; // Unknown before the first write.
     let sizing = Sizing::new(&options, &manifest, recovered.segments.iter(), usual_batch_bytes);
     let (staged, spares) = remove_unreferenced(&*fs, dir, &manifest, &names, sizing)?;
@@ -149,6 +152,7 @@ fn new_manifest(
         store: StoreId::from_bytes(random_bytes(options, "store", 0)?),
         key: u64::from_le_bytes(random_bytes(options, "key", 0)?),
         boot: Boot { counter: 0, nonce: 0 },
+        // Segments and batches are numbered from 1. There is no active segment yet.
         first_segment: 1,
         first_lsn: 1,
         active_segment: 0,
@@ -198,6 +202,7 @@ fn check_owner(
         .iter()
         .flat_map(|snapshot| [snapshot.index, snapshot.term, snapshot.serial]);
     let in_range = numbers.into_iter().chain(snapshots).all(|number| number < NUMBER_END);
+    // Segments and batches are numbered from 1.
     let begins = manifest.first_segment >= 1 && manifest.first_lsn >= 1;
     // A store without segments has `active_segment == first_segment - 1`.
     if !in_range || !begins || manifest.active_segment + 1 < manifest.first_segment {
@@ -273,7 +278,8 @@ fn check_not_rolled_back(
         }
         let path = dir.join(name);
         // A crash while a segment was being started leaves such a file too, but without new
-        // sectors.
+        // sectors. Each sector names the batch that wrote it, so the first sector tells the two
+        // apart.
         let mut sector = [0; SECTOR];
         let file = fs.open_read(&path).map_err(|error| WalError::io("open", &path, error))?;
         file.read_at(&mut sector, 0).map_err(|error| WalError::io("read", &path, error))?;
@@ -297,8 +303,8 @@ fn make_room(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> 
     chore::remove_all(fs, dir, &needless)
 }
 
-/// Zeroes the truncated sectors, rewrites the last batch, and syncs, because raft assumes that
-/// recovered state is durable.
+/// Zeroes the sectors that are cut off, rewrites the last batch, and syncs, because Raft assumes
+/// that recovered state is durable.
 ///
 /// The rewrite is needed because a failed fsync in the previous process may have marked the batch's
 /// pages clean. Only writing them again makes them durable.
@@ -346,7 +352,8 @@ fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: 
     }
 }
 
-/// Removes the store's unreferenced files, except for one finished snapshot and the spare segments.
+/// Removes the store's files that the manifest does not list, except for one staged snapshot and
+/// the spares that are worth keeping. Returns those two.
 fn remove_unreferenced(
     fs: &dyn Fs,
     dir: &Path,
@@ -400,8 +407,8 @@ fn verified_staged_snapshot(
     path: &Path,
 ) -> Result<Option<SnapshotFile>, WalError> {
     let current = manifest.snapshots.first().map_or(0, |file| file.serial);
-    // A serial number tells the order in which snapshots were begun. Later ones continue from this
-    // file's, so it must leave them enough range.
+    // Serial numbers give the order in which snapshots were begun. The numbers of later snapshots
+    // continue from that of this file, so it must be far below their bound.
     let is_newer = |file: &SnapshotFile| file.serial > current && file.serial < NUMBER_END / 2;
     let Some(file) = snapshot::peek(fs, path, manifest.store)?.filter(is_newer) else {
         return Ok(None);
@@ -424,7 +431,7 @@ fn reopen(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {
 }
 
 /// Generates random bytes, from the configured entropy if set, or else from the operating system.
-/// `purpose` and `counter` make the values from one entropy differ.
+/// `purpose` and `counter` are hashed with the entropy, so that each use gets other bytes.
 fn random_bytes<const N: usize>(
     options: &WalOptions,
     purpose: &str,

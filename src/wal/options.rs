@@ -1,4 +1,7 @@
 //! The options and the status of a log.
+//!
+//! The log is stored in preallocated files, the *segments*. A *spare* is an unused segment, and a
+//! *batch* is the data of one write. *Recovery* is the reading of the log when a store is opened.
 
 use crate::wal::{WalError, sector::SECTOR};
 

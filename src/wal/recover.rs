@@ -11,7 +11,8 @@
 //!
 //! Only the last batch can be torn. It is certainly torn if one of its sectors was never written.
 //! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
-//! batch may have been acknowledged. It is truncated, and `is_cut_ambiguous` reports this.
+//! batch may have been acknowledged. It is truncated (*cut*) too, and `is_cut_ambiguous` reports
+//! this.
 //!
 //! The *watermark*, an LSN that is recorded outside the segments after each sync, can prove that a
 //! batch was durable although it looks torn or was never written.
@@ -154,6 +155,8 @@ impl Recovered {
     ) -> Result<bool, WalError> {
         let stamps = Stamps::new(manifest.key);
         let sector = reader.read(0, SECTOR as u64)?;
+        // A recycled file may still have the valid header of its earlier use, so the header must
+        // match this segment's place in the log.
         let header = SegmentHeader::decode(&sector).filter(|header| {
             // The batch before the first live segment is gone, so its checksum cannot be compared.
             let first = self.segments.is_empty();
@@ -191,6 +194,8 @@ impl Recovered {
             return Ok(false);
         }
         let first = reader.read(self.offset, SECTOR as u64)?;
+        // A recycled file has valid batches from its earlier use. Only one that continues the log
+        // at exactly this place, and that fits into the file, is the next batch.
         let Some(header) = BatchHeader::decode(&first).filter(|header| {
             header.lsn == self.next_lsn
                 && header.sequence == sequence
@@ -225,7 +230,7 @@ impl Recovered {
     /// Checks that a batch with a valid checksum is consistent with the preceding batches.
     fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), String> {
         let last = self.window.last_index();
-        // Each batch records the index of the entry that was last before it.
+        // Each batch records the index at which the log ended before that batch was written.
         if last.is_some_and(|last| last != header.synced_index) {
             return Err(format!(
                 "batch {} follows entry {}, but the last entry is {last:?}",
@@ -239,6 +244,7 @@ impl Recovered {
         if gap || first == Some(0) || !is_consecutive {
             return Err(format!("batch {} leaves a gap after entry {last:?}", header.lsn));
         }
+        // Only committed entries leave the window, and Raft never replaces those.
         if let Some(first) = first.filter(|first| *first <= self.window.last_released) {
             return Err(format!("batch {} replaces the committed entry {first}", header.lsn));
         }
@@ -255,6 +261,7 @@ impl Recovered {
         self.last_index = self.window.last_index().unwrap_or(0);
         self.carried.hard_state = batch.hard_state.or(self.carried.hard_state);
         // A local record is new if the node wrote it, and not if a new segment only repeats it.
+        // After a cut, the next batch takes the LSN of the cut one, which is `tail_cut_lsn`.
         if batch.local_is_new && header.lsn >= manifest.tail_cut_lsn {
             self.local_after_cut = true;
         }
@@ -263,7 +270,9 @@ impl Recovered {
         self.previous_crc = header.crc;
     }
 
-    /// Classifies the data after the last valid batch of the active segment.
+    /// Classifies the data after the last valid batch of the active segment. Fails if it is
+    /// corrupt, and otherwise records the sectors to cut, and whether they may have been
+    /// acknowledged.
     fn classify_tail(
         &mut self,
         reader: &Reader,
@@ -293,8 +302,8 @@ impl Recovered {
         // Damage that extends beyond one batch is corruption, not an incomplete last write.
         let beyond = match end {
             Some(end) => tail.damaged.iter().find(|offset| **offset >= end),
-            // Without a header the size of the batch is unknown, so only one sector is attributed
-            // to it.
+            // Without a header the size of the batch is unknown, so only the first damaged sector
+            // is attributed to it.
             None => tail.damaged.get(1),
         };
         if let Some(offset) = beyond {
@@ -371,6 +380,7 @@ struct Reader {
 }
 
 impl Reader {
+    /// Opens a segment, and checks that its length is possible.
     fn open(fs: &dyn Fs, path: PathBuf) -> Result<Self, WalError> {
         let file = open_listed(fs, &path)?;
         let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
@@ -419,7 +429,8 @@ impl Reader {
     }
 }
 
-/// Returns `true` if a sector outside the log belongs to batch `next_lsn` or a later one.
+/// Returns `true` if a sector outside the log belongs to batch `next_lsn` or a later one. `key` is
+/// the store's key for stamps.
 pub(super) fn is_beyond_log(sector: &[u8], key: u64, next_lsn: u64) -> bool {
     sector.len() >= STAMP
         && matches!(Stamps::new(key).classify(sector, next_lsn), Written::This | Written::Later)

@@ -146,8 +146,8 @@ fn mix(number: u64) -> u64 {
 
 /// Inverts [`mix`].
 fn unmix(number: u64) -> u64 {
-    // Undo the steps in reverse. The inverse of `x ^ (x >> n)` adds the shifts by all multiples of
-    // `n`.
+    // Undo the steps in reverse. The inverse of `x ^ (x >> n)` is the XOR of the value with its
+    // shifts by all multiples of `n` below 64.
     let number = number ^ (number >> 31) ^ (number >> 62);
     let number = number.wrapping_mul(MIX_B_INVERSE);
     let number = number ^ (number >> 27) ^ (number >> 54);
@@ -160,7 +160,7 @@ const MIX_B: u64 = 0x94d0_49bb_1331_11eb;
 const MIX_A_INVERSE: u64 = inverse(MIX_A);
 const MIX_B_INVERSE: u64 = inverse(MIX_B);
 /// The maximum distance of a valid stamp ahead of the expected LSN. No segment has this many
-/// sectors.
+/// sectors, and thus batches. Without a bound, most corrupt stamps would pass for later ones.
 const LATER_MAX: u64 = 1 << 32;
 /// The capacity to which the buffer shrinks after a large write.
 const KEPT_BYTES_MAX: usize = 4 << 20;
@@ -204,10 +204,12 @@ mod tests {
 
     #[test]
     fn what_is_put_comes_back_without_the_stamps() {
+        // The lengths surround the payload of one sector (504 bytes), and fill exactly two.
         for length in [1, 503, 504, 505, 1008, 5000] {
             let data: Vec<u8> = (0..length).map(|at| at as u8).collect();
             let mut sectors = Sectors::default();
             sectors.restart(u64::MAX);
+            // Small pieces make `put` continue a partly filled sector.
             data.chunks(7).for_each(|piece| sectors.put(piece));
             sectors.pad();
             assert_eq!(sectors.as_slice().len(), sectors_for(length) * SECTOR);

@@ -4,7 +4,8 @@
 //! A *segment* is a file of the log. A *batch* is the unit that one write appends to it, and is
 //! numbered by its log sequence number (LSN). Its *records* are log entries, Raft's hard state and
 //! the *local record*, which is the member's own unreplicated data. Each sector starts with a
-//! *stamp* that names its batch.
+//! *stamp* that names its batch. The hard state and the local record are *carried*: the first batch
+//! of each segment repeats them. All numbers are little-endian.
 
 use bytes::Bytes;
 
@@ -23,6 +24,7 @@ pub(super) struct SegmentHeader {
     pub(super) sequence: u64,
     /// The length of the segment's file.
     pub(super) length: u64,
+    /// The LSN of the segment's first batch.
     pub(super) first_lsn: u64,
     /// The checksum of the batch that precedes the segment.
     pub(super) previous_crc: u32,
@@ -148,7 +150,8 @@ impl BatchHeader {
     }
 }
 
-/// Returns the encoded size of the records of `write` and `carried`.
+/// Returns the encoded size of the records of `write` and `carried`. A record of `write` takes the
+/// place of the carried one of the same kind.
 pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
     let entries: usize =
         write.entries.iter().map(|entry| RECORD_HEADER_BYTES + entry.data.len()).sum();
@@ -225,6 +228,8 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
     for number in 0..header.records {
         let bad = |what: &str| format!("record {number} of batch {}: {what}", header.lsn);
         let head = body.get(at..at + RECORD_HEADER_BYTES).ok_or_else(|| bad("truncated"))?;
+        // These are the offsets that `record_header` writes. Bytes 0 and 1 have the kind and the
+        // variant.
         let length = u32_at(head, 4).unwrap_or_default() as usize;
         let index = u64_at(head, 8).unwrap_or_default();
         let term = u64_at(head, 16).unwrap_or_default();
@@ -248,6 +253,7 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
             }
             (KIND_HARD_STATE, 0) => {
                 let vote = u64_at(&data, 0).ok_or_else(|| bad("hard state too short"))?;
+                // The header's `index` is the commit index here.
                 batch.hard_state = Some(HardState::new(term, vote, index));
             }
             (kind, variant) => return Err(bad(&format!("unknown kind {kind}.{variant}"))),
@@ -260,7 +266,8 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
 }
 
 /// Encodes the header of a record whose content has `length` bytes. `variant` is the kind of an
-/// entry, or 1 for a local record that is only carried over.
+/// entry, or 1 for a local record that is only carried over, and otherwise 0. A local record has no
+/// index or term, so both are 0.
 fn record_header(
     kind: u8,
     variant: u8,

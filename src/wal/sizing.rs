@@ -1,7 +1,7 @@
 //! The size of segments, and the number of spares (docs/design/storage.md, "Segments").
 //!
-//! A segment is removed only as a whole, so a small state needs small segments. Starting one costs
-//! several syncs, so large batches need large ones.
+//! A segment is removed only as a whole, so a small state needs small segments. Starting a segment
+//! costs several syncs, so large batches need large segments.
 //!
 //! A *segment* is a file of the log, a *batch* is the data of one write, and a *spare* is an unused
 //! segment file that is kept for reuse.
@@ -10,7 +10,7 @@ use crate::wal::{
     WalOptions, manifest::Manifest, options::SEGMENT_BYTES_DEFAULT, recover::Segment,
 };
 
-/// The segments that suit a log at one moment.
+/// The size and number of new and spare segments that suit the present state of a log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizing {
     /// The size of the next new segment: that of the existing log, so that the log doubles until it
@@ -49,13 +49,15 @@ impl Sizing {
     }
 
     /// Returns `true` if an obsolete segment of `length` is worth keeping beside `spares` others.
+    /// It must be at least as large as a new segment would be, and must not exceed the maximum.
     pub(super) fn wants_spare(self, length: u64, spares: usize) -> bool {
         (self.next_segment_bytes..=self.length_max).contains(&length) && spares < self.spares_max
     }
 }
 
-/// The free space in which a new store does not count as full: its first segment, a spare, the
-/// space that the log leaves free, and a margin for the small files.
+/// The free space that a new store needs so as not to count as full. The three multiples of
+/// `FIRST_SEGMENT_BYTES` are its first segment, a spare, and a margin for the small files.
+/// `KEPT_FREE_BYTES` is the space that the log leaves to other processes.
 #[cfg(feature = "tcp")]
 pub(crate) const NEW_STORE_BYTES: u64 = 3 * FIRST_SEGMENT_BYTES + super::log::KEPT_FREE_BYTES;
 /// The size of the first segment of a log. It is small, so that a new member starts quickly.

@@ -1,7 +1,8 @@
 //! Writing, finishing and verifying snapshot files (docs/design/storage.md, "Snapshot files").
 //!
 //! A snapshot is written to a temporary file. *Finishing* adds the header, syncs the file and gives
-//! it its final name. It becomes the current snapshot only when the manifest lists it.
+//! it its final name. It becomes the current snapshot only when the manifest, the store's list of
+//! live files, has it.
 
 use std::{
     io,
@@ -28,7 +29,7 @@ pub(super) struct SnapshotWriter {
     /// The present name of the file, which is temporary until `finish` has renamed it.
     path: PathBuf,
     store: StoreId,
-    /// Its length and checksum cover the chunks written so far.
+    /// The metadata of the snapshot. Its length and checksum cover the chunks written so far.
     snapshot: SnapshotFile,
     unsynced_bytes: u64,
     /// Whether a sync has failed, so that written chunks may be lost.
@@ -36,6 +37,8 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
+    /// Creates the temporary file for the snapshot at `index` and `term`. `serial` makes its name
+    /// unique.
     pub(super) fn begin(
         fs: &dyn Fs,
         dir: &Path,
@@ -117,7 +120,8 @@ impl SnapshotWriter {
         &self.path
     }
 
-    /// Fails if a sync has failed. Another one would succeed without writing the lost pages.
+    /// Fails if a sync has failed. The kernel may have marked the unwritten pages clean, so another
+    /// sync would succeed without writing them.
     fn check_not_lost(&self) -> Result<(), WalError> {
         if self.is_lost {
             let source = io::Error::other("an earlier sync has failed, so the snapshot is lost");
@@ -264,7 +268,8 @@ pub(super) fn file_name(snapshot: &SnapshotFile) -> String {
     format!("{PREFIX}{:016x}-{:016x}-{:x}{SUFFIX}", snapshot.index, snapshot.term, snapshot.serial)
 }
 
-/// Encodes the first sector of a snapshot file. `peek` reads the same offsets.
+/// Encodes the first sector of a snapshot file. `peek` reads the same offsets. The last 4 bytes are
+/// the checksum of the header itself.
 fn encode_header(store: StoreId, snapshot: &SnapshotFile) -> [u8; HEADER_BYTES] {
     let mut out = [0; HEADER_BYTES];
     out[..8].copy_from_slice(MAGIC);

@@ -10,7 +10,8 @@ use std::path::Path;
 
 use crate::wal::{WalError, fs::FsFile, manifest::Manifest, open::LOCK, segment::u64_at};
 
-/// Records that batch `lsn` is durable. Does nothing if space or memory is lacking.
+/// Records that batch `lsn` is durable. A lack of space or memory is ignored, because a stale
+/// watermark is valid too.
 pub(super) fn write(
     lock: &dyn FsFile,
     dir: &Path,
@@ -24,8 +25,8 @@ pub(super) fn write(
     }
 }
 
-/// Returns the last LSN that was recorded during the store's previous boot, which `manifest` names,
-/// or 0 if there is no valid record.
+/// Returns the last LSN that was recorded during the store's previous boot, which `manifest` still
+/// names, or 0 if there is no valid record.
 ///
 /// A record from another boot is ignored, because a release that does not maintain the watermark
 /// may have truncated the log since.

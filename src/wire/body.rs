@@ -2,7 +2,7 @@
 //!
 //! A *boot* is one opening of a member's store, and has a random *nonce*. A `context` is an id that
 //! the sender of a request chooses, and that the response repeats. Each variant has a number, its
-//! *kind*, which released members rely on.
+//! *kind*, which must never change, because members of other releases rely on it.
 
 use std::collections::BTreeSet;
 
@@ -25,10 +25,12 @@ pub(crate) enum Body {
         reason: Refusal,
         /// The store and the boot that the sender has recorded for the receiver, if any.
         known: Option<Pin>,
-        /// The term, vote and entry that the receiver had reported as durable, and that its present
-        /// boot lacks.
+        /// The term, vote and entry that an earlier boot of the receiver had reported as durable,
+        /// so that the receiver can check whether it has lost them. All zeros unless the rejected
+        /// frame is from a later boot than the recorded one.
         promise: Promise,
-        /// The boot nonce in the rejected frame. Releases before 0.6 do not send it.
+        /// The boot nonce in the rejected frame, so that a process ignores the rejection of another
+        /// one with its id, such as a copy. Releases before 0.6 do not send it.
         answers: Option<u64>,
     },
     /// A message of the Raft protocol.
@@ -41,7 +43,7 @@ pub(crate) enum Body {
         /// Whether the request may wait until the leader has another reason to confirm its
         /// leadership with a quorum.
         is_deferrable: bool,
-        /// The sender's answer, if the leader has asked it to put off an automatic recovery.
+        /// The sender's promise to put off an automatic recovery, if the leader has asked for one.
         promise: Option<PermitPromise>,
     },
     /// The leader's response to the [`ReadIndex`](Self::ReadIndex) with the same `context`.
@@ -49,7 +51,8 @@ pub(crate) enum Body {
         context: [u8; 16],
         index: u64,
         term: u64,
-        /// Set while the entries after `index` do not commit: the size of the largest of them.
+        /// Set while the entries after `index` fail to commit: the size of the largest of them. The
+        /// receiver then reports that it is not ready, and names this size.
         stalled_bytes: Option<u64>,
         /// With automatic recovery, the time for which the leader may still serve.
         permit: Option<PermitNotice>,
@@ -60,13 +63,15 @@ pub(crate) enum Body {
     SnapshotPull { index: u64, term: u64, offset: u64 },
     /// The response to a [`SnapshotPull`](Self::SnapshotPull).
     SnapshotChunk(Chunk),
-    /// A report that the sender has durably staged and verified a snapshot.
+    /// A report that the sender has pulled a whole snapshot, verified it and made it durable, but
+    /// has not installed it yet.
     SnapshotStaged { index: u64, term: u64, crc: u32 },
     /// The digest of the sender's state, by which divergence is detected.
     DigestReport(DigestReport),
     /// A request for a [`DigestReport`], once the receiver has applied the entry at `index`.
     DigestAsk { index: u64 },
-    /// A request for the receiver's marks: its state digest after each transaction after `after`.
+    /// A request for the receiver's *marks*: the digest of its state after each transaction whose
+    /// zxid is above `after`. They show at which transaction two states have diverged.
     MarksAsk { after: Zxid },
     /// The response to a [`MarksAsk`](Self::MarksAsk).
     Marks {
@@ -74,7 +79,8 @@ pub(crate) enum Body {
         /// Pairs of zxid and digest, in ascending order. All zxids are greater than `after`.
         items: Vec<(Zxid, u64)>,
     },
-    /// A request for the receiver's state as of the entry at `index`, or a later one.
+    /// A request for the receiver's state as of the entry at `index` or a later one, from a member
+    /// whose own state has diverged.
     StateAsk { index: u64 },
     /// The response to a [`StateAsk`](Self::StateAsk). The state can be pulled like a snapshot.
     StateOffer { index: u64, term: u64 },
@@ -151,8 +157,9 @@ pub(crate) struct ChangeAsk {
     pub(crate) force: bool,
 }
 
-/// The leader's reason for rejecting a membership change. The numeric fields are those of
-/// `MembershipError::to_numbers`, which this module may not import.
+/// The leader's reason for rejecting a membership change. This module may not import
+/// `MembershipError`, so it has the numbers of `MembershipError::to_numbers`: a code for the
+/// variant, the member that it concerns, and a numeric argument.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangeRefusal {
     pub(crate) reason: u32,
@@ -385,6 +392,7 @@ impl Body {
                 let record: proto::SnapshotStaged = parse(bytes, "snapshot staged")?;
                 Self::SnapshotStaged { index: record.index, term: record.term, crc: record.crc }
             }
+            // See `kind` for the variants that have these numbers.
             11..=16 => return Self::decode_verification(kind, bytes),
             17..=20 => return Self::decode_membership(kind, bytes),
             _ => {
@@ -524,6 +532,7 @@ mod tests {
 
     #[test]
     fn marks_must_be_whole_ascending_and_bounded() {
+        // The digest, 7, is arbitrary. All marks are decoded as those after zxid 5.
         let encode = |zxids: &[u64]| {
             let marks: Vec<_> = zxids.iter().map(|&zxid| (Zxid::new(zxid), 7)).collect();
             marks_to_bytes(&marks)
@@ -532,9 +541,11 @@ mod tests {
             |bytes: &[u8]| marks_from_bytes(Zxid::new(5), bytes).ok().map(|marks| marks.len());
         let too_many: Vec<u64> = (6..).take(MARKS_MAX + 1).collect();
         assert_eq!(count(&encode(&too_many[..MARKS_MAX])), Some(MARKS_MAX));
+        // Too many, not after zxid 5, repeated, and descending.
         for invalid in [&too_many[..], &[5], &[6, 6], &[8, 7]] {
             assert_eq!(count(&encode(invalid)), None, "{invalid:?}");
         }
+        // The second mark is incomplete.
         assert_eq!(count(&encode(&[6, 7])[..MARK_BYTES + 1]), None);
     }
 }

@@ -31,7 +31,7 @@ impl LogEntry {
 
 impl fmt::Debug for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The data can have the hashes of passwords.
+        // The data is omitted, because it can contain the hashes of passwords.
         f.debug_struct("LogEntry")
             .field("index", &self.index)
             .field("term", &self.term)

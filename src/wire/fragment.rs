@@ -7,6 +7,9 @@
 //! request   0 4 magic "QRR1"   4 8 frame id   12 .. 4-byte indexes      all numbers little-endian
 //! ```
 //!
+//! Each field above has its offset and its size in bytes. The piece length is that of every piece
+//! except the last.
+//!
 //! A sender normally sends all pieces at once. After heavy losses, it sends only the last one, and
 //! lets the receiver *pull* the others by requesting them. An odd frame id marks such a frame.
 
@@ -39,7 +42,7 @@ impl Split {
         Self { id, frame_bytes, piece_bytes: message_bytes_max - PIECE_HEADER_BYTES }
     }
 
-    /// Marks a frame with an even id as one whose pieces must be requested.
+    /// Marks the frame as one whose pieces must be requested, by making its even id odd.
     pub(crate) fn pulled(self) -> Self {
         Self { id: self.id | 1, ..self }
     }

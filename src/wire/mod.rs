@@ -11,8 +11,11 @@
 //! 80  .. body: one prost message          all numbers little-endian
 //! ```
 //!
+//! Each field above has its offset and its size in bytes.
+//!
 //! Two other formats share the transport with frames, and are told apart by their magic numbers:
-//! the pieces of a large frame (`fragment`), and the reports of voters (`report`).
+//! the pieces of a large frame (`fragment`), and the messages with which a stopping host asks
+//! whether the other voters are up (`report`).
 
 mod body;
 mod entry;
@@ -99,7 +102,8 @@ pub enum FrameError {
 impl Frame {
     /// Encodes the frame, copying its payload once.
     pub(crate) fn encode(&self) -> Bytes {
-        // Varints are written byte by byte, which is several times slower with a `BytesMut`.
+        // The buffer is a `Vec`, because prost writes varints byte by byte, which is several times
+        // slower with a `BytesMut`.
         let mut out = Vec::with_capacity(HEADER_BYTES + self.body.estimated_len());
         out.put_slice(MAGIC);
         out.put_u16_le(FRAME_VERSION);
@@ -189,15 +193,17 @@ pub(crate) const HEADER_BYTES: usize = 80;
 const BODY_LENGTH_OFFSET: usize = 72;
 const CHECKSUM_OFFSET: usize = 76;
 /// The maximum frame size under any configuration, since sender and receiver may have different
-/// limits. It fits the largest command plus the overhead of a leader's frame.
+/// limits. It fits the largest command, plus an allowance of 16 fields for the entry, the Raft
+/// message and the header around it.
 pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
 /// The maximum command size: its payloads and paths, and the encoding overhead of the most guards
 /// and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
 /// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room
-/// for the paths of any transaction that release 0.1 accepts: up to three (as in a list operation)
-/// for each guard and operation.
+/// for the paths of any transaction that release 0.1 accepts: up to three for each guard and
+/// operation. A list operation has that many: its path, a prefix, and the name after which it
+/// starts.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
     + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
 /// An upper bound on the encoding overhead of a field or a record.

@@ -39,15 +39,16 @@ pub(crate) struct Hello {
     pub(crate) release: Release,
     /// Whether the sender's disk is full.
     pub(crate) disk_full: bool,
-    /// If the sender has no contact with the store in [`receiver`](Self::receiver), the time at
-    /// which the sender became a member, in milliseconds since the Unix epoch. Otherwise 0. It
-    /// tells a receiver that has founded a second cluster which of the two is older.
+    /// The time at which the sender became a member, in milliseconds since the Unix epoch, if it
+    /// has no contact with the store in [`receiver`](Self::receiver), and otherwise 0. From this, a
+    /// receiver that has founded a second cluster learns which cluster is older.
     pub(crate) member_since_ms: u64,
-    /// Between founders, whether the receiver has reported exactly the stores in `pins` to the
-    /// sender.
+    /// During a bootstrap, whether the sender has seen that the receiver has pinned the same stores
+    /// as those in `pins`.
     pub(crate) agrees: bool,
-    /// The boot nonce in the frame to which this responds, which proves that this response is not
-    /// from before that boot. Releases before 0.6 do not send it.
+    /// The random nonce of the receiver's boot, from the frame to which this message responds. It
+    /// proves that the message is not a delayed one from before that boot. Releases before 0.6 do
+    /// not send it.
     pub(crate) answers: Option<u64>,
 }
 
@@ -60,7 +61,8 @@ pub(crate) struct Opening {
     /// The vote in `term`, or 0 if there is none.
     pub(crate) vote: u64,
     pub(crate) last_index: u64,
-    /// Whether recovery truncated a log tail that may have been acknowledged.
+    /// Whether opening the store has cut a damaged end off the log, which may have been
+    /// acknowledged. The member must not vote until it has caught up.
     pub(crate) recovering: bool,
 }
 
@@ -69,7 +71,8 @@ pub(crate) struct Opening {
 pub(crate) struct Openings {
     /// The earlier boots, oldest first.
     pub(crate) earlier: Vec<Boot>,
-    /// The boot counter from which `earlier` includes every boot that sent a message.
+    /// The lowest boot counter for which `earlier` is complete: from this counter on, it includes
+    /// every boot that sent a message.
     pub(crate) since: u64,
 }
 
@@ -257,8 +260,8 @@ impl Pin {
     /// Decodes length-delimited pins.
     ///
     /// The count is not limited to the cluster size, because the list may include members whose
-    /// removal the sender has not seen. Each pin takes at least 20 bytes, so the input size bounds
-    /// the count.
+    /// removal the sender has not seen. Each pin takes at least `PIN_BYTES_MIN` bytes, so the input
+    /// size bounds the count.
     pub(crate) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut pins = Vec::with_capacity(bytes.len() / PIN_BYTES_MIN);
         while bytes.has_remaining() {
@@ -296,5 +299,6 @@ impl Refusal {
 /// The number of earlier boots that a store remembers. A rolled-back store goes undetected only if
 /// it boots more often than this before a peer rejects it.
 const EARLIER_MAX: usize = 16;
-/// The minimum encoded size of a pin: a length prefix, a 16-byte store id and a node id.
+/// The minimum encoded size of a pin: a length prefix (1 byte), the store id with its tag and
+/// length (2 + 16), and the node id with its tag (2).
 const PIN_BYTES_MIN: usize = 1 + 2 + 16 + 2;

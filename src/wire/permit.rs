@@ -2,9 +2,9 @@
 //!
 //! With automatic recovery, an instance may replace a cluster whose record in the anchor has not
 //! been renewed for the *cluster wait*. The leader therefore serves only while it has a *permit*,
-//! which a renewal gives it. While the anchor is away, it can extend the permit with the voters'
-//! *promises* to wait longer. Both travel with a *read round*, a member's request for the leader's
-//! commit index.
+//! which a renewal gives it. While the anchor is unreachable, the leader can extend the permit with
+//! the voters' *promises* to wait longer before a recovery. The state of the permit and the
+//! promises travel with a *read round*, a member's request for the leader's commit index.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::{id::Zxid, proto, time::as_micros};
 /// The state of the leader's permit when it responds to a read round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitNotice {
-    /// The zxid of the transaction that set the cluster wait. It tells under which value of that
-    /// wait the permit was granted.
+    /// The zxid of the transaction that set the cluster wait. The wait can change, so this
+    /// identifies the value under which the permit was granted.
     pub(crate) cluster_wait_zxid: Zxid,
     /// The time for which the permit still lasts.
     pub(crate) remaining: Duration,
@@ -26,8 +26,10 @@ pub(crate) struct PermitNotice {
 /// leader's `asked_at`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PermitPromise {
-    /// The term of the leader that has asked, on whose clock `asked_at` is.
+    /// The term of the leader that has asked. `asked_at` is on that leader's clock, so it means
+    /// nothing in another term.
     pub(crate) term: u64,
+    /// The `asked_at` of the `PermitNotice` that this promise answers.
     pub(crate) asked_at: Duration,
 }
 

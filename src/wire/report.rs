@@ -7,8 +7,9 @@
 //! response  the same, then   40 8 the sender's id   48 .. from the leader, the synced voters' ids
 //! ```
 //!
-//! If a synced voter has permission to stop, the leader repeats that voter's id at the end.
-//! Releases before 0.5 read the ids as a set, so they ignore the repetition.
+//! Each field above has its offset and its size in bytes. If a synced voter has permission to stop,
+//! the leader repeats that voter's id at the end. Releases before 0.5 read the ids as a set, so
+//! they ignore the repetition.
 //!
 //! A voter is *synced* if it has caught up with the leader. Voters take turns to stop, and the one
 //! whose turn it is has *permission* to do so.
@@ -27,7 +28,8 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ReportMessage {
     pub(crate) cluster: ClusterId,
-    /// The requester's boot nonce, which the response repeats.
+    /// The random nonce of the requester's boot. The response repeats it, which shows that
+    /// `asked_at` is on the clock of the same boot.
     pub(crate) nonce: u64,
     /// The time of the request on the requester's clock, which the response repeats.
     pub(crate) asked_at: Duration,
@@ -38,8 +40,8 @@ pub(crate) struct ReportMessage {
 }
 
 impl ReportMessage {
-    /// The most synced voters in a response, which must fit the smallest size limit of a transport.
-    /// Omitted voters do not count as up.
+    /// The maximum number of synced voters in a response, which must fit the smallest size limit of
+    /// a transport. Omitted voters do not count as up.
     ///
     /// The ids take 8 bytes each, start at offset 48, and must leave room for the repeated one.
     pub(crate) const SYNCED_MAX: usize = (FRAME_LIMIT_MIN - 48) / 8 - 1;
@@ -95,6 +97,7 @@ impl ReportMessage {
             [sender] => Some((*sender, None)),
             [sender, synced @ ..] => Some((*sender, Some(synced.iter().copied().collect()))),
         };
+        // A last id that repeats one of the synced voters names the voter that may stop.
         let stopping = match ids.as_slice() {
             [_sender, synced @ .., last] if synced.contains(last) => Some(*last),
             _ => None,
@@ -118,6 +121,8 @@ mod tests {
         let id = NodeId::new(7).unwrap();
         let most = (1..=ReportMessage::SYNCED_MAX as u64).filter_map(NodeId::new).collect();
         let all = Some((id, Some(most)));
+        // A request, a follower's response, and a leader's largest response, without and with a
+        // voter that may stop.
         for (response, stopping) in
             [(None, None), (Some((id, None)), None), (all.clone(), None), (all, Some(id))]
         {

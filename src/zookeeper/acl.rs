@@ -87,7 +87,7 @@ pub(super) fn scheme_of(principal: &Principal) -> (&'static str, String) {
     }
 }
 
-/// Returns the scheme and user that `whoAmI` reports for an identity.
+/// Returns the scheme and user that ZooKeeper's request `whoAmI` reports for an identity.
 pub(super) fn user_of(identity: &Identity) -> (&'static str, String) {
     match identity {
         Identity::Digest(id) => ("digest", id.user().into()),
@@ -114,6 +114,7 @@ pub(super) fn with_proof(
         // The connection already has its IP identity.
         "ip" => {}
         "digest" => {
+            // The credentials are `user:password`.
             let user = proof.split(|&byte| byte == b':').next().unwrap_or_default();
             let user = String::from_utf8_lossy(user);
             let digest = DigestId::of_proof(&user, proof).ok()?;
@@ -124,6 +125,7 @@ pub(super) fn with_proof(
         }
         _ => return None,
     }
+    // A repeated login must not count towards the limit on identities.
     let mut distinct: Vec<Identity> = Vec::with_capacity(all.len());
     for identity in all {
         if !distinct.contains(&identity) {
@@ -173,6 +175,7 @@ pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::Request(RequestError::Op(error)) => code_of_op(error),
         Error::Submit(SubmitError::Limit { limit, .. }) => Some(code_of_limit(*limit)),
+        // The request would change a znode that the cluster reserves for itself.
         Error::Submit(SubmitError::Reserved { .. }) => Some(ErrorCode::NoAuth),
         Error::Submit(SubmitError::Path(_)) => Some(ErrorCode::BadArguments),
         Error::Submit(SubmitError::Overloaded { .. } | SubmitError::RateLimited { .. }) => {
@@ -197,9 +200,11 @@ pub(super) fn code_of_op(error: &OpError) -> Option<ErrorCode> {
         OpError::InvalidAcl { .. } => ErrorCode::InvalidAcl,
         OpError::Quota { .. } => ErrorCode::QuotaExceeded,
         OpError::Limit { limit, .. } => code_of_limit(*limit),
+        // One operation of a transaction has failed.
         OpError::InTxn { cause, .. } => return code_of_op(cause),
-        // The session has ended or moved, or its sequence numbers are out of step (the last two),
-        // so the connection can no longer use it. The client finds out more when it reconnects.
+        // The session has ended or moved, or the sequence numbers of its writes are out of step
+        // (`Gap`, `AlreadyAcknowledged`), so the connection can no longer use it. The client finds
+        // out more when it reconnects.
         OpError::SessionEnded { .. }
         | OpError::Moved { .. }
         | OpError::BadSecret { .. }

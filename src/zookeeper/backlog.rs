@@ -1,9 +1,11 @@
 //! The notifications that do not fit into one turn of the listener's event loop
 //! (docs/design/zookeeper.md, "The backlog").
 //!
-//! A connection that gets many notifications in a busy turn begins to *lag*: its later changes and
-//! responses wait in one queue, in the member's order. All other connections are *current*: they
-//! get theirs as they arrive, however long that queue is.
+//! A *notification* is the message that tells a ZooKeeper client that one of its watches has fired.
+//! A turn is *busy* once it has passed on `busy_threshold` of them. A connection that gets many
+//! notifications in a busy turn begins to *lag*: its later changes and responses wait in one queue,
+//! in the member's order. All other connections are *current*: they get theirs as they arrive,
+//! however long that queue is.
 //!
 //! Invariant: each connection gets its notifications and responses in the member's order. Only the
 //! confirmation of a keep-alive, which the client does not see, passes them.
@@ -43,7 +45,7 @@ pub(crate) struct Backlog {
     /// The estimated memory of `queue`.
     bytes: usize,
     bytes_max: usize,
-    /// The number of notifications above which a turn is *busy*. A turn has time for twice as many.
+    /// The number of notifications above which a turn is busy. A turn has time for twice as many.
     ///
     /// It also limits writers: a connection whose writes have more notifications than this in the
     /// queue is *held*, which means that its next write waits.
@@ -53,7 +55,8 @@ pub(crate) struct Backlog {
     /// The number of notifications for each connection since this turn became busy.
     notified_while_busy: BTreeMap<u64, usize>,
     /// The zxid of the last transaction, and the number of notifications that it has left in the
-    /// queue. The response to its writer follows, and that writer is then charged for them.
+    /// queue. The response to the transaction follows, and shows which connection has written it.
+    /// That writer is then *charged* for the notifications, in `queued_by_writer`.
     last_transaction: (Zxid, usize),
     /// The notifications in the queue, by the connection whose writes have caused them.
     queued_by_writer: BTreeMap<u64, usize>,
@@ -68,7 +71,7 @@ enum Entry {
     /// A response for the lagging connection with this id.
     Answer(u64, Box<GatewayAnswer>),
     /// The point at which the connection with this id began to lag. It was notified of the earlier
-    /// changes directly, so its watches must ignore those.
+    /// changes directly, so its watches ignore the queue up to this entry, and resume here.
     Resume(u64),
     /// The id of a connection that wrote earlier changes in the queue, and the number of
     /// notifications that they cause. The connection is charged for them until this entry.
@@ -156,8 +159,8 @@ impl Backlog {
             self.charge_writer(id, *zxid, connection, now);
         }
         // `Renewed` confirms a keep-alive. If it waited, the connection would be closed as if the
-        // member were partitioned. `Replaceable` only says how far the client may trust a renewal,
-        // so it passes the queue too.
+        // member were partitioned. `Replaceable` only says whether an automatic recovery limits how
+        // far the client may trust a renewal, so it passes the queue too.
         let is_renewal =
             matches!(answer, GatewayAnswer::Renewed(_) | GatewayAnswer::Replaceable(_));
         if connection.lags() && !is_renewal {
@@ -170,7 +173,7 @@ impl Backlog {
     /// Ends a turn by serving the lagging connections with the rest of its budget.
     ///
     /// The budget counts notifications. A response that is built from a view of the tree can take
-    /// much longer than one, so `has_time` is asked after each of those.
+    /// much longer than one, so `has_time` is asked after each such response.
     pub(crate) fn catch_up(
         &mut self,
         connections: &mut impl Connections,
@@ -248,7 +251,8 @@ impl Backlog {
         if zxid != last || notifications == 0 {
             return;
         }
-        // Charge only once. The response to a later transaction without changes has the same zxid.
+        // Charge only once, because the response to a later transaction without changes has the
+        // same zxid.
         self.last_transaction = (last, 0);
         self.push(Entry::Written(id, notifications));
         let total = self.queued_by_writer.entry(id).or_default();

@@ -58,6 +58,7 @@ impl ClientSocket {
     /// Call this when data has arrived, because the TLS handshake is complete by then.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
+        // The client does not use TLS, or its certificate has been examined already.
         if self.tls != ClientTls::Uncertified {
             return;
         }
@@ -75,6 +76,7 @@ impl ClientSocket {
     /// Writes pending output, and returns the number of bytes written.
     pub(super) fn send(&mut self) -> io::Result<usize> {
         let output = self.connection.output();
+        // With TLS, the cursor makes each packet end a TLS record, which the client kazoo needs.
         #[cfg(feature = "tls-no-provider")]
         if let ClientTls::Certified(cursor) = &mut self.tls {
             return cursor.write(&mut self.stream, output);
@@ -102,7 +104,8 @@ impl ClientSocket {
         }
     }
 
-    /// Reads and discards input. Returns whether the client may still be sending.
+    /// Reads and discards input. Returns whether the socket should keep lingering: the client has
+    /// not closed its side, and the deadline has not passed.
     pub(super) fn discard_input(&mut self, buffer: &mut [u8], now: Duration) -> bool {
         for _ in 0..DISCARD_READS_MAX {
             match self.stream.read(buffer) {

@@ -58,6 +58,7 @@ impl PacketCursor {
     fn parts(self, mut output: &[u8]) -> impl Iterator<Item = &[u8]> {
         let mut left = self.left;
         iter::from_fn(move || {
+            // The first part may be the rest of a packet that has been begun.
             let length = if left > 0 { left } else { packet_bytes(output) };
             let (part, rest) = output.split_at(length.min(output.len()));
             left = 0;
@@ -78,8 +79,8 @@ impl PacketCursor {
 
 /// Returns the size of the packet at the start of `output`, including its 4-byte length prefix.
 ///
-/// The response to a four-letter word is plain text without a prefix. The result is then arbitrary,
-/// which is harmless, because that text may be split anywhere.
+/// The response to a four-letter word, a command for monitoring, is plain text without a prefix.
+/// The result is then arbitrary, which is harmless, because that text may be split anywhere.
 fn packet_bytes(output: &[u8]) -> usize {
     let length = output.first_chunk().map(|prefix| i32::from_be_bytes(*prefix));
     length.map_or(output.len(), |length| usize::try_from(length).unwrap_or(0) + 4)
@@ -97,7 +98,9 @@ mod tests {
     fn parts_end_with_packets_wherever_a_write_has_stopped() {
         let packet = |length: u8| [&[0, 0, 0, length][..], &vec![0xff; length.into()]].concat();
         let output = [packet(3), packet(0), packet(9)].concat();
+        // The offsets at which the packets end. Each has a 4-byte prefix before its content.
         let ends = [7, 11, 24];
+        // Two writes stop at the offsets `first` and `second`.
         for first in 0..output.len() {
             for second in first..output.len() {
                 let mut cursor = PacketCursor::default();

@@ -104,7 +104,8 @@ numbers! {
 
 impl OpCode {
     /// Returns whether the operation becomes a command in the log. That includes `check`, which is
-    /// a transaction with only guards. `reconfig` is handled separately.
+    /// a transaction with only guards. It excludes `reconfig`, which the listener carries out as a
+    /// series of membership changes.
     pub(super) fn is_write(self) -> bool {
         matches!(
             self,

@@ -68,7 +68,10 @@ pub struct Connection {
     slots: Slots,
     /// The requests for the member that the owner has yet to take.
     member_requests: Vec<GatewayRequest>,
+    /// The bytes for the client that have not been sent.
     outbox: Outbox,
+    /// The parents of locks that the client has seen. If the release of a lock removes one, the
+    /// client's create below it restores it.
     seen_paths: SeenPaths,
     /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,
@@ -89,9 +92,9 @@ pub struct Connection {
     /// The time that the owner has last passed in.
     now: Duration,
     traffic: Traffic,
-    /// The client has closed its session and will send nothing more.
+    /// Whether the client has closed its session, and so will send nothing more.
     has_closed_session: bool,
-    /// The client has closed its side. Packets already received are still submitted.
+    /// Whether the client has closed its side. Packets already received are still submitted.
     hung_up: bool,
     /// Whether a handshake closes the connection, because it was accepted beyond a limit and may
     /// only send a four-letter word.
@@ -99,15 +102,18 @@ pub struct Connection {
     /// Whether the requests behind the handshake wait until the listener has created
     /// `/zookeeper/config`.
     holds_requests: bool,
-    /// Whether the client has tried SASL since the owner last asked.
+    /// Whether the client has tried SASL since the owner last asked. SASL is not supported, so the
+    /// owner logs a warning.
     has_tried_sasl: bool,
-    /// Whether the owner handles `reconfig` requests.
+    /// Whether the owner handles `reconfig` requests, which change the membership.
     accepts_reconfig: bool,
     /// The `reconfig` request that the owner has yet to take.
     reconfig: Option<Reconfig>,
-    /// The number of listings that the connection may start without waiting for its turn.
+    /// The number of listings that the connection may start without waiting for its turn: any
+    /// number if the owner does not schedule them, and otherwise one or none.
     listing_permit: Permit,
-    /// Whether this connection's responses and notifications wait in the listener's backlog.
+    /// Whether this connection's responses and notifications wait in the listener's backlog, a
+    /// queue for connections that get more notifications than one turn can pass on.
     lags: bool,
     /// Whether the next write waits, because earlier ones have left very many notifications in the
     /// listener's backlog.
@@ -134,7 +140,8 @@ enum Phase {
     },
     /// Processing requests.
     Serving,
-    /// Waiting for the session to reattach with the identity that request `xid` authenticated.
+    /// Waiting for the session to reattach with the identity that the `auth` request `xid` has
+    /// added. The member checks ACLs against the identities of the attachment.
     Identifying { xid: i32 },
     /// Waiting for a membership change.
     Reconfiguring,
@@ -233,6 +240,7 @@ impl Connection {
             (Phase::Identifying { xid }, GatewayAnswer::Session(Ok(attachment))) => {
                 self.session = Some(attachment);
                 self.phase = Phase::Serving;
+                // Reattaching has renewed the session.
                 self.last_keep_alive = now;
                 self.unconfirmed_since = None;
                 self.respond_to_auth(xid, ErrorCode::Ok);
@@ -261,7 +269,8 @@ impl Connection {
     /// Queues an event for one of this connection's watches, if the ACL lets the client see it.
     pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
-        // The identities depend on the path only with the option `skips_acls`.
+        // With the option `skips_acls`, the client counts as the superuser outside `/quorate`.
+        // Otherwise the identities do not depend on the path.
         let who = &self.identities_at(path.as_str());
         let is_readable = match kind {
             // This notification is about the parent of the znode that has changed, so the parent's
@@ -326,7 +335,7 @@ impl Connection {
         self.complete_bytes = 0;
     }
 
-    /// Restricts a new connection to four-letter words.
+    /// Restricts a new connection to four-letter words, because it exceeds a connection limit.
     pub(super) fn deny_session(&mut self) {
         self.denies_session = true;
     }
@@ -350,7 +359,8 @@ impl Connection {
     /// Closes the connection immediately. The session survives until it times out.
     pub fn abort(&mut self) {
         // Output is withheld if it would let the client trust its session beyond the last renewal.
-        // That check needs the session, so the output must be dropped with it.
+        // `withholds_output` needs the session, which is given up below, so the output would be
+        // released. Drop it instead.
         if self.withholds_output() {
             self.outbox = Outbox::default();
         }
@@ -431,7 +441,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether a tick has queued a request or ended the connection.
+    /// Returns whether the owner must serve the connection, because a tick has queued a request or
+    /// ended it.
     pub(super) fn wants_service(&self) -> bool {
         !self.member_requests.is_empty() || self.is_over()
     }
@@ -518,7 +529,10 @@ impl Connection {
 
     /// Processes as much buffered input as possible.
     fn advance(&mut self, watches: &mut Watches, now: Duration) {
+        // Requests that need no result from the member, such as pings, are answered as soon as all
+        // earlier ones are.
         self.answer_local_requests(watches);
+        // A four-letter word is not a packet, and stays in the input until `take_word`.
         while self.takes_requests() && self.word().is_none() {
             let Some(packet) = self.next_packet() else {
                 break;
@@ -575,13 +589,15 @@ impl Connection {
         Some(self.input.split_to(length).freeze())
     }
 
-    /// Returns the operation of the next packet, which follows the length prefix and the xid.
+    /// Returns the operation of the next packet, which follows the length prefix and the xid, of 4
+    /// bytes each.
     fn next_op(&self) -> Option<OpCode> {
         OpCode::from_number(i32::from_be_bytes(self.input.get(8..12)?.try_into().ok()?))
     }
 
     /// Returns whether the next packet must wait: a write waits for earlier syncs and while writes
-    /// are held, a listing for its turn, and `auth` and `reconfig` for all earlier requests.
+    /// are held, a listing for its turn, and `auth` and `reconfig` for all earlier requests,
+    /// because the connection processes nothing else while either is pending.
     fn must_wait(&self) -> bool {
         match self.next_op() {
             Some(op) if op.is_listing() => self.listing_permit == Permit::None,
@@ -608,6 +624,7 @@ impl Connection {
         // Advance only to the zxid before this transaction. A ping may be answered before its other
         // events, and a client that has seen the zxid would not ask for those after a reconnect.
         self.zxid = self.zxid.max(zxid.map_or(Zxid::ZERO, Zxid::before));
+        // On the wire, -1 stands for no zxid.
         let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;
         if self.outbox.len() > OUTPUT_ABORT_BYTES {
@@ -629,7 +646,7 @@ impl Connection {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Its buffers can hold passwords.
+        // The buffers are omitted, because they can hold passwords.
         f.debug_struct("Connection")
             .field("id", &self.id)
             .field("phase", &self.phase)
@@ -648,7 +665,8 @@ impl Phase {
 /// The unsent bytes at which request processing pauses.
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// The unsent bytes above which a further event, or a response from a view, closes the connection.
-/// Pausing requests does not stop those.
+/// Pausing does not bound those: events need no request, and earlier requests may have large
+/// responses.
 const OUTPUT_ABORT_BYTES: usize = 64 << 20;
 /// The bytes of pending requests at which request processing pauses.
 const KEPT_BYTES_MAX: usize = 4 << 20;

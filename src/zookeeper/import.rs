@@ -57,7 +57,8 @@ pub struct StoreBuilder {
     assembler: Assembler,
     config: Config,
     parameters: Parameters,
-    /// Whether `/zookeeper` and its two children have been added.
+    /// Whether the *system znodes*, `/zookeeper` and its children `config` and `quota`, have been
+    /// added.
     has_system_znodes: bool,
 }
 
@@ -134,6 +135,7 @@ impl StoreBuilder {
             // one.
             let grant = grant_of(entry).filter(|grant| grant.principal != Principal::Auth);
             let grant = grant.ok_or_else(|| unsupported(entry))?;
+            // Duplicates are dropped only from an ACL that is too long, which may then fit.
             if entries.len() <= Acl::GRANTS_MAX || !grants.contains(&grant) {
                 grants.push(grant);
             }
@@ -193,7 +195,8 @@ impl StoreBuilder {
         if !self.assembler.is_next(path) {
             return Err(ImportError::OutOfOrder);
         }
-        // Siblings must be added in byte order, and this one sorts after `/zookeeper`.
+        // Siblings must be added in byte order, so `/zookeeper` must precede a child of the root
+        // that sorts after it.
         if path.parent_str() == Some("/") && path.as_str() > SYSTEM_ROOT {
             self.add_system_znodes();
         }
@@ -223,14 +226,15 @@ impl StoreBuilder {
         replace_state(&config, image.index(), snapshot, dir).map_err(io::Error::other)
     }
 
-    /// Adds the znodes that a listener would otherwise create, which would advance the counters of
-    /// the root.
+    /// Adds the system znodes, unless they have been added. A listener would otherwise create them,
+    /// which would change the imported stat and sequence counter of the root.
     fn add_system_znodes(&mut self) {
         if std::mem::replace(&mut self.has_system_znodes, true) {
             return;
         }
         let read = Grant { principal: Principal::World, rights: Rights::READ };
         let readable = Acl::new([read]).expect("one entry is a valid ACL");
+        // Zxid 0 is reserved for the root. See `convert`.
         let first_zxid = Zxid::new(1);
         // `/zookeeper` has had two children, so its next sequence number is 2. As in ZooKeeper,
         // clients may only read `/zookeeper/config`.
@@ -264,7 +268,8 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
         return Err(format!("{} already holds a cluster", dir.display()).into());
     }
     // Take the settings that make a sole founder restore the backup, and keep the caller's other
-    // settings. There is no peer to listen for before founding.
+    // settings. `found_at_once` skips the wait for signs of an existing cluster, because there is
+    // no peer that could give one.
     let Config { founders, backup, configured_voters, configured_members, .. } =
         Config::restoring(config.cluster(), id, [id], backup).build()?;
     let config = Config {
@@ -284,6 +289,8 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
     // A full disk makes the requests fail with errors that do not name it.
     let is_full = || driver.client().status().wait().is_ok_and(|status| status.disk.is_full);
     let lacks_space = image.is_err() && is_full();
+    // `stop` returns the reason if the member has failed, which explains more than the request's
+    // error.
     match driver.stop() {
         Some(why) => Err(why.into()),
         None if lacks_space => Err(format!("the disk of {} is full", dir.display()).into()),
@@ -325,6 +332,7 @@ fn replace_state(
     // The commit index must not be below the index of the snapshot.
     let committed = |old: HardState| HardState::new(old.term, old.vote, old.commit.max(index));
     let hard_state = restored.hard_state.map(committed);
+    // The entries after the snapshot are written again, so that the reset does not lose them.
     let entries = restored.entries.into_iter().filter(|entry| entry.index > index).collect();
     Ok(wal.persist(&Write { snapshot: steps, entries, hard_state, ..Write::default() })?)
 }
@@ -392,8 +400,8 @@ fn unsupported(entry: &AclEntry<'_>) -> ImportError {
 const STEP_BYTES: usize = 1 << 20;
 /// The path `/zookeeper`.
 const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
-/// The lineage of the empty backup. It becomes the predecessor of every imported cluster, which
-/// therefore counts as restored.
+/// The lineage of the empty backup, whose bytes are arbitrary. It becomes the predecessor of every
+/// imported cluster, which therefore counts as restored.
 const LINEAGE: [u8; 16] = *b"ZooKeeper import";
 /// The highest zxid that can be imported, which leaves room for the later ones. ZooKeeper counts
 /// its elections in the upper 32 bits, so it gets there after 2^29 of them.
@@ -415,11 +423,13 @@ mod tests {
         StoreBuilder::new(config.build().unwrap())
     }
 
+    /// Adds a persistent znode whose version has wrapped to -2, and that has had 9 children.
     fn add(builder: &mut StoreBuilder, path: &str, data: &[u8]) -> Result<(), ImportError> {
         let stat = StatRecord { version: -2, cversion: 9, ..StatRecord::default() };
         builder.add(&path.parse().unwrap(), Some(data), &Acl::open(), Lifetime::Unlimited, &stat)
     }
 
+    /// Writes the store with 5 as the last zxid, and returns the tree in its snapshot.
     fn decode(builder: StoreBuilder) -> View {
         let dir = tempfile::tempdir().unwrap();
         let config = builder.config.clone();
@@ -439,14 +449,20 @@ mod tests {
     #[test]
     fn a_store_decodes_wherever_the_system_znodes_fall_among_the_others() {
         let all = ["/", "/a", "/a/b", "/a/b/c", "/a/c", "/a-", "/zookeeper-", "/zz", "/zz/a"];
+        // With the first two counts, the system znodes come last. With the others, they come before
+        // `/zookeeper-`.
         for count in [1, 5, 7, all.len()] {
             let mut builder = builder(Limits::default());
             for path in &all[..count] {
+                // The data is large, so that the larger snapshots take several writes.
                 add(&mut builder, path, &vec![7; 400_000]).unwrap();
             }
             let view = decode(builder);
+            // The root is not counted, and the three system znodes are. 100 only caps the count.
             assert_eq!(view.descendants(&Path::root(), 100).unwrap().0, count as u64 + 2);
             let stat = view.stat(&Path::root()).unwrap().unwrap();
+            // The version is -2 in 32 bits. `cversion` counts the 9 creations, and the deletion of
+            // each of those children that does not exist.
             assert_eq!((stat.version, stat.cversion), (0xffff_fffe, 18 - stat.children));
             assert!(view.zxid() > Zxid::new(5));
         }
@@ -459,6 +475,7 @@ mod tests {
         assert_eq!(add(&mut builder, "/a", b""), Err(ImportError::OutOfOrder));
         add(&mut builder, "/", b"").unwrap();
         add(&mut builder, "/b", b"").unwrap();
+        // Added already, before `/b`, added already, and without its parent.
         for path in ["/", "/a", "/b", "/c/d"] {
             assert_eq!(add(&mut builder, path, b""), Err(ImportError::OutOfOrder), "{path}");
         }
@@ -468,6 +485,7 @@ mod tests {
         let too_large = ImportError::DataTooLarge { bytes: 4, max: 3 };
         assert_eq!(add(&mut builder, "/zz", b"four"), Err(too_large));
         add(&mut builder, "/b/c", b"").unwrap();
+        // The root, `/b`, `/b/c` and the three system znodes reach the limit.
         assert_eq!(add(&mut builder, "/d", b""), Err(ImportError::TooManyZnodes { max: 6 }));
         assert_eq!(decode(builder).descendants(&Path::root(), 100).unwrap().0, 5);
     }
@@ -479,8 +497,10 @@ mod tests {
             let converted = StoreBuilder::convert_acl(&vec![entry("world", "anyone"); count]);
             converted.map(|acl| acl.grants().len())
         };
+        // 65 is one more than `Acl::GRANTS_MAX`.
         assert_eq!([entries(2), entries(65)], [Ok(2), Ok(1)]);
         assert!(entries(0).is_err());
+        // A hash must not contain a colon. The error names the user, but not the hash.
         let refused = StoreBuilder::convert_acl(&[entry("digest", "ann:sec:ret")]).unwrap_err();
         assert!(refused.to_string().contains("digest:ann is not supported"), "{refused}");
     }
@@ -497,6 +517,7 @@ mod tests {
         for ttl in [millisecond, CreateMode::TTL_MAX] {
             assert_eq!(import("/a", Lifetime::Ttl(ttl), ZXID_MAX), Ok(()));
         }
+        // Too short, not a whole number of milliseconds, and too long.
         for ttl in [Duration::ZERO, millisecond * 3 / 2, CreateMode::TTL_MAX + millisecond] {
             let lifetime = Lifetime::Ttl(ttl);
             assert_eq!(import("/a", lifetime, 1), Err(ImportError::Lifetime(lifetime)));

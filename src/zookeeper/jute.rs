@@ -33,7 +33,7 @@ pub enum JuteError {
     /// The operation code is unknown, or not allowed in this position.
     #[error("unknown or unexpected operation code {0}")]
     Operation(i32),
-    /// A multi lacks its terminating header.
+    /// A multi, which is a list of operations, lacks its terminating header.
     #[error("truncated multi: missing the terminating header")]
     Unended,
     /// A multi has too many operations.
@@ -268,6 +268,7 @@ mod tests {
 
     #[test]
     fn lengths_that_lie_are_refused_before_anything_is_allocated() {
+        // The greatest length, two strings with room for only one, and a negative length.
         let lists = [&[0x7f, 0xff, 0xff, 0xff][..], &[0, 0, 0, 2, 0, 0, 0, 0], &[0x80, 0, 0, 0]];
         for bytes in lists {
             let read = Reader::new(bytes).get::<Vec<&str>>();

@@ -78,7 +78,9 @@ pub struct Listener {
     secure: Vec<SocketAddr>,
     /// Tells the [`Server`] to drain.
     stopping: Arc<AtomicBool>,
+    /// Makes the event loop run a turn of the `Server`.
     service_waker: ServiceWaker,
+    /// The longest time for which the `Server` drains.
     drain_max: Duration,
     /// Never receives a value. It disconnects when the [`Server`] is dropped.
     serves: Receiver<()>,
@@ -248,11 +250,13 @@ struct Server {
     registration: Registration,
     /// Cleared when draining starts.
     ports: Vec<Port>,
+    /// The port numbers, for the response to the four-letter word `conf`.
     plain_port: Option<u16>,
     secure_port: Option<u16>,
     /// Reloads the certificates of the TLS port when their files change.
     #[cfg(feature = "tls-no-provider")]
     certificate_renewal: Option<CertificateReloader>,
+    /// Limits the warnings about clients, such as those about failed TLS handshakes.
     log_limiter: LogRateLimiter,
     client: Client,
     gateway: Gateway,
@@ -263,9 +267,10 @@ struct Server {
     options: ListenerOptions,
     /// The options that all connections share.
     connection_options: Arc<ConnectionOptions>,
+    /// Creates the system znodes, and keeps the members in `/zookeeper/config` up to date.
     system_znodes: SystemZnodes,
-    /// The mapping from member ids to the server numbers that clients see, as the connections have
-    /// been given it.
+    /// The mapping from member ids to the server numbers that clients see. This is the one that the
+    /// connections were last given.
     numbering: Numbering,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address, without those in `overflow`.
@@ -279,8 +284,8 @@ struct Server {
     listings: Listings,
     /// The four-letter words that wait for the member's status.
     status_queries: StatusQueries,
-    /// The requests for metrics from other threads. It also has the flag that tells them whether
-    /// the listener is established.
+    /// The requests for metrics from other threads. It also has the flag that tells those threads
+    /// whether the listener is established.
     scrapes: Scrapes,
     /// The membership changes that clients have requested, and that are in progress.
     reconfigs: Reconfigs,
@@ -305,14 +310,15 @@ struct Server {
     /// The scratch space for reading from sockets.
     buffer: Vec<u8>,
     next_tick: Duration,
-    /// There may be connections to accept.
+    /// Whether there may be connections to accept.
     may_accept: bool,
-    /// Accepting failed for lack of file descriptors or memory, and is retried on the next tick.
+    /// Whether accepting has failed for lack of file descriptors or memory, so that the next tick
+    /// retries it.
     retries_accept: bool,
     /// Whether the gateway has ended, as it does when the member stops. A later tick replaces it.
     is_gateway_gone: bool,
-    /// While the listener drains, the deadline for that on `clock`. The member's clock can stand
-    /// still, as it does before a host's first turn.
+    /// The end of the draining, once it has begun. It is on `clock`, because the member's clock can
+    /// stand still, as it does before a host's first turn.
     drain_deadline: Option<Duration>,
 }
 
@@ -413,6 +419,7 @@ impl Server {
         if let Some(renewal) = &mut self.certificate_renewal {
             renewal.tick(now, self.clock.now(), self.registration.service_waker());
         }
+        // The member may have started a new node, so open a new gateway.
         if self.is_gateway_gone && self.drain_deadline.is_none() {
             self.is_gateway_gone = false;
             self.gateway = gateway(&self.client, self.registration.service_waker());
@@ -425,7 +432,9 @@ impl Server {
             client_socket.connection.tick(now);
             held_bytes += client_socket.connection.held_bytes();
             let has_lingered_enough = client_socket.lingers_until.is_some_and(|until| now >= until);
-            // Skip idle connections, which are usually the vast majority.
+            // Skip idle connections, which are usually the vast majority. A socket that *lingers*
+            // has sent its last output, and waits until a deadline for the client to close its
+            // side.
             if has_lingered_enough
                 || client_socket.connection.wants_service()
                 || self.drain_deadline.is_some()
@@ -470,6 +479,8 @@ impl Service for Server {
         match self.client_sockets.get_mut(&id) {
             Some(client_socket) => {
                 client_socket.stream.notice(event);
+                // If the client has hung up while it resumes a session, its unread writes must not
+                // be applied after those of its next connection.
                 client_socket.discard_if_abandoned();
                 client_socket.touch(id, &mut self.touched);
             }

@@ -3,8 +3,7 @@
 //!
 //! The member's responses for all connections arrive in one queue, and the response to a listing
 //! can take long to build. Only a few listings may therefore be in flight at a time, so that they
-//! do not delay the responses behind them. Each connection with such a listing takes one of a few
-//! *places*.
+//! do not delay the responses behind them. Each listing in flight takes one of a few *places*.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -22,7 +21,8 @@ pub(crate) struct Listings {
 }
 
 impl Listings {
-    /// Queues a connection, if its next request is a listing. Call this after it has had input.
+    /// Queues a connection, if its next request is a listing. Call this whenever the connection has
+    /// had input or a response.
     pub(crate) fn notice(&mut self, id: u64, connection: &Connection) {
         if connection.awaits_listing() && self.waiting_ids.insert(id) {
             self.waiting.push_back(id);
@@ -36,8 +36,9 @@ impl Listings {
         if self.waiting.is_empty() {
             return None;
         }
-        // A connection *lags* if its responses wait in the backlog of notifications. Its listings
-        // must not keep the places of other connections for that long.
+        // A connection *lags* if it gets so many notifications that its responses wait in the
+        // listener's backlog. Its listings take no places, because they would keep them for that
+        // long.
         let in_flight = |id: &u64| match find(*id) {
             Some(connection) if !connection.lags() => connection.listings_in_flight(),
             _ => 0,
@@ -51,9 +52,10 @@ impl Listings {
             let id = self.waiting.pop_front()?;
             self.waiting_ids.remove(&id);
             // Behind a pending write or `sync`, a listing keeps its place until a quorum has
-            // responded. It may therefore start only while more than half of the places are free. A
-            // lagging connection may only have one listing in flight. A connection that is skipped
-            // for either reason is queued again when the response that it waits for arrives.
+            // responded. It may therefore start only while more than half of the places are free,
+            // which leaves the rest to quick listings. A lagging connection takes no places, so it
+            // is limited to one listing in flight instead. A connection that is skipped for either
+            // reason is queued again when the response that it waits for arrives.
             let may_start = |connection: &Connection| {
                 connection.awaits_listing()
                     && (count < IN_FLIGHT_MAX / 2 || !connection.awaits_quorum())

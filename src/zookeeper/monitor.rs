@@ -31,13 +31,14 @@ pub(super) struct Scrapes {
     /// The other end of `requests`, of which each new monitor gets a clone.
     sender: Sender<Sender<String>>,
     requests: Receiver<Sender<String>>,
-    /// The requests that the status query in flight will answer.
+    /// The requests that wait for the listener's query for the member's status.
     waiting: Vec<Sender<String>>,
     is_established: Arc<AtomicBool>,
 }
 
 impl Monitor {
-    /// Checks what the listener needs in addition to a ready member.
+    /// Checks that the listener is established. The readiness of its member must be checked
+    /// separately.
     ///
     /// # Errors
     ///
@@ -90,7 +91,8 @@ impl Scrapes {
         true
     }
 
-    /// Answers the waiting requests. Without a text, they fail.
+    /// Answers the waiting requests. Without a text, their channels are dropped, so that `values`
+    /// returns `None`.
     pub(super) fn answer(&mut self, text: Option<&str>) {
         for request in self.waiting.drain(..) {
             if let Some(text) = text {

@@ -49,6 +49,7 @@ impl Default for ConnectionOptions {
         Self {
             timeout_min: Duration::from_secs(4),
             timeout_max: Duration::from_secs(40),
+            // ZooKeeper's default for `jute.maxbuffer`.
             packet_bytes_max: 1_048_575,
             requests_max: 1_000,
             watches_max: usize::MAX,
@@ -78,9 +79,9 @@ pub struct ListenerOptions {
     #[doc(alias = "maxClientCnxns")]
     pub connections_of_address_max: usize,
     /// The memory limit in bytes for incomplete packets, unsent responses and watches of all
-    /// connections. Above it, the connections that use the most are closed. Half of it may be taken
-    /// by changes that wait for connections with very many notifications. Above that half, those
-    /// connections are closed. Default: 1 GiB.
+    /// connections. Above it, the connections that use the most are closed. If some connections get
+    /// notifications faster than they can be passed on, the changes wait in a queue, which may take
+    /// half of this limit. Above that half, those connections are closed. Default: 1 GiB.
     pub held_bytes_max: usize,
     /// The maximum time that [`Listener::stop`](crate::zookeeper::Listener::stop) waits for
     /// requests in flight. Default: 3 s.

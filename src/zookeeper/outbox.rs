@@ -45,7 +45,8 @@ impl Outbox {
         self.chunks.extend(chunks);
     }
 
-    /// Queues a response.
+    /// Queues the response to the request that the client has numbered `xid`. `zxid` is the latest
+    /// one that the client has seen with it.
     pub(super) fn reply(
         &mut self,
         (xid, zxid): (i32, i64),
@@ -58,7 +59,8 @@ impl Outbox {
         });
     }
 
-    /// Queues the response to `getData`.
+    /// Queues a response with a znode's data and stat, such as that to `getData`. `None` is
+    /// ZooKeeper's null data. Small data is copied, and large data becomes a chunk of its own.
     pub(super) fn node(
         &mut self,
         (xid, zxid): (i32, i64),
@@ -91,7 +93,7 @@ impl Outbox {
         first.get(self.sent..).unwrap_or_default()
     }
 
-    /// Consumes `bytes` bytes of the front.
+    /// Records that the first `bytes` bytes that `front` has returned were sent.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.sent += bytes;
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
@@ -106,7 +108,7 @@ impl Outbox {
                 self.tail.shrink_to(TAIL_BYTES_KEPT);
             }
             // The tail of a busy connection may never become empty, so drop its sent part. Waiting
-            // until that is the larger half keeps the cost of moving the rest low.
+            // until that part is the larger half keeps the cost of moving the rest low.
             None if self.sent > TAIL_BYTES_KEPT && self.sent > self.tail.len() / 2 => {
                 self.tail.drain(..self.sent);
                 self.sent = 0;

@@ -1,8 +1,8 @@
 //! ZooKeeper's quota interface: the znodes under `/zookeeper/quota`.
 //!
-//! `/zookeeper/quota/a/zookeeper_limits` holds the limits of `/a`. Writing that znode also sets the
-//! native quota of `/a` in the same transaction. `/zookeeper/quota/a/zookeeper_stats` reports the
-//! usage.
+//! `/zookeeper/quota/a/zookeeper_limits` holds the limits of `/a`. Writing that znode also sets
+//! quorate's own quota of `/a` in the same transaction. `/zookeeper/quota/a/zookeeper_stats`
+//! reports the usage.
 
 use crate::{
     op::{Op, Quota, Usage},
@@ -29,13 +29,14 @@ pub(super) fn subject_of_stats(path: &str) -> Option<Path> {
 }
 
 /// Returns the znode that `path` is about, if `path` is below [`ROOT`] and ends with `name`. As in
-/// ZooKeeper, the root cannot have a quota.
+/// ZooKeeper, the root cannot have a quota: its remainder is empty, which is no valid path.
 fn subject(path: &str, name: &str) -> Option<Path> {
     let path = path.strip_prefix(ROOT)?.strip_suffix(name)?;
     Path::new(path).ok()
 }
 
-/// Parses limits such as `count=5,bytes=-1;countHardLimit=9`. A negative value means unlimited.
+/// Parses limits such as `count=5,bytes=-1;countHardLimit=9`. A negative or empty value means
+/// unlimited. `count` and `bytes` are soft limits, which reject no write.
 fn parse_limits(data: &[u8]) -> Option<Quota> {
     let mut quota = Quota::default();
     let pairs = std::str::from_utf8(data).ok()?.split([',', ';']).filter(|pair| !pair.is_empty());
@@ -105,6 +106,7 @@ mod tests {
         assert_eq!(implied_op("/zookeeper/quota/a/zookeeper_limits", None), Ok(Some(taken)));
         let bad = implied_op("/zookeeper/quota/a/zookeeper_limits", Some(b"count"));
         assert_eq!(bad, Err(ErrorCode::BadArguments));
+        // None of these is the limits znode of a path, so the invalid data is never parsed.
         for other in [
             "/zookeeper/quota/zookeeper_limits",
             "/zookeeper/quota/a/zookeeper_stats",

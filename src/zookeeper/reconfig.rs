@@ -9,7 +9,8 @@
 //! same, while the server takes a new member id whenever it loses its store. The number is the id
 //! modulo `Status::id_modulus`, or the id itself if there is no modulus.
 //!
-//! In this file, `Err(None)` means that the outcome of the change is unknown.
+//! A server is written as `ID=HOST:PORT:ELECTION_PORT[:ROLE][;CLIENT_ADDRESS]`. In this file,
+//! `Err(None)` means that the outcome of the change is unknown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,6 +54,7 @@ pub(super) struct Reconfig {
     members: String,
     /// The version that the configuration must have, or -1 for any.
     config_id: i64,
+    /// The identities of the client, which must be allowed to write `/zookeeper/config`.
     who: Identities,
     /// The deadline for the response.
     deadline: Duration,
@@ -98,8 +100,8 @@ impl Reconfig {
         }
     }
 
-    /// Returns the request with the member id of server 0 in place of its number, which clients
-    /// read in the configuration, but which is not a valid id.
+    /// Returns the request with the member id of server 0 in place of its number. Clients read that
+    /// number in the configuration, but 0 is not a valid id, and so would not be parsed.
     fn with_id_of_server_zero(&self, status: &Status) -> Self {
         let numbering = Numbering(status.id_modulus);
         let zeros = status.members.iter().filter(|(id, _)| numbering.number(**id) == 0);
@@ -254,8 +256,10 @@ impl Plan {
             _ => None,
         };
         let Some(marker) = marker else { return self.add.push(id) };
-        // The server waits to be added again after its removal, so another member's configuration
-        // may still list it as a voter. Or this member's own configuration does.
+        // A leader could promote the server if some member's configuration lists it as a voter.
+        // That is possible if the server was removed and has asked to be added again
+        // (`removed_applicants`), and certain if this member's own configuration lists it
+        // (`configured`).
         let may_be_promoted = status.removed_applicants.contains(&id)
             || status.configured.contains(&status.server_number(id));
         if may_be_promoted {
@@ -328,7 +332,8 @@ async fn make_plan(
         if !plan.moved.iter().any(|id| is_running(&status, *id)) {
             return Ok((plan, status));
         }
-        // The server may have stopped a moment ago.
+        // The server may have stopped a moment ago, so retry until the status has had time to show
+        // it.
         if client.now() >= retry_until {
             return Err(Some(ErrorCode::BadArguments));
         }
@@ -386,7 +391,8 @@ struct Change {
     takes_new_ids: bool,
     /// Whether any step has been applied.
     has_changed: bool,
-    /// The unresponsive voters without which the last step would have left no quorum.
+    /// If the last step was refused because too few responsive voters would remain for a quorum,
+    /// the voters that do not respond.
     silent: BTreeSet<NodeId>,
     /// The voters to which a leaving leader has been asked to hand over.
     tried_leaders: BTreeSet<NodeId>,
@@ -443,8 +449,8 @@ impl Change {
                 leaving.iter().position(|id| silent.contains(id) && moved_to_front.insert(*id));
             match (result, next) {
                 (Ok(()), _) => drop(leaving.remove(0)),
-                // The removal would have left no quorum without a voter that leaves too. Remove
-                // that voter first.
+                // The removal would have left no quorum, because of an unresponsive voter that
+                // leaves too. Remove that voter first.
                 (Err(_), Some(next)) if next > 0 => leaving[..=next].rotate_right(1),
                 (Err(why), _) => return Err(why),
             }
@@ -522,7 +528,7 @@ impl Change {
     }
 
     /// Returns a learner of `server`, or `None` once the server votes. A server that is being
-    /// replaced has several, so successive `attempt`s take them in turn.
+    /// replaced has several learners, so successive `attempt`s take them in turn.
     async fn learner_of(
         &self,
         server: NodeId,
@@ -541,6 +547,7 @@ impl Change {
     }
 
     /// Transfers leadership from a leaving leader to a voter that stays, and waits for the result.
+    /// The cluster refuses to remove its leader.
     async fn replace_leader(
         &mut self,
         leader: NodeId,
@@ -645,6 +652,7 @@ mod tests {
         Status { members, id_modulus: Some(numbered::MODULUS), ..host.node().status() }
     }
 
+    /// Returns the plan of an incremental request, while no addresses are published.
     fn plan(joining: &str, leaving: &str, status: &Status) -> Option<Plan> {
         let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
         let request = Reconfig::new(&request, Identities::default(), Duration::ZERO);
@@ -653,16 +661,19 @@ mod tests {
 
     #[test]
     fn a_server_leaves_by_its_number_or_its_id_unless_no_voter_would_remain() {
+        // Server 2 has taken a new member id, which is equal to 2 modulo `MODULUS`.
         let replaced = id(numbered::MODULUS.get() + 2);
         let status = status(&[id(1), replaced]);
         for leaving in ["2", &replaced.to_string()] {
             assert_eq!(plan("", leaving, &status).unwrap().remove, [replaced]);
         }
+        // Only the joining observer would remain. Its ports are arbitrary.
         assert_eq!(plan("3=c:1:2:observer;3", "1,2", &status), None);
     }
 
     #[test]
     fn server_zero_is_known_by_its_number() {
+        // No id can be 0, so the first id of server 0 is `MODULUS`.
         let zero = id(numbered::MODULUS.get());
         let status = status(&[id(1), zero]);
         assert_eq!(plan("", "0", &status).unwrap().remove, [zero]);
@@ -676,6 +687,7 @@ mod tests {
         let unknown = status(&[id(1)]);
         let configured = Status { configured: [id(2)].into(), ..unknown.clone() };
         let removed = Status { removed_applicants: [id(2)].into(), ..unknown.clone() };
+        // Only a server that no configuration can list as a voter is added under its own id.
         for (status, added) in [(unknown, id(2)), (configured, marker), (removed, marker)] {
             assert_eq!(plan("2=b:1:2:observer;3", "", &status).unwrap().add, [added]);
         }

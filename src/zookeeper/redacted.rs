@@ -16,7 +16,8 @@ impl fmt::Debug for Id<'_> {
         let mut debug = f.debug_struct("Id");
         debug.field("scheme", scheme);
         match id.split_once(':') {
-            // Some clients put their credentials into the id of `auth`, which servers ignore.
+            // The id of `digest` is `user:hash`. Servers ignore the id of `auth`, but some clients
+            // put their credentials there.
             Some((user, _secret)) if matches!(*scheme, "digest" | "auth") => {
                 debug.field("user", &user).finish_non_exhaustive()
             }

@@ -45,7 +45,7 @@ pub(super) struct Report<'a> {
     pub(super) watches: &'a Watches,
     /// Totals for all connections since startup or the last reset.
     pub(super) traffic: &'a Traffic,
-    /// Connections that were closed at once, because there were too many.
+    /// The number of connections that were refused, usually because there were too many.
     pub(super) rejected: u64,
     pub(super) uptime: Duration,
     /// The current time, in milliseconds since the Unix epoch.
@@ -60,8 +60,8 @@ pub(super) fn is_serving(status: &Status) -> bool {
 
 /// Returns whether the member answers `word`, instead of reporting that it does not serve.
 ///
-/// The words that scripts use as probes require readiness. The others are answered without it,
-/// because they help to find out why a member lags or has a full disk.
+/// The words that scripts use as health checks require readiness. The others only require
+/// `is_serving`, because they help to find out why a member lags or has a full disk.
 ///
 /// `is_established` tells whether the listener has created `/zookeeper/config`.
 pub(super) fn can_answer(word: Word, status: &Status, is_established: bool) -> bool {
@@ -71,7 +71,8 @@ pub(super) fn can_answer(word: Word, status: &Status, is_established: bool) -> b
     }
 }
 
-/// Returns the reason that the member is not serving, unless it only lacks a leader.
+/// Returns the reason that the member is not serving. Returns `None` if it serves, or if it only
+/// lacks a leader, for which the response is ZooKeeper's plain `NOT_SERVING`.
 pub(super) fn not_serving_reason(status: &Status, is_established: bool) -> Option<String> {
     match status.check_ready() {
         Ok(()) => (!is_established).then(|| NOT_ESTABLISHED.to_owned()),
@@ -85,12 +86,14 @@ pub(super) fn local_text(word: Word) -> String {
     match word {
         Word::Ruok => "imok".into(),
         Word::Envi => machine::environment(VERSION),
-        // The trace mask, for `gtmk`.
+        // The only other such word is `gtmk`, which asks for ZooKeeper's trace mask. There is no
+        // such tracing here.
         _ => "0".into(),
     }
 }
 
 impl Report<'_> {
+    /// Renders the response to `word`. The documentation of `Word` says what each one reports.
     pub(super) fn text(&self, word: Word) -> String {
         match word {
             Word::Ruok | Word::Envi | Word::Gtmk => local_text(word),
@@ -167,6 +170,7 @@ impl Report<'_> {
         out
     }
 
+    /// Renders `conf`, with the names of ZooKeeper's settings. -1 stands for one that is not set.
     fn conf(&self) -> String {
         let status = self.status;
         let connection = &self.options.connection;
@@ -194,10 +198,12 @@ impl Report<'_> {
         // A server's number (`myid`) stays the same when it takes a new member id.
         let numbering = Numbering(status.id_modulus);
         put("serverId", numbering.number(status.id).to_string());
+        // A standalone ZooKeeper server does not report the remaining values.
         if status.members.len() > 1 {
             let own_port =
                 self.options.servers.get(&status.id).and_then(|address| address.peer_port());
             if let Some(port) = own_port {
+                // Members have no separate port for elections.
                 put("electionPort", "0".into());
                 put("quorumPort", port.to_owned());
             }
@@ -232,6 +238,7 @@ impl Report<'_> {
                 let _ = writeln!(out, "{session:#x}\t{ms}ms");
             }
         }
+        // `nodes` is the number of ephemeral znodes that a session or lease owns.
         let mut owners = leases.iter().filter(|stat| stat.nodes > 0).peekable();
         let mut owned = String::new();
         let mut count = 0;
@@ -263,6 +270,7 @@ impl Report<'_> {
 
     /// Lists the sessions by their expiry, which ZooKeeper rounds up to its next tick.
     fn dump_deadlines(&self, sessions: &[&LeaseStat], out: &mut String) {
+        // As in `conf`, a tick is half of the minimum session timeout.
         let tick_ms = u64::try_from(self.options.connection.timeout_min.as_millis() / 2);
         let tick_ms = tick_ms.unwrap_or(1).max(1);
         let mut sets: BTreeMap<u64, Vec<SessionId>> = BTreeMap::new();
@@ -489,6 +497,7 @@ mod tests {
     #[test]
     fn a_long_list_is_cut_behind_a_whole_line() {
         let line = "x".repeat(99) + "\n";
+        // As many lines of 100 bytes as stay below the limit.
         let mut text = line.repeat(WORD_BYTES_MAX / 100);
         let short = text.clone();
         assert!(!truncate_if_long(&mut text) && text == short);

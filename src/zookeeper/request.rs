@@ -1,4 +1,7 @@
 //! Encoding and decoding of requests.
+//!
+//! A packet starts with its *xid*, the number by which the client matches the response, and an
+//! operation code. A *multi* is a request that contains further requests, its *parts*.
 
 use crate::{
     config::TXN_OPS_MAX,
@@ -228,7 +231,8 @@ impl<'a> ConnectRequest<'a> {
 }
 
 /// Decodes the operations of a multi. Their number is capped at the most that any cluster allows,
-/// because they take more memory decoded than encoded.
+/// because they take more memory decoded than encoded. `allowed` selects the operations that this
+/// kind of multi may contain.
 fn read_parts<'a>(
     from: &mut Reader<'a>,
     allowed: fn(OpCode) -> bool,

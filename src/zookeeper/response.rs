@@ -1,4 +1,7 @@
 //! Encoding and decoding of responses.
+//!
+//! A *multi* is a request that contains further requests, its *parts*. In its response, each part
+//! has a header, and a further header ends the list.
 
 use crate::zookeeper::{
     code::{ErrorCode, OpCode},
@@ -103,6 +106,7 @@ impl<'a> Response<'a> {
             | OpCode::SetWatches
             | OpCode::SetWatches2
             | OpCode::CloseSession => Self::Empty,
+            // No client may send these, so they have no response.
             OpCode::DeleteContainer | OpCode::CreateSession | OpCode::Error => {
                 return Err(JuteError::Operation(op.number()));
             }
@@ -166,7 +170,8 @@ impl<'a> ConnectResponse<'a> {
     }
 }
 
-/// Writes the terminating header of a multi.
+/// Writes the terminating header of a multi. As in ZooKeeper, its operation and its error are both
+/// -1.
 pub(crate) fn end_parts(out: &mut Vec<u8>) {
     MultiHeader { op: OpCode::Error.number(), done: true, err: -1 }.write(out);
 }

@@ -37,6 +37,7 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
     let watched = WatchedRequest { path, watch: true };
     let path_only = PathRecord { path };
     let watch = WatchRequest { path, kind: 3 };
+    // `changes` and `reads` are also the parts of a `multi` and of a `multiRead`.
     let changes = vec![
         Request::Create(OpCode::Create, create.clone()),
         Request::Create(OpCode::Create2, create.clone()),

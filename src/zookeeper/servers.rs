@@ -47,7 +47,8 @@ impl Numbering {
                 other_lines.push(line);
                 continue;
             };
-            // A server that is being replaced has two members, of which only one votes.
+            // A server that is being replaced has two members, of which only one votes. Show the
+            // line of that voter.
             let number = self.number(server.id);
             if server.votes || !servers.contains_key(&number) {
                 servers.insert(number, address);
@@ -126,7 +127,8 @@ impl ServerAddress {
     }
 
     /// Returns whether a server would have to listen elsewhere to have the addresses of `other`.
-    /// The election port is not used, and a client address need not be published.
+    /// The election port is ignored, because members do not use one. Client addresses are compared
+    /// only if both are given, because publishing one is optional.
     pub(super) fn differs_from(&self, other: &Self) -> bool {
         let clients = self.client.as_ref().zip(other.client.as_ref());
         are_different(&self.peer, &other.peer)
@@ -175,11 +177,12 @@ pub(super) fn text(
 }
 
 /// Returns the configuration that should replace `current`, or `None` if that is up to date.
-/// `known` has the addresses in the options of this listener, whose member is `own`.
+/// `known` has the addresses in the options of this listener, whose member is `own`. `zxid` becomes
+/// the version.
 ///
 /// A listener is authoritative for its own member's address. Other existing entries are kept,
-/// except for those with a wildcard host if `replaces_wildcards` is set. Otherwise, listeners with
-/// different options would keep overwriting each other.
+/// because listeners with different options would otherwise keep overwriting each other. With
+/// `replaces_wildcards`, an entry with a wildcard host is replaced if `known` has a real one.
 pub(super) fn rewritten(
     current: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),
@@ -253,6 +256,7 @@ pub(super) const VERSION: &str = "version=";
 mod tests {
     use super::*;
 
+    /// Returns the members with these ids. The flag says whether each one votes.
     fn members(all: &[(u64, bool)]) -> BTreeMap<NodeId, MemberEntry> {
         let member = |&(id, voter): &(u64, bool)| {
             (NodeId::new(id).expect("not 0"), MemberEntry::new(voter, None))
@@ -264,6 +268,8 @@ mod tests {
     fn each_tells_its_own_address_and_leaves_what_others_have_told() {
         let id = |n| NodeId::new(n).expect("not 0");
         let members = members(&[(1, true), (2, true), (3, false), (4, true)]);
+        // Rewrites the configuration `now` as the listener of member `own`, whose options have the
+        // addresses `known`. The zxid, 31, becomes the version `1f`.
         let rewrite = |now: &str, own: u64, known: &[(u64, &str)]| {
             let known = known.iter().map(|(n, it)| (id(*n), ServerAddress::new(*it))).collect();
             rewritten(now, (id(own), Zxid::new(31), &members), &known, true)
@@ -274,6 +280,7 @@ mod tests {
         assert_eq!(rewrite(&first, 1, &[(1, "a:1"), (2, "elsewhere:2")]), None, "2 knows itself");
         let moved = rewrite(&first, 2, &[(2, "c:9")]).expect("it has moved");
         assert_eq!(moved, first.replace("b:2", "c:9"));
+        // Member 3 keeps its addresses but gets its true role. 9 is no member.
         let advertised =
             "server.3=[::1]:5:6:participant;0.0.0.0:2181\nserver.9=x:1:1:observer\nrubbish\n";
         let kept = rewrite(advertised, 7, &[]).expect("who is no member is left out");
@@ -291,6 +298,8 @@ mod tests {
 
     #[test]
     fn clients_see_one_line_for_each_server_under_its_number() {
+        // With a modulus of 1,000, the ids 1000, 4002 and 7003 belong to the servers 0, 2 and 3. Of
+        // the two members of a server, the voter is shown.
         let stored = "server.2=b:1:0:observer\nserver.3=c:1:0:participant;c:2\n\
             server.1000=a:1:0:participant\nserver.4002=b:1:0:participant\n\
             server.7003=c:1:0:observer;c:2\nversion=1f";
@@ -314,6 +323,7 @@ mod tests {
                 )
             })
         };
+        // The id, whether it votes, and the peer address, election port and client address.
         for (line, expected) in [
             (
                 "server.5=125.23.63.23:1234:1235;1236",

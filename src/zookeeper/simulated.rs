@@ -1,4 +1,7 @@
 //! The parts of a listener that concern the membership, for simulated servers.
+//!
+//! The znode `/zookeeper/config` lists the members and their addresses, and a `reconfig` is
+//! ZooKeeper's request to change the membership.
 
 use std::{collections::BTreeMap, task::Waker, time::Duration};
 
@@ -20,7 +23,7 @@ pub(crate) struct Administration {
 
 impl Administration {
     pub(crate) fn new(client: &Client, servers: &BTreeMap<NodeId, ServerAddress>) -> Self {
-        // `tick` polls the requests, so nothing needs to be woken.
+        // `tick` polls the requests, so nothing needs to be woken. `true` enables `reconfig`.
         let reconfigs = Reconfigs::new(client, Waker::noop().clone(), true);
         Self { znodes: SystemZnodes::new(client, servers), reconfigs, result: None }
     }
@@ -41,8 +44,10 @@ impl Administration {
         }
     }
 
-    /// Starts a `reconfig` of a superuser.
+    /// Starts a `reconfig` of a superuser, with the deadline `until`. `joining` lists servers in
+    /// the format of `/zookeeper/config`, and `leaving` lists their numbers.
     pub(crate) fn reconfig(&mut self, joining: &str, leaving: &str, until: Duration) {
+        // An incremental change has no complete list of members, and -1 accepts any version.
         let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
         self.result = None;
         // There is no connection, so its id is arbitrary.

@@ -4,7 +4,8 @@
 //! queue. A *view* is an immutable copy of the tree, from which the connection itself answers the
 //! reads that the member has no operation for. A *part* is one request within a `multi`, and
 //! becomes up to two *steps* of the transaction. A transaction is marked `for_zookeeper`, which
-//! gives it ZooKeeper's 32-bit versions and sequence numbers.
+//! gives it ZooKeeper's 32-bit versions and sequence numbers. A `sync` is a client's request that
+//! the member catch up with the leader.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -100,7 +101,7 @@ impl Slot {
 /// The result that a pending request is waiting for.
 #[derive(Debug)]
 pub(super) enum Awaited {
-    /// Only the completion of earlier requests.
+    /// Only the completion of earlier requests, because the connection answers this one itself.
     Local(LocalRequest),
     /// A transaction of one operation.
     Write(OpCode),
@@ -148,7 +149,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Builds the transaction. An invalid part is reported only if all earlier parts succeed.
+    /// Builds the transaction for a multi. `origin` is its packet and the client's identities. An
+    /// invalid part is reported only if all earlier parts succeed.
     pub(super) fn of(parts: &[Request<'_>], origin: (&Bytes, &Identities)) -> (Self, Txn) {
         let mut plan = Self::default();
         let mut then = Vec::with_capacity(parts.len());
@@ -167,6 +169,7 @@ impl Plan {
                     // part, because that always fails.
                     then.push(Op::Delete { path: Path::root(), version: None }.into());
                     plan.ops.push((index, code));
+                    // The later parts can never run, but the response must list them.
                     plan.parts.extend(parts[index + 1..].iter().map(|part| answered_as(part.op())));
                     break;
                 }
@@ -254,6 +257,7 @@ fn steps_of(
         Request::SetData(SetDataRequest { path, data, version }) => {
             let quota = quota::implied_op(path, Some(data.unwrap_or_default()))?;
             let path = checked_path(path)?;
+            // ZooKeeper tells null data from empty data.
             let null = data.is_none();
             // The data shares the buffer of the packet, and is not copied.
             let data = packet.slice_ref(data.unwrap_or_default());
@@ -269,6 +273,8 @@ fn steps_of(
         }
         Request::Check(VersionRequest { path, version }) => {
             let path = checked_path(path)?;
+            // Two guards are needed, because a missing znode and a wrong version have different
+            // error codes. The second is omitted if any version is accepted.
             let check = |check| Step::from(Op::Check(Guard { path: path.clone(), check }));
             let exists = Some((check(Check::Exists(true)), ErrorCode::NoNode));
             let has_version = |version| (check(Check::Version(version)), ErrorCode::BadVersion);
@@ -290,6 +296,7 @@ fn create(
     } else {
         checked_path(request.path)?.into()
     };
+    // The root always exists. As the prefix of a sequential znode, `/` is valid.
     if request.path == "/" && !mode.is_sequential() {
         return Err(ErrorCode::NodeExists);
     }
@@ -326,7 +333,8 @@ pub(super) fn checked_path(path: &str) -> Result<Path, ErrorCode> {
     Path::new(path).map_err(|_| ErrorCode::BadArguments)
 }
 
-/// Returns the gateway request for a read and the result to wait for. An invalid path is `NoNode`.
+/// Returns the request that the member gets for a read, and the result to wait for. An invalid path
+/// is `NoNode`.
 pub(super) fn read_of(
     request: &Request<'_>,
     packet: &Bytes,

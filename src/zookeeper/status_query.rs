@@ -29,8 +29,8 @@ pub(super) struct StatusQueries {
 struct StatusQuery {
     words: Vec<(u64, Word)>,
     status: Fetch<Status>,
-    /// A view is an immutable copy of the tree. It is fetched only for `dump`, because writes cost
-    /// more while one exists.
+    /// A view is an immutable copy of the tree. It is fetched only for the word `dump`, which lists
+    /// sessions and their ephemeral znodes, because writes cost more while a view exists.
     view: Option<Fetch<View>>,
 }
 
@@ -70,6 +70,7 @@ impl StatusQueries {
         }
         let mut status_query = self.in_flight.take()?;
         let mut context = Context::from_waker(&self.waker);
+        // Both are polled before either is tested, so that each registers the waker.
         let has_status = status_query.status.poll(&mut context);
         let has_view = status_query.view.as_mut().is_none_or(|view| view.poll(&mut context));
         if !(has_status && has_view) {
@@ -81,7 +82,8 @@ impl StatusQueries {
         Some(QueryResult { words: status_query.words, status, view })
     }
 
-    /// Returns whether a new query can be started.
+    /// Returns whether words are waiting and no query is in flight, so that `poll` must be called
+    /// again without waiting for a wakeup.
     pub(super) fn has_more(&self) -> bool {
         self.in_flight.is_none() && !self.waiting.is_empty()
     }

@@ -1,7 +1,8 @@
 //! Creation of the `/zookeeper` znodes, and maintenance of `/zookeeper/config`.
 //!
-//! That znode, the *configuration*, lists the members and their addresses. Every listener maintains
-//! it, with two activities that run side by side:
+//! The *system znodes* are `/zookeeper` and its children `quota` and `config`. The last, the
+//! *configuration*, lists the members and their addresses. Every listener maintains it, with two
+//! activities that run side by side:
 //!
 //! - `Step` creates the znodes, and then rewrites the configuration whenever it is outdated.
 //! - `refresh_config` keeps a local copy, from which the application learns whom to dial.
@@ -35,7 +36,7 @@ use crate::{
 pub(super) struct SystemZnodes {
     client: Client,
     servers: Arc<Mutex<Servers>>,
-    /// The znodes still to be created, in reverse order.
+    /// The znodes still to be created. The next one is last.
     to_create: Vec<Op>,
     step: Step,
     /// The inputs that the configuration is known to reflect, or `None` if it must be compared
@@ -155,7 +156,8 @@ impl SystemZnodes {
         Arc::clone(&self.servers)
     }
 
-    /// Handles a change to the znode at `path`.
+    /// Handles a change to the znode at `path`. A changed configuration must be read and compared
+    /// with the members again.
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
             self.published = None;
@@ -171,6 +173,7 @@ impl SystemZnodes {
             Step::Creating(mut request) => match request.try_take() {
                 None => Step::Creating(request),
                 Some(Ok(_)) => self.znode_created(now),
+                // Another listener, or an earlier run of this one, has created the znode.
                 Some(Err(Error::Request(RequestError::Op(OpError::NodeExists { .. })))) => {
                     self.znode_created(now)
                 }
@@ -235,6 +238,8 @@ impl SystemZnodes {
     /// Refreshes the configuration with a local read. This must work without a leader, because
     /// members need the addresses to elect one.
     fn refresh_config(&mut self) {
+        // A configuration that has been read is adopted only once the status shows whether it is
+        // inherited. `written` is the zxid of its last write.
         if let Some((data, written, mut request)) = self.unclassified.take() {
             match request.try_take() {
                 None => self.unclassified = Some((data, written, request)),
@@ -338,7 +343,7 @@ impl SystemZnodes {
             _ => {
                 self.published = Some(inputs);
                 // A configuration that is not empty ends the setup only once `refresh_config` has
-                // read it, because the four-letter words rely on that copy.
+                // read it, because the responses to monitoring commands use that copy.
                 if data.is_empty() {
                     self.setup = Setup::Done;
                 }
@@ -349,13 +354,14 @@ impl SystemZnodes {
 }
 
 /// Returns whether a znode that was last changed at the zxid `written` comes from a backup. Only a
-/// cluster with predecessors can have been restored. A restore makes the zxids jump by 2^40, so the
-/// distance to the current zxid tells.
+/// cluster with predecessors can have been restored. A restore makes the zxids jump by 2^40, so a
+/// znode that was written at least that far before the current zxid predates one.
 fn is_inherited(written: Zxid, status: &Status) -> bool {
     !status.predecessors.is_empty() && may_have_been_restored(written, status.zxid)
 }
 
-/// Returns the operations that create the system znodes, in reverse order.
+/// Returns the operations that create the system znodes. They are taken from the end, so the parent
+/// is last.
 fn creations() -> Vec<Op> {
     let node = |path: &str, acl| {
         let path = Path::new(path).ok()?.into();

@@ -8,7 +8,7 @@ use crate::zookeeper::{code::OpCode, record::RequestHeader};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// The number of packets received. A four-letter word counts as one.
+    /// The number of packets received. A four-letter word, a command for monitoring, counts as one.
     pub received: u64,
     /// The number of bytes received.
     pub received_bytes: u64,
@@ -42,8 +42,8 @@ pub struct Latency {
 pub(super) struct LastAnswer {
     /// ZooKeeper's abbreviation of the operation.
     pub(super) op: &'static str,
-    /// The last request id that the client has chosen. Pings and other special requests have fixed
-    /// negative ones.
+    /// The last xid (request id) that the client has chosen. Pings and other special requests have
+    /// fixed negative ids, which are not recorded.
     pub(super) xid: Option<i32>,
     pub(super) zxid: i64,
     /// The time of the response, on the listener's clock.
@@ -61,6 +61,7 @@ impl Traffic {
         self.reads.absorb(&later.reads);
         self.updates.absorb(&later.updates);
         if let Some(last) = later.last {
+            // An interval that had only pings has no xid, and keeps the earlier one.
             let xid = last.xid.or(self.last.and_then(|previous| previous.xid));
             self.last = Some(LastAnswer { xid, ..last });
         }
@@ -105,7 +106,7 @@ impl Latency {
             return;
         }
         let is_first = self.count == 0;
-        // Without samples, the minimum is 0, which must not count as one.
+        // Without samples, the minimum is 0, which must not count as a sample.
         self.min_ms = if is_first { later.min_ms } else { self.min_ms.min(later.min_ms) };
         self.max_ms = self.max_ms.max(later.max_ms);
         self.count += later.count;
@@ -156,6 +157,7 @@ mod tests {
             let header = RequestHeader { xid: 1, op: op.number() };
             interval.answered(&header, (Duration::ZERO, Duration::from_millis(ms)), 0);
             total.absorb(&interval);
+            // An empty interval must not lower the minimum to 0.
             total.absorb(&Traffic::default());
         }
         assert_eq!((total.received, total.received_bytes, total.sent), (3, 90, 3));

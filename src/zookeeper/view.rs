@@ -60,9 +60,9 @@ pub(super) fn read(
                 watch(Kind::Children, path)?;
             }
         }
-        // A single znode is read through a view if it holds the statistics of a quota, which are
-        // computed, or if it is below `/quorate`, where ACLs apply in spite of the option
-        // `skips_acls`.
+        // The member usually reads a single znode itself. A view is used only if the znode holds
+        // the statistics of a quota, which are computed, or if it is below `/quorate` while the
+        // option `skips_acls` is set, because ACLs still apply there.
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
             let found = content(view, &path, numbering);
@@ -100,8 +100,8 @@ pub(super) fn read(
 }
 
 /// Answers a `getChildren` or `getChildren2` of the missing znode `path` as if the znode were
-/// empty, and watches its children. This is for the parent of a lock, which a release has removed
-/// since the client saw it.
+/// empty, and watches its children. This is for the parent of a lock, if the release of that lock
+/// has removed the parent since the client saw it.
 pub(super) fn watch_no_children(
     request: &Request<'_>,
     path: &str,
@@ -116,8 +116,8 @@ pub(super) fn watch_no_children(
     watch(Kind::Children, parse_path(path)?)
 }
 
-/// Restores the watches of a reconnected client (`DataTree.setWatches`). Watches on znodes that
-/// have changed fire immediately, and the others are set.
+/// Restores the watches of a reconnected client (like ZooKeeper's `DataTree.setWatches`). Watches
+/// on znodes that have changed fire immediately, and the others are set.
 pub(super) fn set_watches(
     request: &SetWatches2Request<'_>,
     view: &View,
@@ -146,6 +146,7 @@ pub(super) fn set_watches(
     for path in paths(&request.child) {
         match view.stat(&path) {
             Ok(None) => notify(EventType::NodeDeleted, &path),
+            // `pzxid` is the zxid of the last change to the znode's children.
             Ok(Some(stat)) if is_missed(stat.pzxid) => {
                 notify(EventType::NodeChildrenChanged, &path)
             }
@@ -227,6 +228,7 @@ fn content(
     numbering: Numbering,
 ) -> Result<(Option<Bytes>, Stat), ErrorCode> {
     let (data, mut stat) = view.read(path).map_err(code)?;
+    // If `path` is a statistics znode, `counted` is the znode whose usage it reports.
     let usage = quota::subject_of_stats(path.as_str()).and_then(|counted| {
         // Permission to read the statistics znode is sufficient to see the usage.
         let unrestricted = view.clone().seen_by(Identities::superuser());
@@ -272,7 +274,7 @@ fn write_ephemerals(view: &View, session: SessionId, prefix: &str, out: &mut Vec
     let mut after: Option<Path> = None;
     // A session may list its own znodes regardless of their ACLs.
     let view = view.clone().seen_by(Identities::superuser());
-    // A session that owns nothing has no page.
+    // The znodes belong to the session's own lease. If that has ended, the list is empty.
     while let Ok(page) = view.owned(session.lease(), after.as_ref()) {
         names.extend(page.paths.into_iter().filter(|path| path.as_str().starts_with(prefix)));
         after = page.resume;

@@ -35,7 +35,8 @@ pub struct Watches {
     count: usize,
     /// The memory used by the watches of all connections.
     held_bytes: usize,
-    /// The number of watches in each of ZooKeeper's [`TABLES`].
+    /// The number of watches that ZooKeeper would have in each of its [`TABLES`]. Only the
+    /// monitoring commands use this.
     in_table: [usize; 2],
     /// The connections in [`Lane::Lagging`].
     lagging: BTreeSet<u64>,
@@ -228,6 +229,7 @@ impl Watches {
         if kind == EventKind::DataChanged {
             return;
         }
+        // No watch could report that, so save the cost of building the parent's path.
         if self.children.is_empty() && self.persistent.is_empty() {
             return;
         }
@@ -284,7 +286,7 @@ impl Watches {
     pub(super) fn by_connection(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = &Path>)> {
         self.by_connection.iter().map(|(&connection, own)| {
             let of_data = own.all.iter().filter(|(kind, _)| *kind != Kind::Children);
-            // The same path may be watched in several ways.
+            // A path may have watches of several kinds, and is listed only for the first of them.
             let has = |kind, path: &Path| own.all.contains(&(kind, path.clone()));
             let distinct = of_data.filter(move |(kind, path)| match kind {
                 Kind::Data | Kind::Children => true,
@@ -382,11 +384,12 @@ impl Watches {
         true
     }
 
-    /// Updates `in_table` for an added or removed watch, by applying `count`. A table counts a
-    /// connection once for each path, so it changes only if the connection has no other watch of
-    /// that table on the path.
+    /// Updates `in_table` for an added or removed watch, by applying `count`, which increments or
+    /// decrements. A table counts a connection once for each path, so its number changes only if
+    /// the connection has no other watch of that table on the path.
     fn tally(&mut self, connection: u64, kind: Kind, path: &Path, count: impl Fn(&mut usize)) {
-        // Without persistent watches, each table has only one kind, so the lookups can be skipped.
+        // Without persistent or recursive watches, each table has only one kind, so the lookups can
+        // be skipped.
         let involves_persistent =
             !self.persistent.is_empty() || !self.recursive.is_empty() || kind > Kind::Children;
         let own = if involves_persistent { self.by_connection.get(&connection) } else { None };
@@ -460,6 +463,7 @@ mod tests {
         for number in 0..=FEW_ONE_SHOT_WATCHES {
             assert!(watches.can_fire_only_a_few_times(1));
             let path = Path::new(&format!("/{number}")).expect("valid");
+            // The pair is the connection's id and its limit on watches.
             watches.add((1, usize::MAX), Kind::Children, path).expect("there is room");
         }
         assert!(!watches.can_fire_only_a_few_times(1));
@@ -473,12 +477,16 @@ mod tests {
     fn each_table_counts_a_connection_and_a_node_once() {
         let path: Path = "/a".parse().expect("valid");
         let mut watches = Watches::default();
+        // Connection 1 has a limit of 3 watches. The repeated one has no effect.
         for kind in [Kind::Data, Kind::Persistent, Kind::Children, Kind::Data] {
             watches.add((1, 3), kind, path.clone()).expect("there is room");
         }
         watches.add((2, 1), Kind::Recursive, path.clone()).expect("there is room");
+        // The values are the watches, the entries of both tables, and the connections, paths and
+        // entries of the data table. Each connection has one entry in each table.
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (4, 4, (2, 1, 2)));
         assert!(watches.remove(1, WatcherType::Persistent, &path));
+        // The data watch and the child watch keep connection 1 in both tables.
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (3, 4, (2, 1, 2)));
         watches.take(Lane::Current, Kind::Data, &path);
         assert_eq!((watches.len(), watches.len_in_tables(), watches.summary()), (2, 3, (1, 1, 1)));

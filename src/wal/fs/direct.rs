@@ -36,8 +36,9 @@ impl Direct {
     /// Writes `bytes` at `offset`. Fails with `InvalidInput` if this write cannot use direct I/O.
     pub(super) fn write_at(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
-        // The padding would make the file longer than a buffered write does, and recovery checks
-        // the length of a segment.
+        // If the padding would extend the file, it would be longer than after a buffered write.
+        // Opening the store checks the length of each log file, and would report that as
+        // corruption.
         if end.next_multiple_of(BLOCK as u64) > self.length.max(end) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
@@ -49,6 +50,8 @@ impl Direct {
         }
         for piece in bytes.chunks(PIECE_BYTES) {
             debug_assert!(self.partial_block.len() < BLOCK, "whole blocks are never repeated");
+            // Write the repeated bytes, the piece and the padding. The bytes after the last whole
+            // block are then repeated by the next piece or write.
             let filled = self.partial_block.len() + piece.len();
             let blocks = aligned(&mut self.buffer, filled.next_multiple_of(BLOCK));
             blocks[..self.partial_block.len()].copy_from_slice(&self.partial_block);
@@ -66,6 +69,7 @@ impl Direct {
     /// Loads the first `bytes` of the block at offset `block_at` into `partial_block`.
     fn read_partial_block(&mut self, file: &File, block_at: u64, bytes: usize) -> io::Result<()> {
         let block = aligned(&mut self.buffer, BLOCK);
+        // If the file ends before the write starts, leave the gap to a buffered write.
         if bytes > 0 && platform::file::read_at(file, block, block_at)? < bytes {
             return Err(io::ErrorKind::InvalidInput.into());
         }

@@ -3,6 +3,11 @@
 //! Invariant: renaming the manifest is the commit point for a new snapshot or a new first segment.
 //! The files that they replace are removed only afterwards.
 //!
+//! The log is stored in numbered files, the *segments*, to which each write appends one *batch*
+//! with the next log sequence number (LSN). The *manifest* lists the live segments and snapshots.
+//! Files in `garbage` are removed by a background task, and those in `garbage_after_manifest` only
+//! after the next manifest write.
+//!
 //! A snapshot is written in chunks, is *staged* once its file is complete, and becomes *current*
 //! when the manifest lists it first. A snapshot from the leader also *resets* the log: it replaces
 //! all entries. A *spare* is an unused segment file. See docs/design/storage.md, "Manifest".
@@ -47,6 +52,8 @@ impl Wal {
                     self.staged =
                         Some(snapshot_writer.finish(&*self.fs, &self.dir, *length, *crc)?);
                     self.snapshot_writer = None;
+                    // A snapshot has fit on the disk, so the size of an earlier one that did not is
+                    // no longer relevant.
                     self.failed_snapshot_bytes = 0;
                     Ok(())
                 }
@@ -112,7 +119,9 @@ impl Wal {
         let mut before = self.manifest.clone();
         let last_index = self.last_index;
         if reset_log {
-            // The first batch of the new log carries over the hard state and the local record.
+            // The new log starts in a segment of its own, so that all earlier ones can be dropped.
+            // Its first batch has no entries, and carries over Raft's hard state and the member's
+            // unreplicated local record.
             let body = segment::body_bytes(&Write::default(), &self.carried);
             let header_sectors = 1;
             let sectors = header_sectors + sectors_for(BATCH_HEADER_BYTES + body);
@@ -139,7 +148,7 @@ impl Wal {
         self.staged_may_be_listed = false;
         self.is_snapshot_verified = false;
         if reset_log {
-            // The old value refers to the log that was just replaced.
+            // The old value of `compact_to` refers to the log that was just replaced.
             self.compact_to = 0;
             self.drop_segments();
         }
@@ -168,7 +177,8 @@ impl Wal {
         match self.write_manifest() {
             Ok(()) => self.drop_segments(),
             Err(error) if error.is_passing() => {
-                // Roll back, and retry after the snapshot has been verified again.
+                // Space, descriptors or memory are lacking. Roll back, and mark the snapshot as
+                // unverified, because its next verification calls this function again.
                 self.manifest = before;
                 self.garbage_after_manifest.truncate(garbage_before);
                 self.is_snapshot_verified = false;
@@ -226,6 +236,7 @@ impl Wal {
             }
             self.segments.pop_front();
             let name = segment_name(segment.sequence);
+            // A segment is kept if it has a suitable size, and there are not enough spares yet.
             let is_reusable = self.sizing().wants_spare(segment.length, self.spares.len());
             let spare = self.spare_name();
             let from = self.dir.join(&name);

@@ -1,11 +1,14 @@
 //! Free space accounting, and recovery from a lack of space, descriptors or memory.
 //!
 //! Invariant: an operation that fails with a transient error has not changed any live state, so it
-//! can be retried as if it had never been attempted. The exception is a failed sync of a staged
-//! snapshot: that snapshot can only be skipped, and a retry of it fails with an I/O error.
+//! can be retried as if it had never been attempted. The exception is a failed sync of a snapshot
+//! that is being written: that snapshot can only be skipped, and a retry of it fails with an I/O
+//! error.
 //!
-//! Such a lack is a *transient* error. A *spare* is a preallocated segment file, and a *chore* is a
-//! background task, such as the creation of a spare.
+//! Such a lack is a *transient* error (`is_passing`). A *segment* is a file of the log, and a
+//! *spare* is a preallocated one. The *manifest* lists the live segments and snapshots, and is
+//! rewritten for each new segment. A *chore* is a background task, such as the creation of a spare.
+//! The *local record* is the member's own unreplicated data.
 
 use crate::{
     node::{SnapshotWrite, Write},
@@ -33,7 +36,8 @@ pub(super) struct Progress {
 }
 
 impl Wal {
-    /// Returns the progress of `write` if it was interrupted. Fails if a different write was.
+    /// Returns the parts of `write` that an interrupted attempt has completed, or none if this is
+    /// its first attempt. Fails if a different write was interrupted.
     pub(super) fn resume(&mut self, write: &Write) -> Result<Progress, WalError> {
         match self.interrupted.take() {
             None => Ok(Progress::default()),
@@ -118,10 +122,12 @@ impl Wal {
         let spare_bytes = if self.spares.is_empty() { self.next_segment_bytes() } else { 0 };
         let last_snapshot_bytes = self.manifest.snapshots.first().map_or(0, |file| file.length);
         let written_bytes = self.snapshot_writer.as_ref().map_or(0, |writer| writer.length());
+        // The next snapshot is expected to be as large as the last one, or as one that has failed
+        // for lack of space. The part that is written already needs no further space.
         let snapshot_bytes =
             last_snapshot_bytes.max(self.failed_snapshot_bytes).saturating_sub(written_bytes);
-        // A failed write counts even if the file system reports free space, as it does under a
-        // quota.
+        // A spare or a write that has failed for lack of space counts even if the file system
+        // reports free space, as it does under a quota.
         let lacks_spare = self.spare_lacked_space && self.spares.is_empty();
         let needed_bytes = spare_bytes + snapshot_bytes + KEPT_FREE_BYTES;
         !lacks_spare && !self.waits_for_space() && self.free_bytes >= needed_bytes

@@ -2,8 +2,8 @@
 //!
 //! A write changes the blocks at once, as it would the page cache, and leaves an *undo record* with
 //! the previous contents. A sync discards these records, and a crash applies some of them. A sector
-//! is *dirty* while it has one, and *lost* if a failed sync has dropped it without writing the
-//! sector.
+//! is *dirty* while it has an undo record, and *lost* if a failed sync has dropped that record
+//! without writing the sector to the device.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,6 +65,7 @@ impl Inode {
         let end = offset + bytes.len() as u64;
         let sector = offset / SECTOR;
         let sectors = end.div_ceil(SECTOR) - sector;
+        // Blocks that have only contained zeros need no copy, which keeps preallocated files cheap.
         let blank = pieces(offset, bytes.len())
             .all(|(block, ..)| !matches!(self.blocks.get(block), Some(Some(_))));
         let before = if blank {
@@ -90,6 +91,7 @@ impl Inode {
             if place.is_none() && is_blank(source) {
                 continue;
             }
+            // Blocks are shared with copies of the disk, so `make_mut` may copy this one first.
             let held = place.get_or_insert_with(|| vec![0; BLOCK].into());
             let target = Arc::make_mut(held);
             target[within..within + source.len()].copy_from_slice(source);
@@ -125,6 +127,7 @@ impl Inode {
         let dirty =
             self.undo.iter().flat_map(|undo| undo.sector..undo.sector + undo.sectors).collect_set();
         for (sector, before) in std::mem::take(&mut self.lost) {
+            // A lost sector that has been written again is dirty, and so stays in the cache.
             if dirty.contains(&sector) {
                 self.lost.insert(sector, before);
             } else {
@@ -136,6 +139,7 @@ impl Inode {
     /// Simulates a power cut. `survives` decides for each unsynced sector write, and for an
     /// unsynced length, whether it has reached the device.
     pub(super) fn crash(&mut self, survives: &mut impl FnMut() -> bool) {
+        // The sectors for which a write has survived. Writes are visited from the newest.
         let mut kept = BTreeSet::new();
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             for (sector, before) in undo.sectors() {
@@ -150,6 +154,7 @@ impl Inode {
                 }
             }
         }
+        // A lost sector returns to its durable contents, unless a later write to it has survived.
         for (sector, before) in std::mem::take(&mut self.lost) {
             if !kept.contains(&sector) {
                 self.write_blocks(&before, sector * SECTOR);

@@ -199,6 +199,7 @@ impl MemoryFs {
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut disk = self.disk();
         let mut inode = Inode::default();
+        // The last argument orders unsynced writes. It is irrelevant, because this one is synced.
         inode.write(bytes, 0, 0);
         inode.sync();
         let number = disk.add(inode);
@@ -226,7 +227,7 @@ impl MemoryFs {
 
 impl fmt::Debug for MemoryFs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The files of a store have the hashes of passwords.
+        // The contents are omitted, because the files of a store can contain hashes of passwords.
         f.debug_struct("MemoryFs").finish_non_exhaustive()
     }
 }
@@ -255,6 +256,8 @@ impl Fs for MemoryFs {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let mut disk = self.disk();
+        // Unlike `begin_operation`, `begin_change` lets an operation take effect although the power
+        // is cut during it. `check_power` then reports the cut.
         disk.begin_change()?;
         disk.take_descriptor()?;
         if disk.names.contains_key(path) {
@@ -402,6 +405,7 @@ impl FsFile for MemoryFile {
             disk.record_copy();
             return Ok(());
         }
+        // Both a failed sync and one that only claims success lose the unsynced data.
         disk.inode(self.inode).mark_clean();
         if fails {
             return Err(io::Error::other("the sync failed (injected)"));

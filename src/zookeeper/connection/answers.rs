@@ -2,8 +2,8 @@
 //!
 //! Each pending request has a *slot* in a queue, and the member answers in the same order, so a
 //! result belongs to the oldest slot. A result that does not fit that slot closes the connection.
-//! `reply_ids` are the two numbers in the header of a response: the xid of its request, and the
-//! zxid that the client has now seen.
+//! `reply_ids` are the two numbers in the header of a response: the xid, by which the client has
+//! numbered its request, and the zxid that the client has now seen.
 
 use std::cmp::Ordering;
 
@@ -47,6 +47,7 @@ impl Connection {
                     return self.leave();
                 }
                 LocalRequest::Ping => Response::Empty,
+                // SASL is not supported. Like a ZooKeeper server without it, send no token.
                 LocalRequest::Sasl => Response::Sasl(SaslRecord { token: None }),
                 LocalRequest::Refused(refused) => {
                     code = refused;
@@ -57,7 +58,8 @@ impl Connection {
                     let op = Request::header(&packet).map(|header| header.op);
                     code = self.execute_watch_request(&packet, watches);
                     match code {
-                        // Of these three requests, only `addWatch` has a response with a body.
+                        // Of `addWatch`, `checkWatches` and `removeWatches`, only the first has a
+                        // response with a body, which is the number 0.
                         ErrorCode::Ok if op == Ok(OpCode::AddWatch.number()) => {
                             Response::Number(NumberResponse { number: 0 })
                         }
@@ -178,7 +180,8 @@ impl Connection {
                 return self.refuse(reply_ids, code);
             }
         };
-        // If the request has become several operations, the last is the one that it asked for.
+        // The request may have become several operations, as when it also sets a quota. The last is
+        // then the one that it asked for.
         let outcome = match &outcome {
             Outcome::Txn { results, .. } => results.last().unwrap_or(&outcome),
             single => single,
@@ -196,8 +199,9 @@ impl Connection {
         }
     }
 
-    /// Responds to a `multi` with one result for each of its parts, the requests in it. `plan.ops`
-    /// maps each operation of the transaction to its part.
+    /// Responds to a `multi` with one result for each of its parts, the requests in it.
+    /// `plan.parts` has the operation code of each part, and `plan.ops` maps each operation of the
+    /// transaction to its part and an error code.
     fn respond_to_multi(
         &mut self,
         reply_ids: (i32, i64),
@@ -213,8 +217,8 @@ impl Connection {
                 };
                 let code = match &**cause {
                     // The plan has the code for a failed guard. It also has the code for an invalid
-                    // part, which it has replaced with a deletion of the root, so that the
-                    // transaction fails there.
+                    // part. Such a part is submitted as a deletion of the root, which always fails
+                    // with `Root`, so that the transaction fails at that position.
                     OpError::GuardFailed { .. } | OpError::Root => Some(planned_code),
                     cause => code_of_op(cause),
                 };
@@ -276,12 +280,14 @@ impl Connection {
                     if watch { watches.add(watcher, Kind::Data, path) } else { Ok(()) };
                 match watch_result {
                     Ok(()) => {
+                        // ZooKeeper tells null data from empty data.
                         self.outbox.node(reply_ids, (!stat.null).then_some(&data), &stat_of(&stat));
                     }
                     Err(code) => self.refuse(reply_ids, Some(code)),
                 }
             }
-            // The response to a `sync` repeats the path in its request.
+            // A `sync` is a read that only waits until the member has caught up (`Barrier`). Its
+            // response repeats the path in its request.
             (Awaited::Sync(packet), ReadOutcome::Barrier) => match Request::decode(&packet) {
                 Ok((_, Request::Sync(request))) => {
                     self.outbox.reply(reply_ids, ErrorCode::Ok, |out| request.write(out));
@@ -327,6 +333,7 @@ impl Connection {
                 return self.abort();
             }
             for (kind, path) in fired {
+                // A missed event has no zxid. See `send_event`.
                 self.send_event(None, kind, &path);
             }
             return self.outbox.reply(reply_ids, ErrorCode::Ok, |_| {});
@@ -335,9 +342,10 @@ impl Connection {
         let mut result =
             view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body);
         if let Request::GetChildren(asked) | Request::GetChildren2(asked) = &request {
-            // Curator's `PathChildrenCache` stops for good if a path that it has just checked is
-            // missing. If this client saw the path as a transient container, a parent that is
-            // removed with its last lock, the missing path therefore counts as empty.
+            // The `PathChildrenCache` of the client library Curator stops for good if a path that
+            // it has just checked is missing. If this client saw the path as a transient container,
+            // a parent that is removed with its last lock, the missing path therefore counts as
+            // empty.
             let is_missing = result == Err(ErrorCode::NoNode);
             if is_missing && asked.watch && self.seen_paths.was_transient(asked.path) {
                 // The failed read has already written a part of its response.

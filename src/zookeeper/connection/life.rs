@@ -107,6 +107,8 @@ impl Connection {
     pub(super) fn keep_alive(&mut self, now: Duration) {
         let interval = (self.timeout() / KEEP_ALIVES_PER_TIMEOUT).min(KEEP_ALIVE_INTERVAL_MAX);
         let due = now.saturating_sub(self.last_keep_alive) >= interval;
+        // Only activity since the last keep-alive renews the session, so that the session of a
+        // silent client expires.
         if self.last_activity > self.last_keep_alive && due && self.session.is_some() {
             self.last_keep_alive = now;
             self.unconfirmed_since.get_or_insert(now);
@@ -123,12 +125,13 @@ impl Connection {
     }
 
     /// Returns whether the client is active but the member cannot renew its session. The client
-    /// must be disconnected before the session expires in the cluster.
-    ///
-    /// It then has time to resume the session on another member.
+    /// must be disconnected before the session expires in the cluster, so that it has time to
+    /// resume the session on another member.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
         // `unconfirmed_since` is the time of the oldest keep-alive that the member has not
-        // confirmed, and `until` is the session's earliest expiry.
+        // confirmed, and `until` is the session's earliest expiry. Both conditions are needed: a
+        // slow confirmation is harmless while the session has time left, and a session that is
+        // about to expire may just have a keep-alive in flight.
         let margin = self.timeout() / KEEP_ALIVES_PER_TIMEOUT;
         let is_overdue =
             self.unconfirmed_since.is_some_and(|since| now.saturating_sub(since) >= margin);
@@ -154,8 +157,10 @@ impl Connection {
         self.session = None;
         self.member_requests.push(GatewayRequest::Leave);
         match cause {
-            // The response to the close is the last output.
+            // The session was closed. The response to the close is the last output, and must be
+            // sent.
             Detach::Closed => self.phase = Phase::Closing,
+            // The client learns the state of its session when it reconnects.
             Detach::Expired | Detach::Moved | Detach::NodeEnded | Detach::RolledBack => {
                 self.abort()
             }

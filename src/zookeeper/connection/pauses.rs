@@ -1,10 +1,12 @@
-//! `auth` and `reconfig`, which pause the processing of a connection's other requests.
+//! The requests `auth`, which adds an identity, and `reconfig`, which changes the membership. Both
+//! pause the processing of a connection's other requests.
 //!
 //! Either is dispatched only after all earlier requests have been answered (`must_wait`), and no
 //! later request is dispatched until it has been answered itself.
 //!
 //! The connection's *owner* is the code that drives it, usually the listener. An *xid* is the
-//! number by which the client matches a response with its request.
+//! number by which the client matches a response with its request. A *slot* is the place of a
+//! pending request in the order of responses.
 
 use std::time::Duration;
 
@@ -32,8 +34,8 @@ impl Connection {
         debug_assert!(self.slots.is_empty(), "`auth` waits for all earlier requests");
         let digest = self.options.super_digest.as_deref();
         let proven = with_proof(&self.identities, proof, digest);
-        // With the option `skips_acls`, the session also needs a place for the superuser's
-        // identity.
+        // The number of identities is limited. With the option `skips_acls`, the session also gets
+        // the superuser's identity, which must fit within that limit.
         let Some(identities) = proven.filter(|proven| self.has_room_for_superuser(proven)) else {
             self.respond_to_auth(xid, ErrorCode::AuthFailed);
             return self.leave();

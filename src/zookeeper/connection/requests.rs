@@ -2,7 +2,8 @@
 //!
 //! Responses are sent in the order of the requests, so each request takes a *slot* in a queue. The
 //! slot waits either for a result from the member, or only until it is at the front of the queue
-//! (`Awaited::Local`). `auth` needs no slot, because it is dispatched only when the queue is empty.
+//! (`Awaited::Local`). `auth`, which adds an identity, needs no slot, because it is dispatched only
+//! when the queue is empty.
 
 use bytes::Bytes;
 
@@ -74,8 +75,8 @@ impl Connection {
             request if request.op().is_write() && self.needs_own_acl_check(request) => {
                 Err(ErrorCode::NoAuth)
             }
-            // A `reconfig` gets here only on a connection without a listener, which alone can carry
-            // it out.
+            // Only a listener can carry out a `reconfig`, a change of the membership. The request
+            // gets here only on a connection that has no listener.
             Request::Reconfig(_) => Err(ErrorCode::Unimplemented),
             Request::CloseSession => {
                 self.member_requests.push(GatewayRequest::Close);
@@ -85,6 +86,7 @@ impl Connection {
                 Ok(Awaited::Local(LocalRequest::EmptyMulti))
             }
             Request::Multi(parts) => {
+                // The plan maps the results of the transaction back to the requests in the multi.
                 let (plan, txn) = Plan::of(parts, (packet, &self.identities));
                 self.member_requests.push(GatewayRequest::Txn(txn));
                 Ok(Awaited::Multi(Box::new(plan)))
@@ -107,7 +109,8 @@ impl Connection {
         let mut txn = txn_of(request, (packet, &self.identities))?;
         if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
             // If a `Service` has created the parent for a lock, the release of that lock may have
-            // removed the parent since the client saw it (see `seen_paths`).
+            // removed the parent since the client saw it (see `seen_paths`). The create must then
+            // restore the missing parents.
             let restores_parent = self.seen_paths.restores(path.parent_str(), self.now);
             txn = txn.with_parents(restores_parent);
         }
@@ -117,8 +120,9 @@ impl Connection {
 
     /// Queues a read for the member. Returns what its slot waits for.
     fn submit_read(&mut self, request: &Request<'_>, packet: &Bytes) -> Result<Awaited, ErrorCode> {
-        // A read behind a pending sync must see every write that the sync waits for, so it is
-        // linearizable too. Both can share one request to the leader for its commit index.
+        // A `sync` makes the member catch up with the leader. A read behind a pending sync must see
+        // every write that the sync waits for, so it is linearizable too. Both can share one
+        // request to the leader for its commit index.
         let follows_sync = self.slots.syncs > 0;
         let consistency = if follows_sync { Consistency::Linearizable } else { Consistency::Local };
         let (read, awaited) = if self.needs_own_acl_check(request) {
@@ -133,7 +137,8 @@ impl Connection {
         Ok(awaited)
     }
 
-    /// Appends a slot that does not count towards the limit on the bytes of pending requests.
+    /// Appends a slot that retains no packet, and so does not count towards the limit on the bytes
+    /// of pending requests.
     pub(super) fn push_slot(&mut self, header: RequestHeader, awaited: Awaited) {
         self.push_slot_with_bytes(0, header, awaited);
     }

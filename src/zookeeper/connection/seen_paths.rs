@@ -1,4 +1,4 @@
-//! The paths of locks that a client has seen, so that their removal does not make its create fail
+//! The parents of locks that a client has seen, so that their removal does not make its create fail
 //! (docs/design/zookeeper.md, "Paths that a release removes").
 //!
 //! A `Service` that acquires a lock creates its missing parents as *transient containers*, which
@@ -7,7 +7,7 @@
 //! The client libraries Curator and kazoo first make sure that each parent of a lock exists, and
 //! then create a child. A release can remove a transient parent between the two steps. Curator
 //! would then use up one of its retries, and kazoo would fail. A create below such a path therefore
-//! also creates its missing parents.
+//! *restores* it: it also creates its missing parents.
 
 use std::{collections::VecDeque, hash::BuildHasher as _, time::Duration};
 
@@ -41,9 +41,10 @@ impl SeenPaths {
         let known = self.take(path);
         match stat {
             Some(stat) if stat.is_transient => self.insert(path, Sighting::Transient),
-            // No release removes this znode.
+            // The znode is not transient, so no release of a lock removes it, and it is forgotten.
             Some(_) => {}
-            // Another thread of the client may still rely on the earlier response.
+            // An earlier sighting is kept, because another thread of the client may still rely on
+            // it.
             None => self.insert(path, known.unwrap_or(Sighting::Absent)),
         }
     }
@@ -91,7 +92,8 @@ impl SeenPaths {
         self.entries.contains(&(hash_of(path), Sighting::Transient))
     }
 
-    /// Removes the entry for `path`, and returns it. Inserting it again makes it the newest.
+    /// Removes the entry for `path`, and returns it. A caller that keeps the entry inserts it
+    /// again, which makes it the newest.
     fn take(&mut self, path: &str) -> Option<Sighting> {
         // Spare clients that never call `exists` the cost of hashing.
         if self.entries.is_empty() {
@@ -116,7 +118,8 @@ fn hash_of(path: &str) -> u64 {
     FixedState::default().hash_one(path)
 }
 
-/// The most paths for one connection, which take 1.5 KiB. Most are needed for one round trip only.
+/// The maximum number of paths for one connection, which take 1.5 KiB. Most paths are needed for
+/// one round trip only.
 const ENTRIES_MAX: usize = 64;
 /// The longest time from a `NodeExists` to the create below that path. The client needs up to two
 /// round trips, because it may first check the child. A slower client is left to its own retries.
@@ -131,6 +134,9 @@ mod tests {
     /// Tries every sequence of four responses for one path.
     #[test]
     fn a_path_is_restored_only_if_it_was_last_seen_as_a_possibly_transient_container() {
+        // Each base-5 digit of `choices` selects a response: absent, a transient container,
+        // `NodeExists`, an ordinary znode, or the client's own create. The three flags model what
+        // the client has seen. An ordinary znode and the client's own create reset them.
         for mut choices in 0..5_u32.pow(4) {
             let mut seen = SeenPaths::default();
             let mut was_absent = false;
@@ -163,6 +169,7 @@ mod tests {
             }
             assert!(!seen.restores("/other", Duration::ZERO));
             assert_eq!(seen.restores("/p", Duration::ZERO), is_transient || has_appeared);
+            // A path that has only appeared is restored just once.
             assert_eq!(seen.restores("/p", Duration::ZERO), is_transient);
         }
     }
@@ -183,6 +190,7 @@ mod tests {
             seen.record_stat(&format!("/absent-{number}"), None);
         }
         assert!(seen.restores("/lock", Duration::ZERO));
+        // Only enough other transient containers displace `/lock`.
         for number in 0..ENTRIES_MAX {
             seen.record_stat(&format!("/lock-{number}"), Some(&TRANSIENT()));
         }

@@ -1,8 +1,9 @@
 //! The effect of [`skips_acls`](crate::zookeeper::ConnectionOptions::skips_acls).
 //!
-//! The session then has the superuser's identity, and the connection protects quorate's own znodes:
-//! it refuses to change them, and reads them with the identities that the client has proven.
-//! Quorate's *own* znodes are those at and below `/quorate`.
+//! The option lets every ZooKeeper client ignore ACLs. The session then has the superuser's
+//! identity, and the connection protects quorate's own znodes: it refuses to change them, and reads
+//! them with the identities that the client has proven. Quorate's *own* znodes are those at and
+//! below `/quorate`.
 
 use std::borrow::Cow;
 
@@ -22,8 +23,9 @@ impl Connection {
         Identities::new(all).expect("`has_room_for_superuser` has left a place")
     }
 
-    /// Returns whether `proven` leaves room for the superuser's identity, if `skips_acls` adds
-    /// that.
+    /// Returns whether the limit on identities leaves room for the superuser's beside those that
+    /// the client has `proven`. No room is needed without `skips_acls`, or if the client is the
+    /// superuser.
     pub(super) fn has_room_for_superuser(&self, proven: &Identities) -> bool {
         let all = proven.as_slice().iter().cloned().chain([Identity::Super]);
         !self.options.skips_acls || proven.is_super() || Identities::new(all).is_ok()

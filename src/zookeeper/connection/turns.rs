@@ -34,7 +34,8 @@ impl Connection {
     }
 
     /// Returns whether the next request is a listing that only waits for its turn: its packet is
-    /// complete, and no limit of the connection holds it back.
+    /// complete (`complete_bytes`), and no limit of the connection holds it back
+    /// (`takes_requests`).
     pub(crate) fn awaits_listing(&self) -> bool {
         self.listing_permit == Permit::None
             && self.complete_bytes > 0
@@ -48,6 +49,7 @@ impl Connection {
         self.now = now;
         self.listing_permit = Permit::One;
         self.advance(watches, now);
+        // The turn ends here, whether or not `advance` has used it.
         self.listing_permit = Permit::None;
     }
 
@@ -56,7 +58,7 @@ impl Connection {
     pub(in crate::zookeeper) fn hold_writes(&mut self) -> Duration {
         self.holds_writes = true;
         // Pings wait behind a write, and a client disconnects from a server that is silent for two
-        // thirds of the session timeout.
+        // thirds of the session timeout. Writes therefore wait for only one third.
         self.timeout() / 3
     }
 
@@ -79,8 +81,8 @@ impl Connection {
         self.slots.listings
     }
 
-    /// Returns whether a write or a `sync` is pending. The member answers in order, so a new read
-    /// would then wait for a quorum too.
+    /// Returns whether a write or a `sync`, a request to catch up with the leader, is pending. The
+    /// member answers in order, so a new read would then wait for a quorum too.
     pub(crate) fn awaits_quorum(&self) -> bool {
         self.slots.writes + self.slots.syncs > 0
     }

@@ -1,7 +1,8 @@
 //! Accepting connections.
 //!
 //! A connection beyond a limit is accepted too, into the *overflow*. It cannot open a session, but
-//! may send a four-letter word, so that a full server passes its health checks.
+//! may send a four-letter word (a command for monitoring), so that a full server passes its health
+//! checks.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -55,11 +56,13 @@ impl Server {
         let budget = DescriptorBudget::current();
         let limit = self.limit_reached(peer.ip(), &stream, budget);
         if limit.is_some() {
-            // The overflow has at most `probes_max` connections, a small share of the descriptors.
+            // The overflow has at most `probes_max` connections, a small share of the process's
+            // file descriptors.
             self.make_room_in_overflow(budget.probes_max(), now);
         }
-        // The secret becomes the password of a new session. Without a gateway to the member, or
-        // without randomness, the socket is dropped so that the client tries another server.
+        // The secret becomes the password of a new session. If the channel to the member (the
+        // gateway) has ended, or there is no randomness, the socket is dropped so that the client
+        // tries another server.
         let secret = if self.is_gateway_gone { None } else { crate::random::bytes().ok() };
         let Some(secret) = secret else {
             self.rejected += 1;
@@ -93,8 +96,9 @@ impl Server {
         // The numbering maps member ids to the server numbers that clients see.
         let mut connection = connection.with_reconfig().with_listings_in_turn();
         connection.set_numbering(self.numbering);
-        // Clients must not see an incomplete `/zookeeper/config`. `await_system_znodes` releases
-        // the requests.
+        // Clients must not see an incomplete `/zookeeper/config`, so their requests wait until the
+        // listener has written it, and is *established*. `await_system_znodes` releases the
+        // requests.
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }
@@ -115,6 +119,7 @@ impl Server {
             touched: false,
             lingers_until: None,
         };
+        // Touching the socket makes the listener serve it in this turn.
         self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }
 }

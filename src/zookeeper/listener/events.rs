@@ -1,7 +1,7 @@
 //! Passes the member's responses and changes to the connections.
 //!
-//! Both arrive from the *gateway*, in one stream. They pass through the *backlog*, which defers
-//! them for connections that get very many notifications.
+//! Both arrive in one stream from the *gateway*, the listener's channel to the member. They pass
+//! through the *backlog*, which defers them for connections that get very many notifications.
 
 use std::{collections::HashMap, mem, time::Duration};
 
@@ -17,7 +17,8 @@ use crate::{
     },
 };
 
-/// The connections of a listener. Each one that is used is served later in the same turn.
+/// The connections of a listener. Each one that is looked up is added to `touched`, the list of
+/// sockets that are served later in the same turn.
 struct Sockets<'a> {
     client_sockets: &'a mut HashMap<u64, ClientSocket, FixedState>,
     touched: &'a mut Vec<u64>,
@@ -27,6 +28,7 @@ impl Server {
     /// Dispatches gateway events to the connections, and works on the backlog. If responses that
     /// are built from a view of the tree have used up the time, the rest waits for the next turn.
     pub(super) fn take_events(&mut self, now: Duration) {
+        // New events are taken only when those that an earlier turn has left are dispatched.
         if self.gateway_events.is_empty() {
             // Converting the empty queue and back reuses its allocation.
             let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
@@ -35,6 +37,7 @@ impl Server {
         }
         let Self { client_sockets, touched, watches, backlog, client, .. } = self;
         let mut sockets = Sockets { client_sockets, touched };
+        // `now` is the start of this turn.
         let has_time = || client.now().saturating_sub(now) <= STAGE_TIME_MAX;
         let mut has_gateway_ended = false;
         while let Some(event) = self.gateway_events.pop_front() {
@@ -60,7 +63,8 @@ impl Server {
         }
         backlog.catch_up(&mut sockets, watches, now, has_time);
         if has_gateway_ended {
-            // Flush responses first, so that a client that removed this member gets its result.
+            // Flush responses first, so that a client whose `reconfig` has removed this member from
+            // the cluster gets its result.
             self.answer_reconfigs(now);
             for id in mem::take(&mut self.touched) {
                 self.write(id, now);

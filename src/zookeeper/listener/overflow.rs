@@ -1,7 +1,8 @@
 //! The connections that were accepted beyond a connection limit.
 //!
-//! Such a connection cannot open a session, but may send a four-letter word, so that a full server
-//! still passes its health checks. Only a few are kept, and idle ones give way to new ones.
+//! Such a connection cannot open a session, but may send a four-letter word (a command for
+//! monitoring, or just *word*), so that a full server still passes its health checks. Only a few
+//! are kept, and idle ones give way to new ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,8 @@ pub(super) enum Limit {
     ConnectionsOfAddress,
     /// The share of the process's file descriptors that ZooKeeper clients may use.
     Descriptors,
-    /// The remaining connections or descriptors are kept for addresses that have fewer.
+    /// The last sixteenth of the connections or descriptors, which is kept for IP addresses that
+    /// have few connections, so that a host that leaks them cannot lock out the others.
     Share,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct Overflow {
     /// The connections that have not sent a word, with the limit that each exceeds. Ids count up,
     /// so the first is the oldest.
     silent: BTreeMap<u64, Limit>,
-    /// The connections that have sent a word, and wait for the response.
+    /// The connections that have sent a word, as health probes do, and wait for the response.
     probes: BTreeSet<u64>,
     /// The time of the last warning about each limit.
     warned_at: BTreeMap<Limit, Duration>,
@@ -125,7 +127,8 @@ impl Server {
     pub(super) fn make_room_in_overflow(&mut self, max: usize, now: Duration) {
         while self.overflow.len() >= max {
             if let Some((&id, _)) = self.overflow.silent.first_key_value() {
-                // During a burst of accepts, a word may have arrived without being read.
+                // During a burst of accepts, a word may have arrived without being read. Reading it
+                // moves the connection to `probes`, which spares it for now.
                 self.read(id, now);
                 if self.overflow.silent.contains_key(&id) {
                     self.close(id);

@@ -2,8 +2,8 @@
 //!
 //! Only the sockets in `touched` are served. A socket is added there when it becomes ready, when
 //! its connection gets output, and when it has work left for the next turn. The connections'
-//! requests for the member are collected in `member_requests`, and sent through the gateway in
-//! batches.
+//! requests for the member are collected in `member_requests`, and sent in batches through the
+//! *gateway*, the listener's channel to the member.
 //!
 //! A connection ends in one of two ways. If it is *aborted*, its socket is closed at once. If it is
 //! closed *gracefully*, its output is sent first, and the socket then *lingers* until the client
@@ -42,6 +42,7 @@ impl Server {
             self.write(id, now);
         }
         self.start_listings(now);
+        // Writing and the listings may have produced further requests.
         self.gateway.send(mem::take(&mut self.member_requests));
     }
 
@@ -53,6 +54,7 @@ impl Server {
             let client_socket = self.client_sockets.get_mut(&id).expect("it was just found");
             client_socket.connection.start_listing(&mut self.watches, now);
             client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
+            // The connection's next request may be another listing.
             self.listings.notice(id, &client_socket.connection);
             client_socket.touch(id, &mut self.touched);
         }
@@ -172,6 +174,7 @@ impl Server {
                     break;
                 }
                 Ok(count) => client_socket.connection.sent(count, &mut self.watches, now),
+                // The stream now reports that it is not writable, which ends the loop.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => {
                     client_socket.connection.abort();
@@ -189,17 +192,21 @@ impl Server {
         let has_ended_gracefully = client_socket.connection.is_finished();
         // The last responses may still be in the TLS buffer. The connection's timeout applies.
         let is_flushing = has_ended_gracefully && client_socket.stream.has_unsent();
+        // Closing a socket with unread input would reset the connection, and discard responses that
+        // the client has not read. Lingering is skipped only if no more input can arrive.
         if has_ended_gracefully && !is_flushing && !client_socket.can_skip_linger() {
             client_socket.linger(now);
         }
         let wants_input = self.drain_deadline.is_none() && client_socket.connection.wants_input();
-        // Input that was left unread causes no further readiness event.
+        // Input that was left unread causes no further readiness event, so the socket must be
+        // served again.
         if client_socket.stream.is_readable()
             && (wants_input || client_socket.lingers_until.is_some())
         {
             client_socket.touch(id, &mut self.touched);
         }
-        // The connection may have ended in either way. `read` closes a lingering socket.
+        // `is_over` covers both an abort and a graceful close. A lingering socket is closed by
+        // `read`.
         let has_ended = client_socket.connection.is_over();
         let may_close = has_ended && !is_flushing && client_socket.lingers_until.is_none();
         self.follow_up(id);

@@ -25,13 +25,13 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
             continue;
         }
         let mut address = *address;
-        // All addresses share the free port that the first one has got.
+        // Port 0 asks for a free port. All addresses share the one that the first has got.
         if address.port() == 0 {
             if let Some(first) = sockets.first() {
                 address.set_port(first.local_addr()?.port());
             }
         }
-        // Binding the address would fail, because that socket has it already.
+        // If an earlier wildcard socket already accepts on this address, binding it would fail.
         if sockets.iter().any(|socket| covers(socket, address)) {
             continue;
         }

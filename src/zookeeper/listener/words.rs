@@ -3,6 +3,10 @@
 //! A four-letter word is a command for monitoring, which a client sends in place of the handshake.
 //! Most need the member's status, so they wait for a query. A *scrape* is a request for the text of
 //! `mntr` from another thread, and shares that query.
+//!
+//! The words named here are `mntr` (metrics), `srvr` (a summary), `isro` (whether the server is
+//! read-only), and `srst` and `crst` (resets of statistics). A `reconfig` is a client's request to
+//! change the membership.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,6 +42,8 @@ impl Server {
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
             if id == SCRAPE {
+                // Unlike a client's `mntr`, a scrape gets the metrics even without a leader. Only
+                // the word `dump` needs a view of the tree.
                 let text = status.as_ref().map(|status| self.report(status, None, now).text(word));
                 self.scrapes.answer(text.as_deref());
                 continue;
@@ -136,6 +142,7 @@ impl Server {
             let why = "is not executed because it is not in the whitelist.";
             return self.answer_word(id, format!("{} {why}\n", word.letters()).into());
         }
+        // Some words, such as `ruok`, need no status from the member.
         if word.is_local() {
             self.answer_word(id, report::local_text(word).into());
         } else {
