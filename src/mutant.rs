@@ -41,6 +41,14 @@ macro_rules! mutants {
     };
 }
 
+// The columns are the variant, its name on the command line, the source that states the violated
+// rule, and a description of the bug. A source is usually a page of docs/design, which also defines
+// the words of its descriptions. For "bootstrap", start at "The bootstrap check" in identity.md.
+//
+// A *plain* command is one outside a session. To *pin* a store is to record it durably as that of a
+// peer. An anchor's record is *idle* while its cluster has stopped serving. A *promise* in "outage"
+// is a voter's assurance that it will not begin a recovery for a while. An *offer* is the entry in
+// the record that one of two voters may claim in a tie-break, and the *partner* is the other voter.
 mutants! {
     // Storage.
     AckBeforeSync, "ack-before-sync", "run-loop", "entries are acknowledged before their fsync";

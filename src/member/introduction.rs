@@ -5,6 +5,9 @@
 //! history of a cluster, and each bootstrap, restore or rescue starts a new one. An *anchor* is an
 //! external record through which instances without founders find their cluster.
 //!
+//! The *directory* of an instance has the last known addresses of each member. An instance with an
+//! anchor *applies* to a cluster by adding its nonce to the *applicants* in the anchor's record.
+//!
 //! Earlier releases read the same message, so some fields have older names on the wire: a *place*
 //! is a [`PeerEntry`], and an *opening* is a boot counter.
 
@@ -52,7 +55,8 @@ pub(super) struct Introduction {
     pub(super) founders: BTreeSet<String>,
     /// In a response, the source IP address of the request, from which the caller learns its own.
     pub(super) seen: String,
-    /// The lineage of the cluster that the sender belongs to or asks to join. 0.2 does not send it.
+    /// The lineage of the cluster that the sender belongs to or asks to join. Release 0.2 does not
+    /// send it.
     pub(super) lineage: Option<Lineage>,
     /// The clusters from which the sender's cluster was restored or rescued.
     pub(super) predecessors: BTreeSet<Lineage>,
@@ -63,7 +67,7 @@ pub(super) struct Introduction {
     pub(super) is_serving: bool,
     /// Whether the sender has lost the tail of its log, and so does not vote.
     pub(super) cannot_vote: bool,
-    /// The voter that has permission to stop.
+    /// The voter that has permission to stop. Voters stop one at a time, to keep the quorum.
     pub(super) stopping: Option<NodeId>,
     /// The end of the sender's log, by which survivors are ranked in a rescue.
     pub(super) log_end: LogPosition,
@@ -77,9 +81,9 @@ pub(super) struct Introduction {
     /// In a response, the address at which another process runs with the member id of the caller,
     /// which is therefore a copy.
     pub(super) original: Option<String>,
-    /// In a request, the address to which it was sent, if that is a founder address that no running
-    /// member holds. The receiver then knows that the cluster calls it as a founder. It is empty in
-    /// other requests, and `None` in responses and from releases before 0.6.
+    /// In a request to a founder address that no running member holds, that address. It tells the
+    /// receiver that the cluster has reached it at a founder address. The string is empty in other
+    /// requests. The field is `None` in responses, and from releases before 0.6.
     pub(super) vacancy: Option<String>,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
@@ -101,10 +105,11 @@ pub(super) struct Anchored {
     pub(super) lists_caller: bool,
     /// Whether the sender's latest calls to its anchor have succeeded.
     pub(super) reaches_anchor: bool,
-    /// If the sender asks the cluster to pause its writes to a slow anchor so that it can apply,
-    /// the time that its own calls to the anchor take.
+    /// The time that the sender's calls to the anchor take. It is set while the sender asks the
+    /// cluster to pause its writes to a slow anchor, which would keep the sender from applying.
     pub(super) asks_with_call_time: Option<Duration>,
-    /// The sender's value of `Builder::outlast_anchor_outage`.
+    /// The longest outage of the anchor that the sender is configured to outlast
+    /// (`Builder::outlast_anchor_outage`).
     pub(super) outage: Option<Duration>,
     /// The cluster that the sender is starting as its founder.
     pub(super) founding: Option<Lineage>,
@@ -403,6 +408,7 @@ mod tests {
         assert_eq!(Introduction::decode(&empty.encode()), Some(empty));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
+            // The flipped bits are arbitrary. Decoding may succeed or fail, but must not panic.
             damaged[at] ^= 0x15;
             let _ = Introduction::decode(&damaged);
             let _ = Introduction::decode(&bytes[..at]);

@@ -38,7 +38,8 @@ pub(super) enum Lifecycle {
     /// The node is stopping, so that its store can be set aside and the instance can join another
     /// cluster.
     Retiring,
-    /// The store is unusable, and the instance waits for permission to replace it.
+    /// The store is unusable. The instance replaces it once the cluster has confirmed a quorum
+    /// without it.
     Damaged(Repair),
     /// The instance has stopped. This state is final.
     Stopped {
@@ -53,7 +54,8 @@ pub(super) enum Lifecycle {
 pub(super) enum Event {
     /// The directory has no store, or its store was set aside. Discovery begins at this time.
     StoreAbsent(Duration),
-    /// The store has a member's data, and its recorded addresses must be probed first.
+    /// The store has a member's data. That member's recorded addresses must be probed first,
+    /// because the store is a copy if the member answers there.
     StoreFound(CopyCheck),
     /// A node has started in order to bootstrap a cluster.
     BootstrapStarted,
@@ -87,6 +89,7 @@ impl Lifecycle {
         *self = match (mem::replace(self, Self::Starting), event) {
             (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
             (Self::Starting, Event::StoreFound(check)) => Self::Verifying(check),
+            // A rescue that was requested during the check has waited for its end.
             (Self::Verifying(check), Event::Admitted) => match check.rescue {
                 Some(rescue) => Self::Rescuing(rescue),
                 None => Self::Active,

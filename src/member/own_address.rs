@@ -75,15 +75,17 @@ impl OwnAddress {
             }
         }
 
-        // While no peer answers, the old entries are all that is known of this instance's IP
-        // addresses.
+        // Forget the source IP addresses of connections to peers that no longer answer. While no
+        // peer answers at all, they are kept, because they are all that this instance knows.
         if self.source_ips.keys().any(|address| peers.responders(address).next().is_some()) {
             self.source_ips.retain(|address, _| peers.responders(address).next().is_some());
         }
     }
 
-    /// Returns the founder address to claim. If several lead here, the one from which the member's
-    /// id is derived comes first, and then the current claim.
+    /// Returns the founder address to claim, among those that lead to this instance.
+    ///
+    /// A founder's member id is derived from its address, and that address is preferred. The next
+    /// choice is the current claim, so that the claim does not change without need.
     fn choose_founder(
         &self,
         settings: &Settings,
@@ -127,6 +129,7 @@ impl OwnAddress {
         }
         for ip in self.ips(settings) {
             let address = SocketAddr::new(ip, settings.listen.port()).to_string();
+            // There is room for one preferred address and `ALTERNATES_MAX` others.
             if !addresses.contains(&address) && addresses.len() <= ALTERNATES_MAX {
                 addresses.push(address);
             }

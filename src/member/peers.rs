@@ -343,7 +343,8 @@ impl Peers {
             .map(|contact| &contact.introduction)
     }
 
-    /// Returns the recently heard instances that are in `stage`.
+    /// Returns the instances in `stage` that were heard from within the last few seconds
+    /// (`RECENT`).
     pub(super) fn recent(
         &self,
         stage: Stage,
@@ -368,6 +369,7 @@ mod tests {
     use super::*;
     use crate::id::Lineage;
 
+    /// Returns the time that is `seconds` after the start.
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
@@ -378,6 +380,7 @@ mod tests {
 
     #[test]
     fn the_number_of_probes_in_flight_is_limited() {
+        // There are more addresses than `IN_FLIGHT_MAX`, and each is due once per second.
         let intervals = (0..99).map(|port| (format!("a:{port}"), at(1))).collect();
         let mut peers = Peers::default();
         let first = peers.start_probes(&intervals, at(0));
@@ -388,6 +391,7 @@ mod tests {
 
     #[test]
     fn a_failure_at_one_socket_does_not_refresh_the_answer_at_another() {
+        // The name `a:1` has two socket addresses. The first answers, and `other` is silent.
         for (other, is_suspicious) in [("10.0.0.2:1", true), ("[::1]:1", false)] {
             let sockets = ["10.0.0.1:1", other].map(|socket| socket.parse().ok());
             let mut peers = Peers::default();
@@ -397,6 +401,7 @@ mod tests {
             // Only an address of another machine could hide a member.
             assert_eq!(peers.has_silent_socket("a:1"), is_suspicious);
 
+            // The name no longer resolves to the address that has answered.
             peers.record_probe("a:1", &sockets[1..], sockets[1], silent(), at(3));
             assert!(peers.has_silent_socket("a:1"));
         }
@@ -405,6 +410,8 @@ mod tests {
     #[test]
     fn an_introduction_replaces_that_of_the_same_id_only_within_a_cluster() {
         let mut peers = Peers::default();
+        // All three processes have the member id 1. `byte` selects the lineage, so process 3
+        // replaces process 1, and process 2 belongs to another cluster.
         for (nonce, byte) in [(1, 1), (2, 2), (3, 1)] {
             let lineage = Some(Lineage::from_bytes([byte; 16]));
             let peer =

@@ -250,13 +250,15 @@ impl<'a> Membership<'a> {
         // With a surplus voter, the successor has been promoted already. Without founders, one
         // voter must remain.
         if self.voters().count() > self.founder_count.max(1) {
-            // A voter that is not synced goes first.
+            // A voter that is not synced goes first, because the quorum does not depend on it.
             let voter =
                 self.voters().filter(|voter| voter.leaves).min_by_key(|voter| voter.is_synced)?;
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
 
         // Only founders may end the wait after a restore: a second restore can find learners too.
+        // The leaving voter must also be synced, because a promotion beside a voter that is down
+        // endangers the quorum (see `replace_dead_voter`).
         if self.awaits_restored_voters
             || !self.voters().any(|voter| voter.leaves && voter.is_synced)
         {
@@ -370,6 +372,7 @@ mod tests {
         MemberState { is_voter: true, ..learner(number, address) }
     }
 
+    /// Returns `member` after it has been unresponsive for `silent_for`.
     fn silent(member: MemberState<'static>, silent_for: Duration) -> MemberState<'static> {
         MemberState { is_synced: false, silent_for, verified_for: Duration::ZERO, ..member }
     }
@@ -387,6 +390,7 @@ mod tests {
         }
     }
 
+    /// Returns the changes that the leader chooses in the `cluster` with these further members.
     fn changes(others: &[MemberState<'static>]) -> Vec<Change> {
         cluster(others).changes()
     }
@@ -397,6 +401,8 @@ mod tests {
         assert_eq!(changes(&[dead.clone(), learner(4, "c")]), [Remove(id(3))]);
         assert_eq!(changes(&[learner(4, "c")]), [Promote(id(4))]);
 
+        // The voter stays while the learner lags, while the learner is no founder, and while the
+        // voter's silence is too short.
         let catching_up = MemberState { is_synced: false, ..learner(4, "c") };
         assert_eq!(changes(&[dead.clone(), catching_up]), []);
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
@@ -438,6 +444,8 @@ mod tests {
 
     #[test]
     fn a_vote_returns_to_a_founder() {
+        // The voter at `x` is a stand-in. The founder at `c` is promoted first, and the stand-in is
+        // demoted only once that founder is a healthy voter.
         assert_eq!(changes(&[voter(3, "x"), learner(4, "c")]), [Promote(id(4))]);
         assert_eq!(changes(&[voter(3, "x"), voter(4, "c")]), [Demote(id(3))]);
         assert_eq!(changes(&[voter(3, "x"), silent(voter(4, "c"), REPLACED_SILENCE_MAX)]), []);
@@ -480,6 +488,8 @@ mod tests {
         };
         let mut full = cluster(&Vec::from_iter((3..=MEMBERS_MAX as u64).map(dead)));
         assert_eq!(full.changes(), []);
+        // With an applicant, the cluster is full and a dead learner goes. With one member fewer,
+        // there is room for the applicant.
         full.applicants.push(id(99));
         assert_eq!(full.changes()[0], Remove(id(3)));
         full.members.pop();
@@ -488,6 +498,7 @@ mod tests {
 
     #[test]
     fn a_founder_replaces_a_dead_voter_that_is_not_listed() {
+        // Voter 5 has an address that is no longer in the list of founders, so it has no claim.
         let dead = silent(voter(5, "old"), STAND_IN_SILENCE_MAX);
         assert_eq!(changes(&[learner(4, "c"), dead.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[voter(4, "c"), dead.clone()]), [Remove(id(5))]);
@@ -496,6 +507,7 @@ mod tests {
 
     #[test]
     fn any_healthy_learner_replaces_a_dead_stand_in_but_no_founder() {
+        // Voter 5 has been silent at `address` for `time`. Learner 4 is healthy, but no founder.
         let dead = |address, time| [silent(voter(5, address), time), learner(4, "x")];
         assert_eq!(changes(&dead("old", STAND_IN_SILENCE_MAX)), [Remove(id(5))]);
         assert_eq!(
@@ -506,6 +518,7 @@ mod tests {
         assert_eq!(changes(&dead("x", REPLACED_SILENCE_MAX)), []);
         assert_eq!(changes(&dead("c", STAND_IN_SILENCE_MAX)), []);
 
+        // The third vote is vacant. The arguments are the two flags of `Membership`, and a learner.
         let vacant = |lacks_stand_in, awaits_restored_voters, other| {
             Membership { lacks_stand_in, awaits_restored_voters, ..cluster(&[other]) }.changes()
         };
@@ -545,6 +558,7 @@ mod tests {
 
     #[test]
     fn only_a_healthy_learner_on_another_machine_than_the_voters_is_promoted() {
+        // Learner 4 is not promoted if it lags or leaves, or if it is at `b`, where voter 2 runs.
         let lagging = |member| MemberState { is_synced: false, ..member };
         assert_eq!(changes(&[lagging(learner(4, "c"))]), []);
         assert_eq!(changes(&[leaving(learner(4, "c"))]), [Remove(id(4))]);
@@ -560,10 +574,12 @@ mod tests {
 
     #[test]
     fn a_vacancy_is_filled_if_that_adds_tolerance_or_completes_the_founders() {
+        // The cluster has two voters. A third adds tolerance, unless only two founders exist.
         let with =
             |founder_count, other| Membership { founder_count, ..cluster(&[other]) }.changes();
         assert_eq!(with(5, learner(4, "c")), [Promote(id(4))]);
         assert_eq!(with(2, learner(4, "c")), []);
+        // A second voter adds no tolerance, but it is the last founder.
         let members = vec![voter(1, "a"), learner(2, "b")];
         assert_eq!(
             Membership { members, founder_count: 2, ..cluster(&[]) }.changes(),
@@ -583,6 +599,7 @@ mod tests {
 
     #[test]
     fn a_surplus_voter_is_removed_only_if_it_is_gone() {
+        // With only two founders, voter 3 is a surplus voter.
         let with = |others: &[MemberState<'static>]| {
             Membership { founder_count: 2, ..cluster(others) }.changes()
         };
@@ -598,6 +615,7 @@ mod tests {
 
     #[test]
     fn a_founder_whose_address_a_stranger_has_taken_keeps_its_vote() {
+        // Founder 3 still claims `c`. Learner 4 has its network address `x`, but no claim.
         let dead =
             MemberState { address: Some("x"), ..silent(voter(3, "c"), STAND_IN_SILENCE_MAX) };
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
@@ -605,12 +623,15 @@ mod tests {
 
     #[test]
     fn a_vote_moves_to_a_founder_only_in_a_stable_cluster() {
+        // The founder's claim is younger than `STABLE_CLAIM_MIN`.
         let recent = MemberState { verified_for: VERIFIED_MIN, ..learner(4, "c") };
         assert_eq!(changes(&[voter(3, "x"), recent]), []);
 
         let mut degraded = cluster(&[voter(3, "x"), learner(4, "c")]);
+        // Voter 2 lags.
         degraded.members[1].is_synced = false;
         assert_eq!(degraded.changes(), []);
+        // With four voters, a stand-in is demoted before the founder is promoted.
         assert_eq!(changes(&[voter(3, "x"), voter(5, "y"), learner(4, "c")]), [Demote(id(3))]);
     }
 
@@ -620,6 +641,7 @@ mod tests {
         assert_eq!(changes(&[lagging, voter(4, "y"), voter(5, "c")]), [Demote(id(4))]);
 
         let mut cluster = cluster(&[voter(3, "c"), voter(4, "x")]);
+        // The leader leaves, and voter 2 lags. Of the other two, the founder is preferred.
         cluster.members[0].leaves = true;
         cluster.members[1].is_synced = false;
         assert_eq!(cluster.changes(), [HandOver(id(3))]);

@@ -146,10 +146,13 @@ mod tests {
     fn only_a_read_that_starts_after_the_challenge_confirms_it() {
         let now = Duration::ZERO;
         let mut challenges = Challenges::default();
+        // Challenge 1 starts a read, and challenge 3 arrives while that read is in flight.
         assert!(!challenges.receive(1, now) && challenges.start_read(now));
         assert!(!challenges.receive(3, now) && !challenges.start_read(now));
+        // The read succeeds, and confirms only challenge 1.
         challenges.finish_read(true, now);
         assert!(challenges.receive(1, now) && !challenges.receive(3, now));
+        // The second read, for challenge 3, fails.
         assert!(challenges.start_read(now));
         challenges.finish_read(false, now);
         assert!(!challenges.receive(3, now));
@@ -167,6 +170,7 @@ mod tests {
         };
         repair.receive(&response, Some(own));
         assert!(!repair.is_confirmed());
+        // `succeeded` has the clusters that the responder's cluster has replaced.
         response.succeeded.insert(own);
         repair.receive(&response, Some(own));
         assert!(repair.is_confirmed(), "it has replaced the cluster in a rescue");

@@ -119,7 +119,7 @@ pub(super) struct Rescue {
 enum Phase {
     /// Gives all members time to respond.
     Probing,
-    /// Waits for the node to report its longest TTL.
+    /// Waits for the longest TTL that a session or lease of the old cluster may have.
     Measuring,
     /// Waits for leases with this TTL to expire.
     Waiting(Duration),
@@ -129,7 +129,9 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct SurvivorView<'a> {
     pub(super) status: &'a Status,
+    /// The last known addresses of each member.
     pub(super) directory: &'a Directory,
+    /// The latest introductions of other instances.
     pub(super) peers: &'a Peers,
     /// A member of a cluster that has replaced this one.
     pub(super) successor: Option<&'a Introduction>,
@@ -228,6 +230,7 @@ impl Rescue {
             return Err(RescueError::HasLeader { leader });
         }
 
+        // Only a recent response counts, and only one from after the request.
         let since = self.requested_at.max(now.saturating_sub(RESPONSE_AGE_MAX));
         // The response of a member that has just restarted does not count, because it does not know
         // the end of its log yet.
@@ -354,6 +357,7 @@ pub(super) fn with_drift(wait: Duration) -> Duration {
 
 /// Returns whether the member has lost the tail of its log, and so does not vote.
 pub(super) fn cannot_vote(status: &Status) -> bool {
+    // Both waits are those of a member whose log was truncated after damage.
     matches!(status.waiting, Some(Waiting::CatchUp | Waiting::CutTail))
 }
 
@@ -379,7 +383,9 @@ mod tests {
 
     const LINEAGE: Lineage = Lineage::from_bytes([1; 16]);
     const TTL: Duration = Duration::from_secs(30);
+    /// The end of a log that has lost its tail. A `survivor` with this log cannot vote.
     const CUT_LOG: LogPosition = LogPosition { term: 2, index: 7 };
+    /// The end of the log of member 2, on which the rescue runs.
     const OWN_LOG: LogPosition = LogPosition { term: 2, index: 9 };
 
     fn id(number: u64) -> NodeId {
@@ -390,6 +396,7 @@ mod tests {
         Location::at(&format!("m{number}:1"))
     }
 
+    /// Returns the introduction of the member `number`, whose address is `m<number>:1`.
     fn survivor(number: u64, log_end: LogPosition) -> Introduction {
         Introduction {
             nonce: number,
@@ -408,12 +415,14 @@ mod tests {
         lost: &[&str],
         observe: impl Fn(u64, &mut Status, &mut Directory) -> Vec<Introduction>,
     ) -> (Result<(), RescueError>, u64) {
+        // The node only supplies a `Status`, whose relevant fields are set here.
         let config = Config::joining(ClusterId::named("a"), id(2)).build().expect("valid");
         let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
         let mut status = Node::open(config, restored).expect("it is empty").status();
         status.lineage = LINEAGE;
         status.last_term = OWN_LOG.term;
         status.last_index = OWN_LOG.index;
+        // All five members are voters (`true`), without a recorded store.
         status.members = (1..=5).map(|it| (id(it), MemberEntry::new(true, None))).collect();
         let mut directory = Directory::default();
         for number in 1..=5 {
@@ -453,6 +462,8 @@ mod tests {
 
     #[test]
     fn only_the_survivor_with_the_most_recent_log_proceeds_after_the_leases() {
+        // Member 5 is named by its id. Member 3 responds with a log that ends at `term` and
+        // `index`.
         let lost = ["m1:1", "m4:1", "5"];
         let with = |term, index| rescue(&lost, &[(3, LogPosition { term, index })]);
         assert!(with(2, 8).is_ok_and(|at| at > TTL));
@@ -480,12 +491,15 @@ mod tests {
 
     #[test]
     fn the_survivors_are_checked_after_five_seconds_and_again_at_the_end() {
+        // Member 3 responds during `seconds`.
         let responding = |seconds: Range<u64>| {
             decide(&["m1:1", "m4:1", "m5:1"], |second, _, _| {
                 Vec::from_iter(seconds.contains(&second).then(|| survivor(3, OWN_LOG)))
             })
         };
         let silent = Err(RescueError::Silent { places: "m3:1".into() });
+        // The first check is in second 5, after `PROBING_TIME`. The last one is in second 32, the
+        // first after `with_drift(TTL)`, which is 31.6 s.
         assert_eq!(responding(5..60), (Ok(()), 32));
         assert_eq!(responding(6..60), (silent.clone(), 5));
         assert_eq!(responding(0..25), (silent, 32));
@@ -499,6 +513,8 @@ mod tests {
                 Vec::new()
             })
         };
+        // A leader in second 4 makes the 31.6 s of `with_drift(TTL)` count from then. Second 9 is
+        // after `PROBING_TIME`.
         assert_eq!(with_leader_at(4), (Ok(()), 36));
         assert_eq!(with_leader_at(9), (Err(RescueError::HasLeader { leader: id(1) }), 9));
     }
@@ -506,6 +522,8 @@ mod tests {
     #[test]
     fn a_longer_log_counts_only_if_it_is_of_this_cluster() {
         let other = Lineage::from_bytes([2; 16]);
+        // The columns are the peer's id, stage and lineage, and whether its log counts. Member 2
+        // does not list the id 9.
         for (number, stage, lineage, counts) in [
             (9, Stage::Member, Some(LINEAGE), true),
             (9, Stage::Member, None, false),
@@ -524,6 +542,7 @@ mod tests {
     #[test]
     fn a_member_that_has_lost_its_store_or_its_address_to_another_is_accounted_for() {
         let (outcome, _) = decide(&["m1:1", "m5:1"], |_, _, directory| {
+            // Member 3 has lost its store and joins again. It also has the address of member 4.
             directory.set(id(4), location(3));
             vec![Introduction { stage: Stage::Joining, ..survivor(3, LogPosition::default()) }]
         });
@@ -533,6 +552,7 @@ mod tests {
     #[test]
     fn half_of_the_voters_and_a_learner_are_no_quorum() {
         let (outcome, _) = decide(&["m1:1", "m5:1"], |_, status, _| {
+            // Member 4 becomes a learner, so members 2 and 3 are two of four voters.
             status.members.insert(id(4), MemberEntry::new(false, None));
             vec![survivor(3, OWN_LOG), survivor(4, OWN_LOG)]
         });

@@ -46,7 +46,7 @@ impl RescueFile {
         let result = dir.read_text(RESULT).unwrap_or(None).unwrap_or_default();
         if let Some(lost) = result.strip_prefix("pending\n").and_then(|rest| rest.lines().next()) {
             // The file `RESCUED` shows that the rescue had passed its checks, so this start
-            // completes it.
+            // completes it. Reading 0 bytes only tests whether that file exists.
             let (state, detail) = match dir.read(RESCUED, 0)? {
                 Some(_) => ("done", DONE),
                 None => {
@@ -83,7 +83,8 @@ impl RescueFile {
             self.requests.push(Request { lost, received_at: now, outcome });
         }
 
-        // One report per poll, so that a requester has time to read it.
+        // Each report overwrites the previous one, so only one is written per poll. That gives a
+        // requester time to read it.
         match self.requests.iter().position(|request| !request.outcome.is_empty()) {
             Some(finished) => self.requests.remove(finished).report(dir, controller, logger),
             None => self.report_progress(dir, controller, now),

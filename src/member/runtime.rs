@@ -47,7 +47,7 @@ pub(super) enum Signal {
 #[derive(Debug)]
 pub(super) struct Runtime {
     pub(super) instance: Instance,
-    /// The driver's end for each new node, which also reports the end of the previous one.
+    /// Passes each new node to the driver, whose thread runs it, and reports when a node has ended.
     pub(super) hosts: HostSequence,
     pub(super) transport: TcpHandle,
     pub(super) anchor: Option<AnchorTask>,
@@ -122,7 +122,8 @@ impl Runtime {
         let Instance { controller, logger, .. } = &self.instance;
         // The node also reports an orderly removal as an error.
         if controller.lock().has_left() != Some(true) {
-            // The cause may be a logger that panics each time.
+            // `guarded` catches a panic. The instance may have stopped because its logger panics on
+            // every call.
             guarded(|| error!(logger, "the instance has stopped"; "why" => %error));
         }
         // If the instance has already stopped, its earlier outcome is kept.
@@ -137,9 +138,11 @@ impl Runtime {
         next_probe_at.saturating_sub(self.clock.now().mono).clamp(INTERVAL, IDLE_INTERVAL)
     }
 
-    /// Makes the node's thread watch for changes while the returned flag is set. That thread wakes
-    /// for heartbeats anyway. It also sets `node_needs_anchor` while the node's requests wait for a
-    /// permit or a tie-break.
+    /// Installs an observer on the node's thread, which wakes for heartbeats anyway, and returns a
+    /// flag that says whether this thread sleeps.
+    ///
+    /// While the flag is set, the observer wakes this thread after a change of the node's status.
+    /// It also sets `node_needs_anchor` while the node's requests wait for a permit or a tie-break.
     fn wake_on_change(
         &self,
         wake: Sender<Signal>,
@@ -151,6 +154,7 @@ impl Runtime {
         let clock = self.clock.handle();
         let mut next_check = Duration::ZERO;
         self.hosts.set_observer(move |node| {
+            // `node` is `None` while no node runs.
             let needs_anchor = node.is_some_and(|node| node.expects_permit() || node.has_new_tie());
             let needed_anchor = node_needs_anchor.swap(needs_anchor, Ordering::Relaxed);
             if needs_anchor && !needed_anchor {
@@ -189,6 +193,7 @@ impl Runtime {
                 .filter(|link| link.connected)
                 .map(|link| link.peer)
                 .collect_set(),
+            // `transport` reports the source of a connection that was meant for another member.
             misdirected_from: self.transport.take_misdirected(),
         };
 
@@ -205,6 +210,7 @@ impl Runtime {
                             "peer" => %id, "address" => address, "why" => %error);
                     }
                 }
+                // A parked member is not dialed, and the frames for it are dropped.
                 TransportAction::Park(id, address) => self.transport.park(id, address),
                 TransportAction::Disconnect(id) => self.transport.disconnect(id),
                 TransportAction::CallAnchor(call) => {
@@ -220,7 +226,7 @@ impl Runtime {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between two turns when the node has just begun to wait for a permit or a tie-break, by
-/// default for at most a second. Each takes several turns, and at the usual pace a session with a
-/// short TTL could expire meanwhile.
+/// The time between two turns when the node has just begun to wait for a permit or a tie-break. By
+/// default, this pace lasts for at most a second. Getting either takes several turns, and at the
+/// usual pace a session with a short TTL could expire meanwhile.
 const HURRIED_INTERVAL: Duration = Duration::from_millis(2);

@@ -4,10 +4,10 @@
 //! Invariant: a record is written only under the file's lock, and that lock is held for as long as
 //! a job can run in the recorded session.
 //!
-//! Closing that session releases its locks before their TTL has passed, which is safe only if the
-//! predecessor is dead. The proof is that this process holds the same file lock that the
-//! predecessor held. The *record* is the content of the file: the identity of that lock, and the
-//! key of the session.
+//! The *predecessor* here is the previous process in the same data directory. Closing its session
+//! releases its locks before their TTL has passed, which is safe only if the predecessor is dead.
+//! The proof is that this process holds the same file lock that the predecessor held. The *record*
+//! is the content of the file: the identity of that lock, and the key of the session.
 
 use std::{
     fs::File,
@@ -142,11 +142,13 @@ mod tests {
     #[test]
     fn a_session_is_returned_only_under_the_lock_that_its_owner_held() {
         let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        // The values of the key are arbitrary. `open` returns the file and the recorded key.
         let key = SessionKey::new(SessionId::new(7).unwrap(), Secret::from_bytes([9; 16]), 1);
         let open = |dir: &TempDir, boot_id| SessionFile::open(dir.path(), boot_id);
         let (file, recorded) = open(&dir, b"boot 1").unwrap();
         assert_eq!(recorded, None);
         file.record(key).unwrap();
+        // The mask selects the permissions of the group and of others.
         assert_eq!(file.file.metadata().unwrap().mode() & 0o077, 0, "it contains a secret");
 
         assert_eq!(open(&dir, b"boot 1").unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -161,9 +163,11 @@ mod tests {
     fn a_record_with_a_wrong_secret_is_given_up() {
         let member = Member::standalone().start().unwrap();
         let client = member.client();
+        // `leave` detaches the session without closing it, and returns its key.
         let mut key = client.open_session(NEVER).wait().unwrap().leave();
         key.secret = Secret::from_bytes([9; 16]);
         let closing = close(client.clone(), key, Logger::root(slog::Discard, slog::o!()));
+        // `Some` shows that `close` has returned, instead of retrying until the deadline.
         assert_eq!(client.block_on_timeout(Some(DEADLINE), closing), Some(()));
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! An *open* ACL grants everything to everybody. It is not stored, so `None` stands for it. Any
 //! other ACL is *restrictive*. `who` is always the set of identities whose permissions are checked.
+//!
+//! `Special` has the attributes that few znodes use, among them the ACL and `aversion`, the number
+//! of its changes. A `Detail` says how much of a change an event shows: only the path, also the
+//! value after the change, or the values before and after it.
 
 use std::cell::OnceCell;
 use std::{collections::BTreeMap, mem, sync::Arc};
@@ -279,8 +283,8 @@ impl Tree {
             OpError::NoAuth { path, right } => {
                 let known = self.discoverable_prefix(top.as_str(), path.as_str(), who);
                 // A session reserves space for caching each reply. That space fits only a path from
-                // the request, or one within the first release's limit. A longer path is replaced
-                // by `top`, which is from the request.
+                // the request, or one within the 4,096 bytes that release 0.1 allows for a path. A
+                // longer path is replaced by `top`, which is from the request.
                 let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
                 let known = if is_long { top.as_str() } else { known };
                 OpError::NoAuth { path: Path::from_shared_checked(Arc::from(known)), right }
@@ -384,9 +388,10 @@ pub(super) fn special_of(
             StoredAcl::shared_with_parent(acl, parent)
         }
     };
-    // A transient container is removed together with its last child, so it has no grace period that
-    // could start now. A `since_us` of 0 stands for that.
+    // `since_us` is the start of a TTL or a grace period. A *transient* container is removed
+    // together with its last child and has no grace period, for which 0 stands.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
+    // The ACL of a new znode has had 0 changes.
     let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };
     Ok(Some(shared(Special { is_transient: new.is_transient, ..special }, parent)))
 }

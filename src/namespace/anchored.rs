@@ -111,8 +111,9 @@ impl Namespace {
         has_deleted
     }
 
-    /// Deletes the positions that a predecessor has inherited. They are deleted one by one,
-    /// children first, because the deletion of a subtree could exceed `subtree_nodes_max`.
+    /// Deletes the znodes with the positions that the predecessor got at its own founding. They are
+    /// deleted one by one, children first, because the deletion of a subtree could exceed the limit
+    /// `subtree_nodes_max`.
     fn delete_positions(&mut self) -> Result<(), OpError> {
         let view = self.view();
         let Some(parent) = view.tree().get(StoredPosition::PARENT) else { return Ok(()) };
@@ -149,10 +150,11 @@ impl Namespace {
         std::time::Duration::from_micros(self.state.lease_parameters().ttl_us_max)
     }
 
-    /// Deletes the znode that describes the founding, in a backup that is restored without an
-    /// anchor.
+    /// Deletes the znodes that `into_anchored` has created, in a backup that is restored without an
+    /// anchor: the downtime, the positions and the description of the founding.
     pub(super) fn forget_founding(&mut self) -> Result<(), OpError> {
-        // A backup without this znode must yield the same zxid as in release 0.6.
+        // Release 0.6 has no znode for the downtime, and a backup without one must be restored to
+        // the same zxid as in that release.
         if matches!(self.view().stat(&downtime()), Ok(Some(_))) {
             self.change_initial_state(Op::DeleteIfPresent { path: downtime() })?;
         }

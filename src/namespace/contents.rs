@@ -22,6 +22,7 @@ impl Contents {
         let top = filter.path().clone();
         let below = match filter {
             Filter::Node(_) => None,
+            // Both filters get the whole subtree. A follower never asks for `Children`.
             Filter::Children(_) | Filter::Subtree(_) => {
                 view.znode(&top).map(|(znode, _)| Walk::below(znode))
             }

@@ -63,6 +63,7 @@ impl Fingerprint {
             hash.bytes(&record.encode_to_vec());
             hash.end()
         });
+        // The hash 0 is replaced by 1, because 0 encodes a missing fingerprint in a snapshot.
         Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN))
     }
 }
@@ -94,10 +95,12 @@ pub(super) struct Head<'a> {
     pub(super) lineage: Lineage,
     /// The clusters that this one was restored from or has replaced, and its cluster wait.
     pub(super) ancestry: &'a Ancestry,
+    /// Whether a keep-alive can lower the TTL of its session below the cluster's minimum.
     pub(super) allows_short_sessions: bool,
     pub(super) zxid: Zxid,
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
+    /// The id of the next session or lease.
     pub(super) next_session: u64,
     /// The latest zxid whose changes are not in the history.
     pub(super) floor: Zxid,
@@ -124,6 +127,8 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
         for lineage in head.ancestry.predecessors.iter() {
             hash.bytes(lineage.as_bytes());
         }
+        // The number of voters that a restored cluster waits for has 32 bits, so `u64::MAX` can
+        // stand for a cluster that no longer waits.
         hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
     }
     // The numbers 1 to 3 are tags, which tell these optional fields apart.
@@ -148,7 +153,8 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
 
 /// Returns a *mark* (unrelated to that in an anchor): a digest of only the frequently changing
 /// state, which is cheap enough for every transaction. It is compared between running members, and
-/// is never stored.
+/// is never stored. `numbers` are the zxid, the two clocks and the next session id, and `parts` is
+/// as in `digest`.
 pub(super) fn mark(numbers: [u64; 4], parts: [Sum; 3]) -> u64 {
     let mut hash = Hash::new(Kind::Mark);
     for word in numbers {
@@ -405,6 +411,7 @@ impl Hash {
     /// Hashes bytes. Long inputs use four lanes, which the CPU can process in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
+        // A block has one word of 8 bytes for each lane.
         let mut blocks = bytes.chunks_exact(32);
         if bytes.len() >= 32 {
             let mut lanes = [1, 2, 3, 4].map(Self);
@@ -439,13 +446,15 @@ impl Hash {
         self.transience(stat.is_transient);
     }
 
-    /// Releases before 0.8 do not hash this flag, and never see a znode that has it.
+    /// Hashes whether a znode is a *transient* container, which is removed together with its last
+    /// child. Releases before 0.8 do not hash this flag, and never see a znode that has it.
     fn transience(&mut self, is_transient: bool) {
         if is_transient {
             self.word(1);
         }
     }
 
+    /// Hashes a quota and its usage.
     fn metered(&mut self, metered: &Metered) {
         let quota = &metered.quota;
         for bound in [quota.nodes_hard, quota.bytes_hard, quota.nodes_soft, quota.bytes_soft] {

@@ -33,6 +33,7 @@ impl Namespace {
         let mut looks = 0;
         let mut revoked = 0;
         for op in txn.ops() {
+            // Once the count has reached `max`, further subtrees cannot raise the estimate.
             match op {
                 Op::DeleteTree { path } | Op::SetQuota { path, .. } if nodes < max => {
                     nodes += subtree_nodes(path, NameBounds::default());

@@ -256,6 +256,7 @@ impl<'a> Run<'a> {
                 if holds(&state.tree, guard, (who, self.zookeeper))? {
                     Ok(Outcome::Checked)
                 } else {
+                    // The operation has only this guard. The caller adds the operation's own index.
                     Err(OpError::GuardFailed { index: 0, path: guard.path.clone() })
                 }
             }
@@ -345,7 +346,10 @@ impl<'a> Run<'a> {
         OpError::Limit { limit: LimitName::SubtreeNodes, value: max.saturating_add(1), max }
     }
 
-    /// Creates one znode, and adds an ephemeral one to its lease.
+    /// Creates one znode. If it is ephemeral, also adds it to its lease.
+    ///
+    /// `data` is `None` for ZooKeeper's null data. If `acl` is `None`, the znode inherits its
+    /// parent's ACL.
     fn create(
         &mut self,
         prefix: &PathPrefix,
@@ -366,6 +370,8 @@ impl<'a> Run<'a> {
         if nodes > max {
             return Err(OpError::Limit { limit: LimitName::Nodes, value: nodes, max });
         }
+        // ZooKeeper's sequence numbers are signed and have 32 bits. Other clients get the next
+        // number whose name is free.
         let numbering = if self.zookeeper { Numbering::Signed } else { Numbering::Free };
         let numbering = mode.is_sequential().then_some(numbering);
         let lifetime = mode.lifetime();
@@ -631,6 +637,7 @@ fn holds(
     Ok(match guard.check.if_present() {
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
         Check::Exists(exists) => *exists,
+        // This holds for a container that has no data, and whose data was never set.
         Check::Unwritten => znode.stat().is_unwritten(),
         Check::Version(version) if zookeeper => low_32_bits(znode.version) == low_32_bits(*version),
         Check::Version(version) => znode.version == *version,

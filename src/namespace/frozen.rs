@@ -65,7 +65,8 @@ impl Frozen {
         digest::digest(&head, self.sums())
     }
 
-    /// Returns a digest that omits the parameters, and is cheap enough for every transaction.
+    /// Returns the *mark* (unrelated to that in an anchor): a digest that omits the parameters, and
+    /// is cheap enough for every transaction.
     pub(super) fn mark(&self) -> u64 {
         let numbers = [self.zxid.as_u64(), self.clock_us, self.wall_ms, self.sessions.next_id()];
         digest::mark(numbers, self.sums())

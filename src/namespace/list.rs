@@ -311,6 +311,7 @@ fn needs_znodes(list: &List) -> bool {
 /// Returns an upper bound on the work of reading `page`, in bytes: the size of an unfiltered page
 /// that would take at least as long.
 pub(crate) fn page_work(list: &List, page: &Page) -> usize {
+    // A page does not say how many znodes its filter has skipped, so the most is assumed.
     let skipped_max = match list.only {
         Children::All => 0,
         _ if list.is_recursive => LOOKS_MAX,
@@ -325,7 +326,8 @@ pub(super) fn page_bytes(page: &Page) -> usize {
     page.children.iter().map(child_bytes).sum()
 }
 
-/// Returns the size of a child that counts against [`List::BYTES_MAX`] and the reply window.
+/// Returns the size of a child that counts against [`List::BYTES_MAX`], and against the limit on a
+/// session's cached replies.
 pub(super) fn child_bytes(child: &Child) -> usize {
     listed_bytes(&child.name, child.stat.is_some(), child.data.as_deref())
 }

@@ -13,6 +13,8 @@
 //! - A *container* is a znode that the cluster deletes, or *reaps*, once it has been empty for a
 //!   grace period. A znode with a TTL is reaped too.
 //! - A session has its own lease, and can be granted *additional* leases.
+//! - A *plain* transaction is one outside any session.
+//! - The *origin* of a command without a sequence number names the member that has submitted it.
 //!
 //! Invariants, in addition to those of the submodules:
 //! - A failed command changes neither the tree nor the set of sessions, and consumes no zxid.
@@ -253,6 +255,7 @@ impl Namespace {
             Command::KeepAlives(ref items) => self.apply_keep_alives(items),
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { ref path, czxid } => self.reap_node(path.clone(), czxid),
+            // This command records a member's store in the log.
             Command::PinStore { store, .. } => {
                 // The node records the store itself. Store ids are random, so the first one also
                 // serves as the lineage, which tells this cluster's zxids from those of any other.
@@ -273,6 +276,7 @@ impl Namespace {
                 }
             }
             Command::AwaitVoters { count } => {
+                // A restored cluster needs this number of voters before it serves clients.
                 self.state.ancestry.await_voters(count);
                 Applied::Nothing
             }
@@ -620,6 +624,8 @@ impl Namespace {
         let mut accepted = Vec::new();
         let mut refused = Vec::new();
         for item in items {
+            // `base_us` is the start of the new TTL. A keep-alive may ask for a shorter TTL, which
+            // is ignored until the cluster allows short sessions.
             let short_us = if *allows_short_sessions { item.short_ttl_us } else { None };
             if sessions.keep_alive(item, base_us, short_us.map(NonZeroU64::get), parameters) {
                 accepted.push(*item);

@@ -41,6 +41,7 @@ impl Names {
         let cut = if end == text.len() { at } else { middle(&text) };
         let (left, right) = text.split_at(cut);
         self.put(key, left);
+        // `rest` maps the first name of the new run to that run.
         let first = right.split('/').next().unwrap_or_default();
         self.rest.insert(Arc::from(first), Arc::from(right));
     }
@@ -182,6 +183,7 @@ mod tests {
 
     use super::*;
 
+    /// Asserts that `names` has the same contents as `model`, by each way of reading it.
     fn same(names: &Names, model: &BTreeSet<String>) {
         assert_eq!(names.len(), model.len());
         assert_eq!(names.last(), model.last().map(String::as_str));
@@ -205,6 +207,8 @@ mod tests {
             let (mut names, mut model) = (Names::default(), BTreeSet::new());
             for step in 0..2_000 {
                 let number = random.below(1_500);
+                // The names have a fixed length, are short, consist of characters of two bytes, or
+                // can be longer than a run.
                 let name = match round % 4 {
                     0 => format!("n{number:010}"),
                     1 => format!("{number}"),
@@ -248,6 +252,7 @@ mod tests {
             names.insert(&format!("node-{number:05}"));
         }
         let runs = 1 + names.rest.len();
+        // Each name takes 11 bytes with its slash, so a full run wastes fewer than 11.
         assert!(runs <= 10_000 * 11 / (RUN_BYTES_MAX - 11) + 1, "{runs} runs");
     }
 }

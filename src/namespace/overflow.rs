@@ -116,6 +116,7 @@ impl Overflow {
     fn trim(&mut self, history: &History, limits: &Parameters, mut trimmed: impl FnMut(Change)) {
         while let Some(oldest) = self.changes.front() {
             let changes = (self.changes.len() + history.len()) as u64;
+            // Without a recent large transaction there is no allowance, and nothing is kept.
             let fits = !self.recent.is_empty()
                 && changes <= limits.history_count_max + self.allowance.changes
                 && self.bytes + history.bytes() <= limits.history_bytes_max + self.allowance.bytes;

@@ -259,8 +259,12 @@ pub(super) mod tests {
     /// Compares the search with a check of every level, for various names and quota positions.
     #[test]
     fn every_quota_above_a_path_is_found() {
+        // The names sort on both sides of the slash, are prefixes of each other, or differ within a
+        // character of two bytes.
         let names = ["a", "a-", "a b", "b", "a\u{e9}", "a\u{ea}"];
         let mut paths = vec!["/".to_string()];
+        // Each iteration adds all names below the paths of the deepest level. The root has one
+        // slash, as its children do, so it needs a filter of its own.
         for depth in 0..3 {
             let level: Vec<_> = paths
                 .iter()
@@ -276,6 +280,8 @@ pub(super) mod tests {
         assert_eq!(paths.len(), 1 + 6 + 36 + 216);
         let mut random = SplitMix(1);
         for round in 0..200 {
+            // The limits (`tight`) do not matter. The share of the paths with a quota varies by
+            // round, from a half to one in 41.
             let mut tree = Tree::new(&tight());
             for path in &paths {
                 if random.below(2 + round % 40) == 0 {

@@ -108,6 +108,8 @@ mod tests {
     fn replies_stay_in_order_wherever_they_are_kept() {
         let (mut replies, mut expected) = (Replies::default(), VecDeque::new());
         for n in 1..200 {
+            // A few replies are `Shared`, and the others `Inline`. More are added than dropped, so
+            // the queue grows beyond `NEWEST_MAX`.
             let outcome = if n % 41 == 0 { Outcome::Checked } else { Outcome::Deleted };
             let reply = Reply { zxid: Zxid::new(n), result: Ok(outcome) };
             replies.push(reply.clone(), None);

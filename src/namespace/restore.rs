@@ -94,6 +94,8 @@ impl Namespace {
         let predecessors = parent.into_iter().chain(state.ancestry.predecessors.iter().copied());
         state.ancestry = Ancestry {
             predecessors: predecessors.take(Lineage::PREDECESSORS_MAX).collect(),
+            // A restored backup serves no clients yet. 0 stands for a number that is still to be
+            // set.
             awaited_voters: (kind == RestoreKind::Backup).then_some(0),
             ..Ancestry::default()
         };

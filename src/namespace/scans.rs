@@ -386,6 +386,7 @@ mod tests {
 
     /// Reads a page that is not the last, and returns its snapshot.
     fn read(namespace: &Namespace, scans: &mut Scans, snapshot: Option<SnapshotId>) -> SnapshotId {
+        // The page has one of the root's children. 9 looks are enough to read it in one part.
         let mut reader = PageReader::new(List::of(Path::root()).limit(1), snapshot);
         let page = scans.read(namespace, &Identities::none(), &mut reader, 9, Duration::ZERO);
         page.unwrap().unwrap().1
@@ -411,6 +412,8 @@ mod tests {
             put(&mut namespace, &mut scans, path);
         }
         assert_eq!(charges(&scans), [0, 2]);
+        // The older snapshot takes over the charge for `/a`, and counts all four writes since it
+        // was taken.
         scans.end(newer.1);
         assert_eq!(charges(&scans), [1]);
         assert_eq!(scans.snapshots[&older.1].changes, 4);
@@ -430,6 +433,7 @@ mod tests {
         read(&namespace, &mut scans, None);
         let small = Op::Put { path: "/c".parse().unwrap(), data: "x".into() };
         write(&mut namespace, &mut scans, Txn::all(vec![small; 200]));
+        // Without the cap, 200 changes of `COPIED_BYTES` each would be charged as four values.
         assert_eq!(charges(&scans), [0]);
     }
 }

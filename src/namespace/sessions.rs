@@ -3,6 +3,10 @@
 //! See docs/design/sessions.md for the rules. `base_us` is always the time on the replicated clock
 //! from which a TTL counts. The methods for additional leases are in `lease`.
 //!
+//! The *origin*, or `Opener`, of a request to open a session is the member and boot that have
+//! submitted it. A client chooses a new secret for each session, so an open with a known secret is
+//! a retry. The numbers of keep-alives start again in each epoch.
+//!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other. `ttl_counts` counts the sessions.
 

@@ -62,6 +62,7 @@ impl Table {
         let at = bucket.find(hash, path.as_bytes())?;
         let slots = &mut bucket.slots_mut()[at..];
         let znode = slots[0].take().znode;
+        // The emptied slot moves to the end, among the free ones.
         slots.rotate_left(1);
         self.len -= 1;
         // Shrinking starts far below `FILL`, so that a table at that size does not split and join a
@@ -188,6 +189,7 @@ impl Bucket {
         }
         let at = self.first_from(hash);
         let slots = &mut self.slots_mut()[at..];
+        // The last slot is free, so the rotation moves a free slot to `at`.
         slots.rotate_right(1);
         slots[0] = Slot { znode: Some(znode), hash };
     }
@@ -252,6 +254,8 @@ mod tests {
 
     #[test]
     fn znodes_with_the_same_hash_are_distinguished_even_with_the_free_slot_hash() {
+        // Each hash is used for several paths. They are that of a free slot, and ones at the start,
+        // the middle and the end of the bucket.
         let hashes = [u32::MAX, 0, 1 << 31, u32::MAX - 1].into_iter().cycle();
         let all: Vec<_> = hashes.zip(0..21).map(|(hash, n)| (hash, format!("/{n}"))).collect();
         let mut bucket = Bucket::new(Vec::new());

@@ -9,7 +9,8 @@
 //! that semaphore. A new contender needs all parts, so they are removed only together.
 //!
 //! `since_us`, the start of a grace period, is 0 while a container is transient. Setting it makes
-//! the container an ordinary one, and a change of a child restores it when that change is undone.
+//! the container an ordinary one. The creation or deletion of a child records the parent's earlier
+//! value, so undoing that change makes the container transient again.
 
 use std::{ops::Bound, sync::Arc};
 

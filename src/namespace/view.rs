@@ -112,6 +112,7 @@ impl View {
     /// Undoes `change`, which must be the latest change in this view.
     pub(super) fn undo(&mut self, change: &Change) {
         let path = change.path.shared();
+        // The lists of each lease's ephemeral znodes are rewound together with the tree.
         if let Some(owner) = change.after.as_ref().and_then(|value| value.owner) {
             self.sessions.disown(owner, path);
         }

@@ -110,6 +110,8 @@ mod tests {
         let first = EventLoop::new().unwrap();
         let (results, turns) = mpsc::channel();
         let mut started = None;
+        // The task starts with a waker of the first loop, which never runs. The closure only
+        // borrows that waker, and fails so that no service is added.
         let _ = first.handle().register(|registration| {
             started = Some(BlockingTask::start(registration.service_waker(), move || {
                 finished.recv().unwrap()
@@ -122,6 +124,7 @@ mod tests {
         })
         .unwrap();
         let next_turn = || turns.recv_timeout(testkit::wait::DEADLINE);
+        // The first turn finds the task still running. Only a wakeup can cause the second.
         assert_eq!(next_turn(), Ok(None));
         finish.send(7).unwrap();
         assert_eq!(next_turn(), Ok(Some(7)));

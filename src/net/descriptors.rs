@@ -117,6 +117,7 @@ mod tests {
 
     #[test]
     fn the_ceilings_leave_a_reserve_at_any_limit() {
+        // For a limit: the ceiling for ZooKeeper clients, that for remote clients, and the reserve.
         let ceilings = |limit| {
             let budget = DescriptorBudget { limit };
             (budget.zookeeper_ceiling(), budget.client_ceiling(), budget.reserve())
@@ -132,6 +133,8 @@ mod tests {
     #[test]
     fn each_host_that_leaks_connections_leaves_room_for_the_next() {
         let mut used = 0;
+        // Four hosts in turn take all that they can get of 1,600 places. The first gets fifteen
+        // sixteenths, and each further one half of the rest.
         for expected in [1_500, 50, 25, 13] {
             let mut address_connections = 0;
             while !is_kept_for_others(1_600, used, address_connections) {
@@ -140,6 +143,7 @@ mod tests {
             }
             assert_eq!(address_connections, expected);
         }
+        // An address without connections gets even the last place.
         assert!(!is_kept_for_others(1_600, 1_599, 0));
         assert!(!is_kept_for_others(15, 14, 14), "a small limit keeps nothing");
     }

@@ -400,8 +400,10 @@ mod tests {
 
     use super::*;
 
+    /// A service that counts its turns.
     struct Counts {
         turns: Arc<AtomicUsize>,
+        /// Returns the schedule after the turn with this number, counting from 1.
         after: fn(usize) -> NextTurn,
     }
 
@@ -423,6 +425,7 @@ mod tests {
         let mut own = EventLoop::new().expect("descriptors are left");
         let (healthy, service) = counts(|_| NextTurn::Within(WAIT_MAX));
         let service_waker = own.handle().register(|_| Ok(service)).expect("there is room");
+        // This service asks for a second turn, and panics in it.
         let (wrong, service) = counts(|turn| {
             assert!(turn < 2, "a bug");
             NextTurn::Again
@@ -467,6 +470,7 @@ mod tests {
         let own = EventLoop::new().expect("descriptors are left");
         let handle = own.handle();
         assert!(handle.is_open());
+        // Slot 0 is the loop's own, so this fills all other slots.
         for _ in 1..SERVICES_MAX {
             handle.register(|_| Ok(counts(|_| NextTurn::Over).1)).expect("there is room");
         }

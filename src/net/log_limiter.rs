@@ -36,12 +36,15 @@ mod tests {
     #[test]
     fn warnings_are_limited_per_message_and_in_total() {
         let (mut log_limiter, second) = (LogRateLimiter::default(), Duration::from_secs(1));
+        // Returns whether `message` is logged for the host with the number `address` in second
+        // `at`.
         let mut says = |address: u16, message: &str, at: u32| {
             let address = IpAddr::from([127, 0, (address >> 8) as u8, address as u8]);
             log_limiter.is_due(address, message.to_owned(), second * at)
         };
         assert!(says(1, "late", 0) && !says(1, "late", 59) && says(1, "full", 59));
         assert!(says(2, "late", 59) && says(1, "late", 60));
+        // Three warnings of the seconds 59 and 60 still count against the total.
         assert_eq!((0..1_000).filter(|it| says(*it, "many", 61)).count(), WARNINGS_MAX - 3);
         assert!(says(7, "late", 200));
     }

@@ -40,7 +40,8 @@ impl Instance {
         }
     }
 
-    /// Passes the positions to the protocol, if the tree has arrived and has changed.
+    /// Surveys the tree, if it has arrived and has changed. The positions go to the controller,
+    /// which writes them to the anchor's record when it next renews that record.
     pub(super) fn poll_survey(&mut self) {
         let surveys = &mut self.calls.surveys;
         // The result is ignored: after an error, the next survey finds the same znodes.
@@ -66,11 +67,11 @@ impl Instance {
 
     /// Returns the positions in the tree of a node that serves no longer.
     pub(super) fn final_survey(&mut self, state: &FinalState) -> Survey {
-        // An earlier view must not replace this one.
+        // A view that was requested earlier is older, and must not replace this final survey.
         self.calls.surveys.view = None;
         let mut survey = self.survey(&state.view);
-        // Unless `is_complete` is set, the view lacks a committed entry, so a schedule may have run
-        // beyond its position.
+        // A position is *exact* if its schedule cannot have run beyond it. Unless `is_complete` is
+        // set, the view may lack a committed entry, which could have recorded such a run.
         for position in &mut survey.positions {
             position.is_exact &= state.is_complete;
         }
@@ -78,8 +79,9 @@ impl Instance {
     }
 
     fn survey(&self, view: &View) -> Survey {
-        // The lock is released before the survey, because probes need the controller. The record
-        // has room for only so many schedules, and those that it has already take precedence.
+        // The record has room for a limited number of schedules, and those that it already lists
+        // take precedence. The lock is released before the survey, so that the controller can
+        // answer probes meanwhile.
         let recorded = self.controller.lock().anchor().recorded_schedules();
         Survey::take(view, &recorded)
     }

@@ -3,6 +3,10 @@
 //! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
 //! The fields and their numeric codes are described in proto/quorate.proto. No id is 0, and no
 //! *fingerprint* (the hash of a transaction that is kept with its reply), so 0 stands for `None`.
+//!
+//! In the record of a znode, `since_us` is the start of its TTL or grace period, and
+//! `next_sequence` the number of its next sequential child. The *opener* of a session is the member
+//! and boot on which it was opened.
 
 mod page;
 mod reply;
@@ -261,6 +265,7 @@ mod tests {
         }
         let config = founding();
         let state = Namespace::new(config.parameters()).freeze();
+        // No member has been removed, and the whole snapshot fits in one chunk.
         let mut encoder = Encoder::new(state, config.cluster(), members.freeze(), Bytes::new());
         let bytes = encoder.next_chunk(1 << 20).unwrap();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -268,7 +273,8 @@ mod tests {
         assert_eq!(crc32c::crc32c(&bytes), 0x74e5_bbf8);
     }
 
-    /// No two replicated settings have the same value.
+    /// Returns the configuration of the first of three founders. No two replicated settings have
+    /// the same value, so that swapping two fields changes the bytes.
     fn founding() -> Config {
         let ids = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
         let limits = Limits {

@@ -128,6 +128,7 @@ mod tests {
 
     #[test]
     fn a_child_has_the_bytes_of_its_generated_record() {
+        // The version 300 and the length 200 each need a varint of two bytes.
         let stats = [None, Some(Stat::default()), Some(Stat { version: 300, ..Stat::default() })];
         for (name, stat) in ["", "a"].into_iter().flat_map(|name| stats.map(|stat| (name, stat))) {
             for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {

@@ -149,6 +149,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, nesting: Nesting) -> Option
             Outcome::Revoked { lease: LeaseId::new(revoked.lease)?, nodes: revoked.nodes }
         }
         Record::Node(record) => {
+            // The data is copied, so that it does not keep the whole input allocated.
             Outcome::Node { data: copy_bytes(&record.data), stat: stat_from_record(&record.stat?)? }
         }
         Record::Exists(exists) => Outcome::Exists(match exists.stat {

@@ -76,6 +76,7 @@ impl Body {
         check(
             parameters.are_possible()
                 && widest.are_possible()
+                // `widest` must be at least as permissive as the current limits.
                 && widest == widest.widest(&parameters)
                 // The encoder omits `widest` if it equals the parameters.
                 && head.widest.is_none_or(|_| widest != parameters),
@@ -266,6 +267,7 @@ impl Body {
         check(record.session == session_id.as_u64(), "the lease belongs to another session")?;
         check(session.window_count() == 0, "a lease comes after a reply")?;
         check(
+            // A lease is newer than its session. The leases of a session come in ascending order.
             id > session_id.lease()
                 && session.leases.get_max().is_none_or(|max| *max < id)
                 && state.sessions.lease(id).is_none()
@@ -311,6 +313,8 @@ impl Body {
         let (id, session) = self.session.as_mut().ok_or("the reply has no session")?;
         check(record.session == id.as_u64(), "the reply belongs to another session")?;
         check(
+            // The cached replies are those after `acked`, up to `last_seq`. `window_count` is the
+            // number that has been read so far.
             record.seq == session.acked + session.window_count() + 1
                 && record.seq <= session.last_seq,
             "the reply is out of order",
@@ -320,6 +324,7 @@ impl Body {
             reply.zxid >= session.opened && reply.zxid <= self.state.zxid,
             "the reply's zxid is not valid",
         )?;
+        // A fingerprint is a hash of the transaction. 0 stands for none.
         let fingerprint = NonZeroU64::new(record.fingerprint).map(Fingerprint);
         check(
             fingerprint.is_none() || self.state.release >= Release::V0_8,
@@ -431,6 +436,7 @@ impl Body {
             "the znode's data is not valid",
         )?;
         check(
+            // Only the root was created at zxid 0.
             stat.czxid <= stat.mzxid.min(stat.pzxid)
                 && stat.mzxid.max(stat.pzxid) <= state.zxid
                 && (stat.czxid == Zxid::ZERO) == is_root,
@@ -443,7 +449,8 @@ impl Body {
         )?;
         check(
             // `since_us` is the start of a TTL, or of an empty container's grace period. Neither an
-            // ephemeral znode nor the root can have one.
+            // ephemeral znode nor the root can have one. A *transient* container, which is removed
+            // together with its last child, exists only under the rules of 0.8 or later.
             record.since_us <= state.clock_us
                 && (!stat.is_transient || state.release >= Release::V0_8)
                 && (record.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
@@ -494,6 +501,7 @@ impl Body {
         record: &proto::ChangeRecord,
     ) -> Result<proto::ChangeRecord, &'static str> {
         let state = &mut self.state;
+        // The changes come newest first, so none may be later than the previous record.
         let zxid_max = state.history.first().map_or(state.zxid, |change| change.zxid).as_u64();
         check(
             record.zxid > state.history.floor().as_u64() && record.zxid <= zxid_max,

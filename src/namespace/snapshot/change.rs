@@ -4,6 +4,10 @@
 //! thus has the state after the change, and a record stores only the state before it. Redundant
 //! fields, such as the stat of an existing znode, are verified when the record is re-encoded and
 //! compared.
+//!
+//! A `Listing` is the metadata of a znode's children, and `Special` has the attributes that few
+//! znodes use. Among those are `aversion`, the number of changes of the ACL, and `since_us`, the
+//! start of a TTL or a grace period. *Null* data is a ZooKeeper client's absence of data.
 
 use std::sync::Arc;
 
@@ -76,6 +80,7 @@ pub(super) fn decode_and_undo(
         }
         Some(kind) => decode_replacement(&mut change, kind, before, past)?,
         None => {
+            // The change of a quota needs only its znode to exist. The quota is decoded below.
             changed_znode(&change.path, past)?;
         }
     }
@@ -126,6 +131,7 @@ fn decode_deletion(
         "the deleted znode still exists or has an ephemeral parent",
     )?;
     check(
+        // Only the root has the zxid 0, and the root cannot be deleted.
         stat.czxid != Zxid::ZERO
             && stat.czxid <= stat.mzxid.min(stat.pzxid)
             && stat.mzxid.max(stat.pzxid) <= change.zxid,
@@ -134,6 +140,7 @@ fn decode_deletion(
     let counters = [stat.version, stat.cversion, stat.aversion, before.next_sequence];
     check(
         counters.into_iter().all(|counter| counter < COUNTER_MAX)
+            // An ephemeral znode is neither a container nor a TTL znode.
             && (stat.lifetime == Lifetime::Unlimited || stat.owner.is_none()),
         "the deleted znode is not valid",
     )?;

@@ -1,5 +1,7 @@
 //! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
 //!
+//! A *permit* here is the permission to bootstrap, and not the permit to serve.
+//!
 //! Invariant: there is no permit until every founder has answered as exactly one empty process, and
 //! none while a known process reports a cluster's data or other founders. Asserted in `decide`.
 //!

@@ -34,7 +34,7 @@ pub(super) struct Callers {
     first_caller: Option<Caller>,
 }
 
-/// A process that has called, as the reason for a wait names it.
+/// A process that has called. The message that explains this server's wait names it.
 #[derive(Debug)]
 struct Caller {
     id: NodeId,
@@ -143,6 +143,7 @@ impl Admission {
                 // One empty founder rejects another for these two reasons.
                 !matches!(reason, Refusal::NotAMember | Refusal::OtherBootstrap)
             }
+            // Raft's messages and all other frames are sent only within a cluster.
             _ => true,
         };
         // A pinned store has been accepted before.

@@ -132,8 +132,8 @@ impl Context<'_> {
 
     /// Returns `true` if this member campaigns without waiting for its election timeout.
     ///
-    /// A sole voter with configured peers outside its cluster waits, so that they can report a
-    /// conflict before it accepts a write.
+    /// A sole voter waits if its configuration has further voters, or peers outside its cluster.
+    /// Those can then report a second cluster of the same name before this member accepts a write.
     pub(in crate::node) fn elects_itself(&self) -> bool {
         !self.is_leader
             && self.is_sole_voter()

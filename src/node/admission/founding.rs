@@ -11,6 +11,10 @@
 //! name. The *owner* of a node is the `Member` that runs it. A *pin* is the store that a member has
 //! recorded for a peer. A numbered *server* keeps its number when it takes a new member id, and
 //! *heals* if it does so by itself after losing its store.
+//!
+//! Founders normally *listen* for an existing cluster for a few seconds. The option `found_at_once`
+//! skips that search, and `never_found` forbids a bootstrap. A restore *supersedes* another cluster
+//! that has no leader, because that cluster may be the one that the restore replaces.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -286,6 +290,7 @@ impl Admission {
             // more useful. `lacks_greeting` holds if another founder has sent no `Hello` yet.
             Wait::SilentFounders(_) => None,
             Wait::Listening(_) | Wait::Pending(_) if self.identity.lacks_greeting() => None,
+            // The founder listens for calls from the members of an existing cluster.
             Wait::Listening(_) => Some(Waiting::Calls),
             Wait::HasMet(Some(Name::Member(id))) | Wait::Contacted(Name::Member(id)) => {
                 Some(Waiting::LivingCluster(*id))
@@ -347,9 +352,9 @@ impl Admission {
         }
         check.contacted(&Name::Member(from), report, now);
 
-        // The durable mark that a cluster was met matters only to a store that could bootstrap
-        // later: that of a founder, or of a healing server, the only kind of joiner that can become
-        // a founder again.
+        // Only a store that could bootstrap later must durably record that it has met a cluster.
+        // That is the store of a founder, or of a healing server, which is the only kind of joining
+        // member that can become a founder again.
         if check.has_met_cluster() && (cx.config.founders.is_some() || cx.config.heals) {
             self.identity.set_met_cluster();
         }

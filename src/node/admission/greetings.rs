@@ -50,6 +50,7 @@ impl Admission {
             // A leader that has not pinned this boot may have rejected this member's requests, so
             // they are resent. A leader that has pinned it asks for a `Hello` only because nothing
             // arrives, perhaps behind a large command, and resent requests would prolong that wait.
+            // `followed_leader` is the leader to which this member sends its requests.
             let own = Pin { node: cx.config.id, incarnation: self.identity.own };
             if cx.followed_leader == Some(from) && !hello.pins.contains(&own) {
                 out.push(Action::ResendToLeader);

@@ -319,7 +319,7 @@ impl Identity {
         self.backup_crc.is_some()
     }
 
-    /// Records that recovery has truncated the log's tail.
+    /// Records that the log's tail was damaged, and was truncated when the store was opened.
     pub(crate) fn set_tail_cut(&mut self) {
         self.set_recovering(true);
         // The local record is stored in the log, so its latest version may have been lost too. The
@@ -364,7 +364,8 @@ impl Identity {
         self.recovering = recovering;
     }
 
-    /// Records durably that the local state and snapshot must not be used. 0 clears the mark.
+    /// Records durably that the state has diverged at `index`, so that neither it nor the local
+    /// snapshot may be used. An index of 0 clears that flag.
     pub(crate) fn set_diverged_at(&mut self, index: u64) {
         self.has_blocking_change |= self.diverged_at != index;
         self.diverged_at = index;
@@ -541,6 +542,7 @@ impl Identity {
         store: StoreId,
         hello: Option<&Hello>,
     ) -> bool {
+        // `receiver` is the store that the sender's log records for this member's id.
         self.knows_of(from, store)
             || hello.is_some_and(|hello| hello.receiver == Some(self.own.store))
     }
@@ -629,6 +631,7 @@ impl Identity {
         if known.incarnation.store != self.own.store {
             return None;
         }
+        // A peer's pin is checked as if that peer had rejected this boot. A `Hello` has no promise.
         self.check_rejection(Refusal::RolledBack, Some(*known), Promise::default())
     }
 

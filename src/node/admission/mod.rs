@@ -153,7 +153,7 @@ impl Admission {
         self.identity.set_recovering(is_recovering);
     }
 
-    /// Records durably that the state has diverged at `index`. An index of 0 clears the mark.
+    /// Records durably that the state has diverged at `index`. An index of 0 clears that flag.
     pub(super) fn set_diverged_at(&mut self, index: u64) {
         self.identity.set_diverged_at(index);
     }

@@ -10,7 +10,8 @@
 //! Those changes are made by *the policy* in `driver::numbered`, which runs if `Config::heals` is
 //! set. This file supplies its facts. An *address* is the name that the transport has for a member:
 //! its server's number or its id. An *observer* is a server that is meant to stay a learner, and an
-//! *applicant* is an empty one that waits to be added.
+//! *applicant* is an empty one that waits to be added. A transport is *numbered* if its addresses
+//! are the servers' numbers. A process is *empty* if it has no data of a cluster.
 
 use std::collections::BTreeSet;
 

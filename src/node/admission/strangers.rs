@@ -73,6 +73,7 @@ impl Admission {
         // `receiver` is the store that the sender's log records for this member's id.
         if let Body::Hello(hello @ Hello { receiver: Some(expected), .. }) = &frame.body {
             self.note_existing_cluster(cx, frame.from, frame.incarnation.store);
+            // The sender's cluster knows this member's id with another store, so there are two.
             if self.has_state(cx) && *expected != self.identity.own.store {
                 self.handle_duplicate_cluster(cx, frame, hello, *expected, out);
             }

@@ -77,6 +77,7 @@ impl Node {
         change: MembershipChange,
         force: bool,
     ) {
+        // A member has at most one change in progress.
         if self.pending.change.is_some() {
             let result = Err(RequestError::Membership(MembershipError::UnderWay));
             let zxid = self.namespace.zxid();
@@ -319,7 +320,8 @@ impl Node {
     /// retry later.
     fn check_quorum_after(&mut self, change: MembershipChange) -> Result<(), Option<RequestError>> {
         if let Some(silent) = self.voters_missing_for_quorum(change) {
-            // This resets `has_confirmed_quorum`, so that a retry waits for new responses.
+            // The responses that `has_confirmed_quorum` below has collected are discarded, so that
+            // a retry waits for new ones.
             self.heard.quorum_check = None;
             // A new leader may not have heard from every live member yet. It gets the time for
             // which a member may lag and still count as keeping up.
@@ -410,6 +412,7 @@ mod tests {
         let no_majority = RequestError::NoMajorityLeft { silent: BTreeSet::from([id]) };
         let errors = membership.map(RequestError::Membership);
         for error in errors.into_iter().chain([no_majority.clone()]) {
+            // The flag says whether the receiver understands `NoMajorityLeft`.
             assert_eq!(decode_refusal(encode_refusal(error.clone(), true)), Some(error));
         }
         let last = RequestError::Membership(MembershipError::LastVoter);
@@ -419,8 +422,10 @@ mod tests {
             "to release 0.1"
         );
         let silent = BTreeSet::new();
+        // No reason has the code 12.
         let unknown = ChangeRefusal { reason: 12, node: 7, number: 0, silent: silent.clone() };
         assert_eq!(decode_refusal(unknown), None);
+        // The code 2 is that of `IdReused`, which needs a member id.
         assert_eq!(decode_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
     }
 }

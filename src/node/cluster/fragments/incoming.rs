@@ -127,8 +127,8 @@ impl Incoming {
         }
 
         // A sender that waits for requests sends only the last piece. The last piece of a burst can
-        // also arrive first, so the id must also have the sender's mark for an announcement. A
-        // frame of at most `WINDOW_FIRST` pieces is always sent in a burst.
+        // also arrive first, so the sender must also have flagged the id as that of an announced
+        // frame. A frame of at most `WINDOW_FIRST` pieces is always sent in a burst.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
@@ -167,8 +167,9 @@ impl Incoming {
             // only have been overtaken. Only the window limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
-            // Release 0.3 does not mark its ids, so this may be a reordered burst of such a sender.
-            // The round is limited to the pieces of one request, which do not slow the burst down.
+            // A sender of release 0.3 can have that flag in the id of any frame, so this may be its
+            // reordered burst. The round is therefore limited to the pieces of one request, which
+            // do not slow such a burst down.
             self.request(from, &BTreeSet::new(), MISSING_MAX, out);
         }
     }
@@ -212,6 +213,7 @@ impl Incoming {
             // A piece that was only overtaken arrives within a tick, unless it is large.
             let overtaken_ticks = (split.piece_bytes() / BYTES_PER_TICK) as u64;
             let extra_ticks = self.arrivals.extra_ticks(key, frame.progress_tick);
+            // More than one tick must pass, so that the wait includes at least one whole tick.
             frame.is_stalled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
             if idle_ticks > RETAINED_TICKS {
                 abandoned.push(key);
@@ -243,7 +245,9 @@ impl Incoming {
         abandoned
     }
 
-    /// Detects a queue that drops other messages than the newest, so that no round loses its tail.
+    /// Shrinks the window if the transport's queue drops older messages instead of the newest. The
+    /// last piece of each round then still arrives, so no timeout shows the overflow.
+    ///
     /// The pieces of the round before `ended` have had a round trip to arrive, so those that are
     /// still missing are lost.
     fn check_previous_round(&mut self, from: NodeId, ended: BTreeSet<(Split, u32)>) {
@@ -457,10 +461,13 @@ mod tests {
     fn broken_invariants_are_detected() {
         let valid = || {
             let mut incoming = Incoming::default();
+            // One piece has arrived of the frame with id 0, which has 1,000 bytes in messages of
+            // 256.
             let key = (NodeId::new(1).expect("not 0"), Split::new(0, 1_000, 256));
             incoming.add_piece(key, 0, b"piece", &mut Vec::new());
             incoming
         };
+        // Each row has a part of the expected error, and the corruption that causes it.
         assert_detected::<Incoming>(
             valid,
             Incoming::check_invariants,

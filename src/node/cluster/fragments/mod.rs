@@ -120,6 +120,8 @@ const WINDOW_FIRST: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    // Member 1 sends to member 2. Each piece has a header of 24 bytes, so with the usual limit of
+    // 256 bytes it carries 232 bytes of its frame.
     use super::*;
     use crate::wire::Split;
 
@@ -127,10 +129,12 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
+    /// Returns a frame whose bytes repeat with a prime period, so that a misplaced piece shows.
     fn frame(bytes: usize) -> Bytes {
         (0..bytes).map(|at| (at % 251) as u8).collect()
     }
 
+    /// Sends `frame` to member 2, and returns the messages for the transport.
     fn split(sender: &mut Fragments, frame: &Bytes) -> Vec<Message> {
         let mut out = Vec::new();
         sender.send(Message::new(id(2), frame.clone()), &mut out);
@@ -144,6 +148,7 @@ mod tests {
         let mut sender = Fragments::new(Some(256), 0);
         assert_eq!(split(&mut sender, &frame(256)), [Message::new(id(2), frame(256))]);
         let lengths = split(&mut sender, &frame(257)).into_iter().map(|piece| piece.bytes.len());
+        // The second piece has the header and the remaining 25 bytes.
         assert!(lengths.eq([256, 49]));
     }
 
@@ -151,6 +156,7 @@ mod tests {
     fn reordered_and_duplicated_pieces_give_the_frame_once() {
         let pieces = split(&mut Fragments::new(Some(300), u64::MAX), &frame(5_000));
         let mut receiver = Fragments::new(None, 0);
+        // The pieces arrive in reverse order and twice each, and then all of them once more.
         let arrivals = pieces.iter().rev().flat_map(|piece| [piece, piece]).chain(&pieces);
         let receive =
             |piece: &Message| receiver.receive(id(1), piece.bytes.clone(), &mut Vec::new());
@@ -167,6 +173,8 @@ mod tests {
         let large = frame(70_000);
         let mut requests = Vec::<Message>::new();
         let mut sent = 0;
+        // Each iteration is a round trip. Ten of them make a tick, and the sender repeats the frame
+        // every two ticks.
         for round in 0..1_000 {
             let mut pieces = Vec::new();
             for request in requests.drain(..) {
@@ -179,6 +187,7 @@ mod tests {
             sent += pieces.len();
             for piece in pieces.into_iter().take(6) {
                 if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    // On average, each piece was sent fewer than four times.
                     assert!(sent < 4 * 70_000 / 232, "{sent} pieces were sent");
                     return assert_eq!(whole, large);
                 }
@@ -195,9 +204,12 @@ mod tests {
     fn late_copies_do_not_delay_the_repair_of_current_frames() {
         let mut sender = Fragments::new(Some(256), 0);
         let mut receiver = Fragments::new(None, 0);
+        // One piece of each of 400 different frames is delayed.
         let old: Vec<Message> = (0..400)
             .map(|bytes| split(&mut sender, &frame(5_000 + bytes)).swap_remove(3))
             .collect();
+        // A later frame shows the receiver how far the sender's ids have got. The ticks then make
+        // all earlier ids stale.
         for piece in split(&mut sender, &frame(300)) {
             receiver.receive(id(1), piece.bytes, &mut Vec::new()).unwrap();
         }
@@ -205,6 +217,7 @@ mod tests {
             sender.tick(&mut Vec::new());
             receiver.tick(&mut Vec::new());
         }
+        // The current frame loses a piece. In each of five ticks, 80 of the delayed pieces arrive.
         let mut pieces = split(&mut sender, &frame(4_000));
         pieces.remove(5);
         for late in old.chunks(80) {
@@ -224,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_burst_that_its_last_piece_overtakes_causes_no_request() {
-        // Both values of the lowest bit of the boot nonce.
+        // An odd id would mark a frame as pulled. Neither the lowest bit of the nonce nor an
+        // earlier frame may give a burst such an id.
         for nonce in 0..2 {
             let mut sender = Fragments::new(Some(256), nonce);
             let mut receiver = Fragments::new(None, 0);
@@ -252,6 +266,7 @@ mod tests {
             let mut requests = Vec::new();
             for piece in pieces.split_off(pieces.len().saturating_sub(8)) {
                 if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    // On average, each piece was sent fewer than four times.
                     assert!(sent < 4 * 70_000 / 232, "{sent} pieces were sent");
                     return assert_eq!(whole, large);
                 }
@@ -269,6 +284,8 @@ mod tests {
     fn the_pieces_of_a_silent_sender_are_requested_long_before_its_frame_is_discarded() {
         let mut sender = Fragments::new(Some(256 << 10), 0);
         let mut receiver = Fragments::new(None, 0);
+        // Only the first piece arrives. The pieces are so large that the receiver first allows for
+        // a slow link.
         let first = split(&mut sender, &frame(900_000)).remove(0);
         let mut requests = Vec::new();
         assert_eq!(receiver.receive(id(1), first.bytes, &mut requests), Ok(None));
@@ -282,12 +299,14 @@ mod tests {
     fn late_pieces_of_forgotten_frames_do_not_starve_a_new_one() {
         let mut sender = Fragments::new(Some(256), 0);
         let mut receiver = Fragments::new(None, 0);
+        // The first pieces of many frames are delayed until the sender has forgotten those frames.
         let late: Vec<Message> =
             (0..RETAINED_TICKS).map(|_| split(&mut sender, &frame(5_000)).remove(0)).collect();
         for _ in 0..=RETAINED_TICKS {
             sender.tick(&mut Vec::new());
         }
         let wanted = frame(1_000);
+        // The new frame loses its first piece, and one delayed piece arrives in each tick.
         let mut pieces = split(&mut sender, &wanted).split_off(1);
         for late_piece in late {
             let mut requests = Vec::new();
@@ -318,6 +337,7 @@ mod tests {
             (sender.outgoing.frames.len(), receiver.incoming.frames.len()),
             (FRAMES_MAX, FRAMES_MAX)
         );
+        // First pieces of the largest frames, in messages of 16 MiB, add up to twice `BYTES_MAX`.
         let piece = Bytes::from(vec![0; (16 << 20) - 24]);
         for id_of_frame in 0..2 * BYTES_MAX / piece.len() {
             let frame = Split::new(id_of_frame as u64, FRAME_BYTES_MAX, 16 << 20);
@@ -339,6 +359,8 @@ mod tests {
         let piece = split(&mut sender, &frame(1_000)).remove(1).bytes;
         let request = Fragment::Missing { id: 0, indexes: vec![0, 4] }.encode();
         for valid in [piece, request] {
+            // Each byte of the header is set to 0 and to 255, and the message is also cut there.
+            // The first 4 bytes stay, because they tell a fragment from a whole frame.
             for (at, byte) in (4..valid.len().min(24)).flat_map(|at| [(at, 0), (at, 255)]) {
                 let mut changed = valid.to_vec();
                 changed[at] = byte;

@@ -212,11 +212,14 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
+            // A frame of 1,000 bytes exceeds the limit of 256, and is retained. The nonce is
+            // arbitrary.
             let mut outgoing = Outgoing::new(Some(256), 7);
             let message = Message::new(NodeId::new(2).expect("not 0"), vec![0; 1_000].into());
             outgoing.send(message, &mut Vec::new());
             outgoing
         };
+        // Each row has a part of the expected error, and the corruption that causes it.
         assert_detected::<Outgoing>(
             valid,
             Outgoing::check_invariants,
