@@ -119,6 +119,7 @@ struct Run<A, D> {
 }
 
 impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
+    /// Checks that the record is missing, and that a write which expects a record is refused.
     async fn missing_record(&mut self) -> Result<(), Problem> {
         for anchor in &mut self.anchors {
             let found = call("read", anchor.read()).await?;
@@ -129,6 +130,7 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
         self.expect_refusal(Some("never written".to_owned())).await
     }
 
+    /// Checks that special characters and the largest record are read back unchanged.
     async fn contents(&mut self) -> Result<(), Problem> {
         // These characters need escaping in SQL, JSON, XML or a URL, or may be trimmed.
         let special = "'single' \"double\" \\n \\' $1 %s {} <&> [::1]:7001 \u{e9}\u{1f512}\n\n\t ";
@@ -137,12 +139,14 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
         self.write(1, &"x".repeat(padding)).await
     }
 
+    /// Checks that a write is refused unless it names exactly the current record.
     async fn comparison(&mut self) -> Result<(), Problem> {
         let earlier = self.record.clone();
         self.write(1, "text").await?;
         self.expect_refusal(None).await?;
         self.expect_refusal(earlier).await?;
-        // The default collations of some databases ignore these differences.
+        // The default collations of some databases ignore case and trailing whitespace. Every
+        // record ends with a line break, so `trim_end` changes it.
         let current = self.record.clone().expect("it has just been written");
         for similar in [current.to_uppercase(), current.trim_end().to_owned(), current + " "] {
             self.expect_refusal(Some(similar)).await?;
@@ -158,7 +162,8 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
     }
 
     async fn write_after_deletion(&mut self) -> Result<(), Problem> {
-        // No anchor reads in between, so one that remembers a version still has the old one.
+        // Unlike `Self::delete`, this makes no anchor read after the deletion, so an anchor that
+        // caches a version still has the old one.
         call("delete", (self.delete)()).await?;
         let deleted = self.record.take();
         self.expect_refusal(deleted.clone()).await?;
@@ -188,6 +193,7 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
         Ok(())
     }
 
+    /// Checks that an anchor still works after its calls were dropped before their end.
     async fn dropped_calls(&mut self) -> Result<(), Problem> {
         for round in 0..ROUNDS {
             let new = self.unique("");
@@ -264,6 +270,8 @@ impl<A: Anchor, D: AsyncFnMut() -> io::Result<()>> Run<A, D> {
         Ok(())
     }
 
+    /// Returns a record with `content` that differs from all earlier ones. The serial number has a
+    /// fixed width, so that `contents` can compute the size of the next record.
     fn unique(&mut self, content: &str) -> String {
         self.serial += 1;
         format!("check {:04}\n{content}\n", self.serial)

@@ -1,4 +1,7 @@
 //! An anchor in an annotation of a Kubernetes Lease.
+//!
+//! A `Link` keeps a connection, here a kube `Client`, between calls. It discards the connection
+//! after an error or a dropped call, and connects again in a task that outlives a dropped call.
 
 use std::{
     fmt,
@@ -137,8 +140,8 @@ impl KubernetesLease {
                 Ok(true)
             }
             Err(kube::Error::Api(status)) if status.is_conflict() => {
-                // The record may be unchanged, as after a new label. Every later write would then
-                // use this version again, and fail.
+                // The version is outdated even if the record is unchanged, as after a new label. If
+                // it were kept, every later write would use it, and fail.
                 self.known = None;
                 Ok(false)
             }
@@ -186,7 +189,7 @@ impl Anchor for KubernetesLease {
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
-        // If the known Lease has another record than `old`, it may be stale, so it is read again.
+        // If the known Lease has a record other than `old`, it may be stale, so it is read again.
         let mut lease = match &self.known {
             Some(known) if record(known) == old => known.clone(),
             _ => self.get().await?,
@@ -203,7 +206,8 @@ impl Anchor for KubernetesLease {
 enum Transport {
     /// The application's client, which is never replaced.
     Provided(Client),
-    /// Each client makes one request at a time, so its pool has no spare connections.
+    /// The anchor's own client, which `link` creates from `config`. It makes one request at a time,
+    /// so its pool has no spare connections that could die unnoticed.
     Owned { config: Box<Config>, link: Link<Client> },
 }
 
@@ -226,14 +230,16 @@ impl Transport {
             let created = spawn_blocking(move || Client::try_from(config).map_err(ClientFailure));
             created.await.map_err(io::Error::from)?
         };
-        // An `Err` makes the link discard the client. Any other error is wrapped as a success.
+        // An `Err` makes the link discard the client. An error that a new client would get too is
+        // therefore passed through inside an `Ok`.
         let request = move |client: Client| async move {
             match request(Api::default_namespaced(client.clone())).await {
                 Err(error) if !is_from_working_server(&error) => Err(ClientFailure(error)),
                 result => Ok((client, result)),
             }
         };
-        // A client reconnects by itself after the server has closed its connection.
+        // The link's test for an open connection is always true, because a kube client reconnects
+        // by itself after the server has closed its connection.
         link.call(|_| true, connect, request).await.map_err(|failure| failure.0)?
     }
 }
@@ -266,8 +272,9 @@ impl From<io::Error> for ClientFailure {
     }
 }
 
-/// Returns whether a new client would get the same error. After a status of 500 or more, a load
-/// balancer may choose another server. After 401, a new client loads its credentials again.
+/// Returns whether a new client would get the same error, as for the statuses 402 to 499. After a
+/// status of 500 or more, a load balancer may choose another server. After 401, a new client loads
+/// its credentials again.
 fn is_from_working_server(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if (402..500).contains(&status.code))
 }

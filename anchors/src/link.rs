@@ -1,9 +1,10 @@
 //! The connection of an anchor, which is replaced after an error or a dropped call.
 //!
 //! A member drops a call after 5 s, which can have two causes. If the connection is dead, the next
-//! call must not wait for it. If the server is slow, the round trips of a new connection can exceed
-//! every call. So a call on a new connection goes on in a task when it is dropped, and leaves the
-//! connection to a later call. No call waits for that task.
+//! call must not wait for it. If the server is slow, connecting can take longer than 5 s, so that
+//! no call would ever succeed. A call on a new connection, an *attempt*, therefore goes on in a
+//! task when it is dropped, and leaves the connection to a later call. No later call waits for that
+//! task.
 
 use std::{
     io::{self, ErrorKind},
@@ -31,8 +32,9 @@ impl<C: Send + 'static> Link<C> {
 
     /// Runs `request` on the idle connection if that `is_open`, and otherwise after `connect`.
     ///
-    /// The request owns the connection, so an error or a drop closes it. Otherwise, all later calls
-    /// would queue behind a response that never arrives, or go to a former primary.
+    /// The request owns the connection and returns it only on success, so an error or a drop closes
+    /// it. If it were kept, all later calls could queue behind a response that never arrives, or go
+    /// to a database server that is no longer the primary.
     pub(crate) async fn call<T, E, F>(
         &mut self,
         is_open: impl FnOnce(&C) -> bool,
@@ -64,7 +66,8 @@ impl<C: Send + 'static> Link<C> {
         &mut self,
         call: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        // The oldest is the closest to success. More of them would only load a slow server.
+        // Only the oldest running attempt is kept, because it is the closest to success. Dropping
+        // the others aborts them: they would only load a slow server.
         self.attempts.retain(|task| !task.0.is_finished());
         self.attempts.truncate(1);
         let task = tokio::spawn(timeout(ATTEMPT_TIMEOUT, call));
@@ -133,6 +136,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_connection_is_used_however_late_in_a_call_it_is_established() {
+        // With the request of 3 s, 26 s is the longest time that ends before `ATTEMPT_TIMEOUT`.
         for seconds in 0..=26 {
             let mut link = Link::new();
             let connect_time = Duration::from_secs(seconds);
@@ -140,6 +144,7 @@ mod tests {
             // The first request, the rest of a dropped call, and the request that succeeds.
             let limit = connect_time + Duration::from_secs(3 + 5 + 3);
             assert!(timeout(limit, calls).await.is_ok(), "connecting takes {seconds} s");
+            // Connecting would hang, so this succeeds only on the kept connection.
             assert!(call(&mut link, pending()).await, "the connection was not kept");
         }
     }
@@ -152,12 +157,15 @@ mod tests {
 
         let mut link = Link::new();
         assert!(!call(&mut link, pending()).await);
+        // Connecting takes longer than a call, so only the oldest attempt lives long enough. One of
+        // these becomes the oldest when the attempt that hangs has timed out.
         let calls = async { while !call(&mut link, sleep(Duration::from_secs(9))).await {} };
         timeout(DEADLINE, calls).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn at_most_two_attempts_run_and_they_end_with_the_link() {
+        // Each running attempt holds one reference, and the test holds another.
         let sockets = Arc::new(());
         let mut link = Link::new();
         for _ in 0..20 {

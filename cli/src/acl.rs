@@ -100,13 +100,13 @@ impl AclCommand {
             Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => None,
             Err(error) => return Err(error.into()),
         };
-        // A put is needed in two cases. Its guard keeps it from erasing data that another client
-        // has written since the read.
+        // A put creates a missing znode, and makes an empty container persistent. Its guard keeps
+        // it from erasing data that another client has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
             // An empty container, such as the path of a lock, is deleted with its ACL once it has
-            // no children. A put makes it persistent. One with data is left alone: the put would
-            // erase that.
+            // no children. A container with data is left alone, because the put would erase the
+            // data.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }
@@ -227,7 +227,8 @@ fn parse(entry: &str) -> Result<Grant, Failure> {
             let form = "it must have the form password:USER:FILE:RIGHTS";
             let (user, file) = id.split_once(':').ok_or_else(|| invalid(form))?;
             let password = read_password(FilePath::new(file))?;
-            // A secret that was not filled in would let anybody log in as this user.
+            // An empty file, as from a template that lacks its secret, would let anybody log in as
+            // this user.
             if password.is_empty() {
                 return Err(invalid("the password in FILE must not be empty"));
             }
@@ -277,11 +278,13 @@ mod tests {
         let grant = parse("ip:fe80::/64:rc").unwrap();
         let principal = Principal::Ip { addr: "fe80::".parse().unwrap(), bits: 64 };
         assert_eq!(grant, Grant { principal, rights: Rights::READ | Rights::CREATE });
+        // The hash is the SHA-1 of `ann:pw` in Base64.
         let hashed = parse("digest:ann:RYbu6l5aZwqon8VWmkcGvezdzfc=:rwcda").unwrap();
         assert_eq!(
             hashed.principal,
             Principal::Digest(DigestId::of_password("ann", "pw").unwrap())
         );
+        // All of these are invalid. `hunter2` is a password in the place of a hash.
         for entry in [
             "",
             "world:anyone",

@@ -46,6 +46,7 @@ impl Backup {
     fn fetch(&self, cluster: &Cluster) -> Result<Image, Failure> {
         let client = cluster.client()?;
         print::note("requesting a snapshot of the cluster's state");
+        // `status::current` succeeds only if a quorum confirms that the member is up to date.
         let failure = match status::current(&client, QUORUM_TIMEOUT) {
             Ok(status) => return download(&client, &status),
             Err(failure) => failure,
@@ -64,7 +65,8 @@ impl Backup {
     }
 }
 
-/// Opens a backup, or standard input if `path` is `-`.
+/// Opens a backup, or standard input if `path` is `-`. Here and below, `when_unused` repeats an
+/// operation while another program has the file open, which blocks it only on Windows.
 pub(crate) fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     if path != Path::new("-") {
         return Ok(Box::new(when_unused(|| File::open(path))?));
@@ -134,6 +136,7 @@ impl<'a> Output<'a> {
             }
             return Ok(Self::Stdout);
         }
+        // Unlike `exists`, this also finds a dangling symbolic link, which occupies the name too.
         if path.symlink_metadata().is_ok() {
             return Err(Failure::failed(format!(
                 "{}: the file already exists; name a new one, or `-` for standard output",
@@ -169,7 +172,8 @@ fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<
             failed.error
         })
     })?;
-    // A directory that is only writable cannot be opened, and so not be synced.
+    // A directory without the permission to read cannot be opened for a sync. The backup is
+    // complete, so that is no error.
     match OsFs.sync_dir(directory_of(path)) {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
         _ => Ok(bytes),

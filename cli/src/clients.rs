@@ -2,6 +2,11 @@
 //!
 //! Each member keeps running totals for its connections. The command samples them twice, and prints
 //! the differences as rates (docs/design/operating.md, "Load").
+//!
+//! A `Fleet` sends a request to every member, and `Loads` has each member's totals or its error.
+//! `Instances` has the *records*, the znodes in which sessions publish the names of their
+//! instances. The number passed to `format::text` is the length at which a text is cut, for
+//! readability only.
 
 use std::{
     cmp::Reverse,
@@ -51,6 +56,7 @@ impl Clients {
             return Err(Failure::usage(format!("--interval must be at least {INTERVAL_MIN:?}")));
         }
         let mut fleet = Fleet::new(cluster, cluster.client()?);
+        // This command is a client too, and appears in its own list under this name.
         fleet.set_name("clients");
         let status = fleet.client.status().wait()?;
         let names = fleet.names(&status);
@@ -108,8 +114,9 @@ pub(crate) fn rates(before: &Loads, after: &Loads, elapsed: Duration) -> Vec<Rat
         for client in open {
             add(client, minus(client.load, earlier.remove(&key(client)).unwrap_or_default()));
         }
-        // `earlier` now has only the previous total of the closed connections, and the connections
-        // that have closed since. The new total includes both, so both are subtracted.
+        // The loop above has removed the open connections from `earlier`. What remains is the
+        // previous total of the closed connections, and the connections that have closed since. The
+        // new total includes both, so both are subtracted.
         for client in closed {
             let load = earlier.values().fold(client.load, |load, earlier| minus(load, *earlier));
             add(client, load);
@@ -159,8 +166,7 @@ impl Rate {
         ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
 
     /// Returns the row under [`HEADS`](Self::HEADS). The client gets the most specific name that is
-    /// known, preferably that in the record, the znode in which one of its sessions describes
-    /// itself.
+    /// known, preferably that in the record of one of its sessions.
     pub(crate) fn cells(&self, instances: &Instances, names: &MemberNames) -> Vec<String> {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
         let named = sessions.iter().find(|session| instances.record(**session).is_some());
@@ -224,6 +230,8 @@ mod tests {
 
     use super::*;
 
+    /// Returns the totals of one member. Each client is given as its kind, the number of its
+    /// connection and its total of reads.
     fn sample(clients: &[(ClientKind, u64, u64)]) -> Loads {
         let client = |&(kind, number, reads): &(ClientKind, u64, u64)| ClientLoad {
             kind,
@@ -244,6 +252,8 @@ mod tests {
         let after = sample(&[(Remote, 1, 5_020), (Remote, 3, 60), (Closed, 0, 9_140)]);
         let rates = rates(&before, &after, Duration::from_secs(2));
         let found = rates.iter().map(|rate| (rate.client.connection.1, rate.load.reads));
+        // Within the 2 s, the new connection 3 has made 60 reads, and connection 1 has made 20.
+        // Connection 2 has made 9,140 - 9,000 - 100 = 40 before it closed.
         assert_eq!(found.collect::<Vec<_>>(), [(3, 30), (0, 20), (1, 10)]);
     }
 }

@@ -209,6 +209,7 @@ mod tests {
         ] {
             assert_eq!(time(text), Ok(Duration::from_millis(ms)), "{text}");
         }
+        // Each of these is a whole number of the unit in which `format::duration` prints it.
         for duration in
             [0, 300, 119_000, 180_000, 7_200_000, 259_200_000].map(Duration::from_millis)
         {

@@ -102,7 +102,8 @@ struct State {
     messages: VecDeque<String>,
     /// The size of `messages`, and of the message that is being written.
     bytes: usize,
-    /// The number of messages that did not fit. None is queued until this has been reported.
+    /// The number of messages that did not fit. No message is queued until this number has been
+    /// reported, so that the report appears at the place of the gap.
     dropped: u64,
 }
 
@@ -188,6 +189,8 @@ mod tests {
         let writer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (reader, _) = listener.accept().unwrap();
         let queue = Queue::spawn(writer).unwrap();
+        // The messages have ten times the size of the queue, so they overflow it even after the
+        // socket's buffers have taken their part.
         let count = 1_000;
         for _ in 0..count {
             queue.push("x".repeat(QUEUED_BYTES_MAX / 100) + "\n");

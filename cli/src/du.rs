@@ -96,6 +96,7 @@ impl Usage {
         let close = |open: &mut Vec<Self>| {
             let mut child = open.pop().expect("only descendants are closed");
             child.trim(top);
+            // After the pop, the number of open subtrees is the child's depth below the root.
             let is_listed = open.len() <= depth;
             open.last_mut().expect("the root stays open").add(child, is_listed, top);
         };

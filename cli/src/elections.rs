@@ -1,5 +1,8 @@
 //! The recent elections. Each member reports its own *account* of how it lost a leader, and this
 //! module merges them.
+//!
+//! `Statuses` has the status of every member that has answered. The number passed to `format::text`
+//! is the length at which a text is cut, for readability only.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +30,8 @@ pub(crate) fn merge(statuses: &Statuses) -> Vec<Merged<'_>> {
     }
     let merged = by_term.into_values().map(|accounts| {
         let mut accounts = Vec::from_iter(accounts);
-        // A member gives the cause `replaced` if it has only seen others begin an election.
+        // A member gives the cause `replaced` if it has only seen others begin an election. That
+        // explains nothing, so those accounts come last.
         accounts.sort_by_key(|(_, election)| (election.cause == "replaced", election.at_ms));
         Merged { accounts, statuses }
     });
@@ -69,7 +73,8 @@ impl Merged<'_> {
         format!("{}: leader {previous} of term {term} was lost; {outcome}", format::time(*at_ms))
     }
 
-    /// Returns each distinct reason, with the members that give it.
+    /// Returns each distinct reason, with the members that give it. `annotate` adds the address to
+    /// each member id in a reason.
     pub(crate) fn reasons(&self) -> Vec<String> {
         let mut reasons: Vec<(&str, Vec<String>)> = Vec::new();
         for (member, election) in &self.accounts {

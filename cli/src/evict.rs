@@ -4,6 +4,9 @@
 //! which keeps the next holder out until the evicted one's lease has certainly ended
 //! (docs/design/operating.md, "Eviction"). A session's *record* is the znode in which an instance
 //! publishes its name, and a *selector* is a value of `--instance`.
+//!
+//! A *survey* is one reading of all jobs in a subtree, with their claims and the records.
+//! `Survey::settled` first gives new sessions the time to write their records.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -114,6 +117,7 @@ impl Evict {
             selectors = sessions.iter().map(ToString::to_string).collect();
         }
         match (selectors.len(), &self.instance) {
+            // Each selector stands for one process, which may have several sessions.
             (1, _) => Ok(sessions),
             (0, Some(instance)) => Err(Failure::failed(format!(
                 "no instance {instance:?} holds or waits for such a job: `quorate jobs` lists them"
@@ -190,6 +194,8 @@ impl Evict {
             |claim: &&Claim| claim.session.is_some_and(|session| sessions.contains(&session));
         // Without `--instance`, the user has asked only for the job's holder.
         let waiters: &[Claim] = if self.instance.is_some() { &job.waiters } else { &[] };
+        // A `Place` is a claim in a queue, or a permit. The czxid keeps the eviction from taking a
+        // later znode at the same path.
         let replace = |claim: &Claim| match claim.partition {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
             None => Eviction::Place(claim.path.clone(), claim.czxid),

@@ -25,7 +25,8 @@ pub(crate) struct Fleet<'a> {
     pub(crate) client: Client,
     /// The client for each address that was asked.
     clients: BTreeMap<String, Client>,
-    /// The last result of [`find_address`](Self::find_address), which costs connections.
+    /// The last result of [`find_address`](Self::find_address). It is kept because each search
+    /// opens connections.
     found_address: Option<(NodeId, String)>,
 }
 
@@ -187,17 +188,19 @@ impl Statuses {
         [&self.asked].into_iter().chain(&self.others)
     }
 
-    /// Returns the address of `member` for display. A standalone server of `quorate serve` gets
-    /// none: its id is a small number that the operator knows, and the address would only repeat
-    /// `--connect`.
+    /// Returns the address of `member` for display. A standalone server of `quorate serve`, which
+    /// no member has as a peer, gets none: its id is a small number that the operator knows, and
+    /// the address would only repeat `--connect`.
     pub(crate) fn address(&self, member: NodeId) -> Option<&str> {
         let has_peer = self.all().any(|status| status.peers.contains_key(&member));
         if is_server_number(member) && !has_peer { None } else { self.names.address(member) }
     }
 }
 
-/// The number of peers that are asked for the address of a member.
+/// The number of peers that are asked for the address of a member. One answer is enough, and each
+/// request opens a connection.
 const ASKED_PEERS_MAX: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Covers a connection with TLS and a secret and then a request, at round trips of 300 ms.
+/// The time to wait for other members. It covers a connection with TLS and a secret and then a
+/// request, at round trips of 300 ms.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -136,6 +136,7 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
     }
 }
 
+/// Returns the names and the contents of the store's files.
 fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     // The lock file also records how far the log was durable. Without that, a log whose end was
     // destroyed would look complete.
@@ -170,7 +171,8 @@ fn verify(log: &mut Wal) -> Result<(), WalError> {
     let status = log.status();
     let bytes = status.bytes + status.snapshot_bytes;
     // Scrubbing starts over after the last file, and never reports an end. The steps of one pass
-    // are therefore overestimated: each file can add a partial step, and a repetition is harmless.
+    // are therefore overestimated, as a repetition is harmless. Each file can add a partial step,
+    // and besides its segments a store has at most four snapshots.
     let spare_steps = 2 * status.segments as u64 + 4;
     for _ in 0..bytes / SCRUB_STEP_BYTES + spare_steps {
         let Some(chore) = log.scrub() else { break };
@@ -219,6 +221,7 @@ fn facts(
 
 const INTACT: &str = "whole: every checksum holds";
 const LOCK: &str = "LOCK";
+/// The file that every store has.
 const MANIFEST: &str = "MANIFEST";
 /// The approximate number of bytes that one scrub step reads.
 const SCRUB_STEP_BYTES: u64 = 1 << 20;

@@ -68,6 +68,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // Some commands leave their output to background threads. This waits for them at the exit.
     let _flush = console::FlushGuard;
     match run() {
         Ok(code) => code,
@@ -130,6 +131,7 @@ fn parse_words(words: &[OsString]) -> Arguments {
     })
 }
 
+/// Returns the parser, for which an empty environment variable counts as unset where that is safe.
 fn parser() -> clap::Command {
     environment::ignore_empty(Arguments::command())
 }

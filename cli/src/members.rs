@@ -2,6 +2,9 @@
 //!
 //! A cluster that serves ZooKeeper clients lists its servers in the znode `/zookeeper/config`, from
 //! which the other servers learn the address of a new one.
+//!
+//! `status::current` returns a status after a quorum has confirmed that the member is up to date.
+//! `MemberNames` adds a member's address to its id in messages.
 
 use std::{
     thread,
@@ -153,8 +156,8 @@ impl Add {
             }
             return Err(Failure::failed(format!("member {name} is already a voter")));
         }
-        // This only checks that the address can be published. An id can be added only once, so that
-        // must be known first.
+        // This only checks that the address can be published. The check comes first because an id
+        // can be added only once, so a wrong addition cannot be undone.
         self.edited_config(client)?;
         if member.is_none() {
             retry(TIMEOUT, || client.add_learner(id).wait())
@@ -164,7 +167,8 @@ impl Add {
         while let Some((text, version)) = self.edited_config(client)? {
             match client.set(&config_path(), text, Some(version)).wait() {
                 Ok(_) => break,
-                // The servers also update the znode when the membership changes.
+                // The servers also update the znode when the membership changes, so the edit is
+                // repeated on the new version.
                 Err(error)
                     if matches!(error.op(), Some(OpError::BadVersion { .. }))
                         && start.elapsed() < TIMEOUT => {}
@@ -234,7 +238,8 @@ impl Remove {
         let name = names.brief(id);
         // This only checks that the id is that of a member.
         is_voter(status, id, names)?;
-        // Handing over first avoids the pause of an election after the leader's removal.
+        // Handing over first avoids the pause of an election after the leader's removal. A sole
+        // voter has no other to hand over to.
         if status.leader == Some(id)
             && status.members.values().filter(|member| member.voter).count() > 1
         {
@@ -277,7 +282,8 @@ fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Fail
     retry(TIMEOUT, || client.transfer_leader(to).wait()).map_err(|error| {
         Failure::of_superuser("a leadership transfer", error).reworded(|why| names.annotate(why))
     })?;
-    // The request is not repeated: the leader accepts no writes while it waits for `to`.
+    // An accepted request is not repeated if the transfer fails, because the leader accepts no
+    // writes while it waits for `to`.
     let start = Instant::now();
     while client.status().wait()?.leader != Some(to) {
         if start.elapsed() >= TRANSFER_TIMEOUT {

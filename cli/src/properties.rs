@@ -25,7 +25,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
 
 /// Parses `text`. Names and values are trimmed, and a value may be in double quotes.
 pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
-    // The parser drops a last line that ends in a backslash, unless another one follows.
+    // The parser drops a last line that ends in a backslash, unless another line follows. All line
+    // endings become `\n`, so that `comments` counts lines as the parser does.
     let text = text.replace("\r\n", "\n").replace('\r', "\n") + "\n\n";
     let comments: Vec<bool> =
         text.split('\n').map(|line| line.trim_start().starts_with(['#', '!'])).collect();
@@ -40,7 +41,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
                 found.push((name.trim().to_owned(), quoted.unwrap_or(value).to_owned()));
             }
             Ok(LineContent::Comment(_)) => {}
-            // Unlike Java, the parser interprets escapes in comments.
+            // Unlike Java, the parser interprets escapes in comments, and fails on an invalid one.
             Err(error) if error.line_number().is_some_and(is_comment) => {}
             Err(error) => return Err(error.to_string()),
         }
@@ -73,6 +74,7 @@ mod tests {
             "last|1",
         ];
         assert_eq!(pairs(text.as_bytes()), expected);
+        // The error names line 3, which has the incomplete escape.
         assert!(parse("a=1\n\nb=\\u12").unwrap_err().contains('3'));
     }
 

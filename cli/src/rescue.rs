@@ -113,6 +113,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
             ["refused", _, detail, ..] => {
                 return Err(Failure::failed(format!("rescue refused: {detail}")));
             }
+            // The rescue is pending, and its explanation has changed.
             [_, _, detail, ..] if detail != shown_detail => {
                 print::note(detail);
                 detail.clone_into(&mut shown_detail);

@@ -110,8 +110,8 @@ impl Restore {
             return Ok(given);
         }
         // The help of `--name` suggests a new name, but a server opens only a store of the cluster
-        // that its zoo.cfg names. So only `--cluster-name`, whose help says so, may change the
-        // name.
+        // that its zoo.cfg names. So a name other than the default, `CLUSTER`, must come from
+        // `--cluster-name`, whose help mentions the zoo.cfg.
         if self.name != CLUSTER {
             return Err(Failure::usage(format!(
                 "--name {0}: the cluster of `quorate serve` is named `{CLUSTER}`; if the zoo.cfg \
@@ -141,6 +141,7 @@ impl Restore {
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
         let config = config.map_err(|error| self.failure(&error))?;
         let inbox = Inbox::new();
+        // The member has no peers, so its transport leads nowhere.
         let network = MemoryNetwork::new().connect(id, inbox.clone());
         let host = Host::open(config, dir, network, inbox).map_err(|error| self.failure(&error))?;
         let driver = Driver::spawn(host).map_err(|error| self.failure(&error))?;
@@ -168,6 +169,7 @@ impl Restore {
         // `stop` returns a reason only if the member had already ended by itself.
         match driver.stop() {
             Some(why) => Err(self.failure(&why)),
+            // A denial by the backup's ACL on the root also shows that the backup is committed.
             None if crate::status::is_answered(&result) => Ok(()),
             None if lacks_space => Err(self.failure(&full)),
             None => result.map(drop).map_err(|error| self.failure(&error)),

@@ -2,6 +2,9 @@
 //!
 //! The instances that run a schedule are its *candidates*, of which one leads. The command writes
 //! znodes that the leader obeys (docs/design/schedules.md, "Control").
+//!
+//! A *survey* is one reading of the jobs at a path, with their claims and the names of their
+//! instances. `Survey::settled` first gives new candidates the time to publish their names.
 
 use std::time::SystemTime;
 
@@ -100,12 +103,13 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 impl Target {
-    /// Fails if a candidate may ignore the command. Since release 0.5, a candidate obeys it and
-    /// also publishes its name in a znode, its record, so a claim without a record is the evidence.
-    /// The placeholder of an evicted claim is no candidate.
+    /// Fails if a candidate may ignore the command. Release 0.5 added both the obedience and
+    /// the *record*, the znode in which an instance publishes its name. A claim without a record
+    /// therefore suggests an older release. The placeholder of an evicted claim is no candidate.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
         if !self.force {
+            // A record that an ACL hides must not be mistaken for a missing one.
             instances.require_readable(job.claims())?;
         }
         match job

@@ -1,4 +1,8 @@
 //! The `status` command, and the status queries of other commands.
+//!
+//! A *trouble* is a problem that a member's status shows, as a sentence for the operator.
+//! `Statuses::asked` is the status of the member that the command is connected to, and
+//! `MemberNames` adds a member's address to its id.
 
 use std::{
     collections::BTreeSet,
@@ -139,6 +143,7 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
         // A status is local. After a linearizable read, the member has applied all earlier commits.
         match client.exists(&Path::root(), Consistency::Linearizable).wait_timeout(left()) {
             Some(result) if is_answered(&result) => break,
+            // Without the time for another try, even a transient error says more than a timeout.
             Some(Err(error)) if !error.is_transient() || left() < RETRY_DELAY => {
                 return Err(error.into());
             }
@@ -208,6 +213,7 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
         };
         troubles.push(format!("the states of members differed: {account}"));
     }
+    // An upgrade that no member holds back only waits for its delay, and needs no operator.
     if let Some(upgrade) =
         status.upgrade.as_ref().filter(|upgrade| !upgrade.held_back_by.is_empty())
     {

@@ -87,7 +87,8 @@ fn read_input() -> Result<Vec<u8>, Failure> {
     })
 }
 
-/// Returns the failure for a value that no cluster accepts, if `error` reports one.
+/// Returns the failure for a value above `PACKET_BYTES_MAX`, which no cluster accepts, if `error`
+/// reports such a value.
 fn too_large(error: &io::Error) -> Option<Failure> {
     (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
         Failure::failed(format!(
@@ -213,5 +214,6 @@ fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(
     }
 }
 
-/// The znodes in one step of a deletion. Other writes wait for each step.
+/// The number of znodes in one step of a deletion. It is small, because other writes wait for each
+/// step.
 const STEP_ZNODES: u32 = 1_000;

@@ -46,8 +46,8 @@ impl Watch {
         loop {
             match watcher.next_timeout(POLL_INTERVAL) {
                 Some(Ok(changes)) => print_changes(&changes, cluster.json)?,
-                // The member's history no longer has the next changes. Start again from the
-                // present.
+                // The watch cannot continue without a gap, usually because the member's history no
+                // longer has the next changes. Start again from the present.
                 Some(Err(Error::WatchEnded(_))) => {
                     print::note("warning: the watch fell too far behind; some changes were missed");
                     watcher = client.watch_with(watch.clone()).wait()?;

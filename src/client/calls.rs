@@ -263,8 +263,8 @@ macro_rules! calls {
             self.request(identity, |promise| Call::Local(LocalCall::past(caller, promise)))
         }
 
-        /// Performs a read, and takes its typed result from the answer with `pick`, which returns
-        /// `None` for an outcome of another kind, which only a faulty member sends.
+        /// Performs a read, and takes its typed result from the answer with `pick`. That function
+        /// returns `None` for an outcome of another kind, which only a faulty member sends.
         pub(super) fn read_as<T: Send + 'static>(
             &self,
             op: ReadOp,
@@ -272,6 +272,7 @@ macro_rules! calls {
             pick: fn(Answer) -> Option<T>,
         ) -> Completion<T> {
             let read = Read { caller: self.caller(), op, consistency };
+            // `false`: the request is a read, so it cannot have changed anything.
             let decode =
                 move |output| pick(found(output)?).ok_or_else(|| Error::unexpected_response(false));
             self.request(decode, |reply| Call::Read { read, reply })

@@ -51,9 +51,11 @@ use crate::link::Link;
 /// ```
 pub struct BucketObject {
     record: Object,
+    /// The test that the store enforces conditions, with its result.
     probe: Arc<Probe>,
-    /// The store's client owns the connections, so the link holds none. It only lets the probe, or
-    /// the handshakes after a failure, go on in a task when a call is dropped.
+    /// Runs the first request, and any after a failure, in a task that goes on when the call is
+    /// dropped, so that the probe or slow handshakes can finish. A `Link` normally keeps a
+    /// connection too, but here the store's client owns those.
     link: Link<()>,
     /// The record of the latest response, with which a write needs no read of its own. It may be
     /// stale, because the store compares its version.
@@ -106,8 +108,10 @@ impl BucketObject {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: Send + 'static,
     {
-        // To the link, the probe is the step that connects. A probe that outlived its call may have
-        // refused the store after another had passed it, so the result is checked for each call.
+        // `Link::call` runs `connect` first unless an earlier request has succeeded and
+        // `is_trusted` holds. Here, connecting means passing the probe. A run of the probe that
+        // outlived its call may reject the store after another run has passed it, so the result is
+        // checked for each call.
         let is_trusted = self.probe.has_passed();
         let probe = Arc::clone(&self.probe);
         let connect = async move { probe.verify().await };
@@ -141,8 +145,8 @@ impl Anchor for BucketObject {
             self.read().await?;
         }
         let Some(condition) = self.condition(old) else { return Ok(false) };
-        // The version can change without the text, as after a copy of the object onto itself. If it
-        // were kept after a refusal, every later write would use it again, and fail.
+        // The version can change without the text, as after a copy of the object onto itself. If
+        // the known version were kept after a refusal, every later write would use it, and fail.
         self.known = Known::Nothing;
         let text = new.to_owned();
         let write = move |record: Object| async move { record.put(text, condition).await };

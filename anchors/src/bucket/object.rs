@@ -78,7 +78,7 @@ impl Object {
     }
 
     pub(super) async fn put(&self, text: String, condition: PutMode) -> io::Result<Outcome> {
-        // No anchor could read such an object, and so none could replace it.
+        // `get` refuses a larger object, so no instance could ever read or replace it.
         if text.len() > BYTES_MAX {
             let cause =
                 format!("the record has {} bytes, but the limit is {BYTES_MAX}", text.len());
@@ -134,7 +134,8 @@ impl fmt::Display for Object {
     }
 }
 
-/// Keeps both, because S3 and Azure compare the ETag, and Google compares the version.
+/// Returns the version for a conditional write, or `None` if the response has none. It has both
+/// values, because S3 and Azure compare the ETag, and Google compares `version`.
 fn version_of(e_tag: Option<String>, version: Option<String>) -> Option<UpdateVersion> {
     if e_tag.is_none() && version.is_none() {
         return None;

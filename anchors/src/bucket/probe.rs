@@ -3,9 +3,10 @@
 //! Some servers and proxies accept the headers of a condition, and ignore them. The test makes
 //! writes that must be refused, so it never uses the record itself.
 //!
-//! All instances share one object, so that nothing needs to be deleted, even after a kill. Each
-//! step therefore allows for the writes of others. All texts differ, because an ETag may be a hash
-//! of the text. They have one length, which exposes an ETag that is made of a size and a time.
+//! All instances test with one shared object, so that nothing needs to be deleted, even after a
+//! kill. Each step therefore allows for the writes of other instances. Every write has a different
+//! text, because an ETag may be a hash of the text. All texts have the same length, so that the
+//! test catches an ETag that is made of only a size and a coarse time.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -27,10 +28,10 @@ use crate::report::with_causes;
 /// The test of one store, and its result.
 pub(super) struct Probe {
     object: Object,
-    /// Whether a run has reached its end. One that fails with an ordinary error is repeated.
+    /// Whether a run has reached its end. A run that fails with an ordinary error is repeated.
     is_complete: AtomicBool,
-    /// The first write that the store should have refused. It is final, because a store that
-    /// ignores only some conditions would pass if it were tested often enough.
+    /// The first write that the store should have refused. This verdict is final, because a store
+    /// that ignores only some conditions would pass if it were tested often enough.
     violation: OnceLock<&'static str>,
 }
 
@@ -126,8 +127,9 @@ impl Probe {
         }
     }
 
-    /// Checks that another write explains the `refusal`. Otherwise, the version of `first` is still
-    /// valid, and the store would be blamed for accepting it in the next step.
+    /// Checks that another instance's write explains the `refusal` of both racing updates.
+    /// Otherwise, the version of `first` is still current, and the store would be blamed for
+    /// accepting it in the last step of `run`.
     async fn expect_change(
         &self,
         first: &Contents,
@@ -181,8 +183,9 @@ const UPDATED_MISSING: &str = "an update of an object that does not exist";
 const UPDATED_TWICE: &str = "two concurrent updates of the same version";
 const UPDATED_OUTDATED: &str = "an update of an outdated version";
 
-/// Google Cloud Storage allows one write a second to an object. The rest is for a racing write
-/// that arrives later. The pause begins after the response, so a slow network only widens the gap.
+/// Google Cloud Storage allows one write a second to an object. The further half second is for a
+/// racing write that arrives later. The pause begins after the response, so a slow network only
+/// widens the gap.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(1500);
 /// The range of the random pause, which is several times as long as a store takes for a write. The
 /// network's delay does not matter, because a collision happens within the store.

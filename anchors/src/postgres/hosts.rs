@@ -1,8 +1,9 @@
 //! Connects to one of several hosts, of which some may hang.
 //!
-//! tokio-postgres tries them in turn, and its timeout ends with the TCP handshake, which the kernel
-//! of a frozen server still completes. Here, each address gets an attempt of its own. The attempts
-//! overlap, so that a member's call reaches the last host, and a slow host is not given up.
+//! tokio-postgres tries the hosts in turn, and its timeout covers only the TCP handshake, which the
+//! kernel of a frozen server still completes. Here, each address gets an attempt of its own. The
+//! attempts overlap, so that the last host is reached within the 5 s after which a member drops its
+//! call, and a slow host is not given up.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -33,6 +34,7 @@ where
     F: Future<Output = Result<T, E>>,
 {
     let first = configs.first().expect("`hosts` and `addresses` return at least one");
+    // The first attempt starts at once, so `SPREAD` is divided among the gaps between attempts.
     let share = SPREAD.div_f64((configs.len() - 1).max(1) as f64);
     let delay = first.get_connect_timeout().map_or(share, |limit| share.min(*limit));
     if first.get_load_balance_hosts() == LoadBalanceHosts::Random {
@@ -44,6 +46,7 @@ where
     let mut running = FuturesUnordered::new();
     loop {
         running.extend(waiting.next().map(&attempt));
+        // `None` means that the delay has passed, and the next attempt is due.
         let ended = if waiting.len() > 0 {
             timeout(delay, running.next()).await.unwrap_or(None)
         } else {
@@ -57,7 +60,8 @@ where
     }
 }
 
-/// Returns a configuration for each host, or an invalid one unchanged.
+/// Returns a configuration for each host. If `config` cannot be split, it is returned whole, so
+/// that tokio-postgres uses it or reports its error.
 fn hosts(config: &Config) -> Vec<Config> {
     let names = config.get_hosts().len();
     let addresses = config.get_hostaddrs().len();
@@ -67,7 +71,8 @@ fn hosts(config: &Config) -> Vec<Config> {
     // there is no port, one for all hosts, or one for each.
     let is_valid =
         count > 0 && [0, count].contains(&names.min(addresses)) && [0, 1, count].contains(&ports);
-    // A later tokio-postgres may have a setting that the copies would lack, such as one for TLS.
+    // A later tokio-postgres may have a setting that `without_hosts` does not copy, such as one for
+    // TLS. A copy with all hosts then differs from the original.
     if !is_valid || with_hosts(config, 0..count) != *config {
         return vec![config.clone()];
     }
@@ -132,7 +137,8 @@ fn without_hosts(config: &Config) -> Config {
 }
 
 /// The time within which all hosts are tried, and likewise all addresses of a host. Twice this must
-/// be less than [`REPORT_DELAY`](super::REPORT_DELAY).
+/// be less than [`REPORT_DELAY`](super::REPORT_DELAY), the time at which a call that is still
+/// connecting returns the errors so far.
 const SPREAD: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -150,6 +156,7 @@ mod tests {
             keepalives=0 keepalives_idle=3 keepalives_interval=4 keepalives_retries=5 \
             target_session_attrs=read-write load_balance_hosts=random";
         let parse = |hosts| format!("{hosts} {settings}").parse::<Config>().unwrap();
+        // Each row has the settings for two hosts, and those that each host must get.
         for (both, each) in [
             ("host=a,/run", ["host=a", "host=/run"]),
             ("host=a,b port=1", ["host=a port=1", "host=b port=1"]),
@@ -165,8 +172,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_earlier_host_is_preferred_and_a_slow_one_is_not_given_up() {
+        // Of two hosts, the second is tried after `SPREAD`, which is 2 s.
         assert_eq!(winner("", &[Ok(1), Ok(0)]).await, Ok(0));
         assert_eq!(winner("", &[Ok(20), Err(0)]).await, Ok(0));
+        // The last of five is also tried after 2 s, which is before the first succeeds.
         assert_eq!(winner("", &[Ok(3), Ok(3), Ok(3), Ok(3), Ok(0)]).await, Ok(4));
         assert_eq!(winner("", &[Err(0), Err(0)]).await, Err(1));
     }
@@ -180,7 +189,9 @@ mod tests {
         assert_eq!(winners.len(), 2);
     }
 
-    /// Each host succeeds or fails after its number of seconds. Returns the index of one of them.
+    /// Connects to one mock host for each of `outcomes`, which succeeds or fails after that number
+    /// of seconds. Returns the index of the host whose result `connect` has returned. The index
+    /// travels as the host's port.
     async fn winner(settings: &str, outcomes: &[Result<u64, u64>]) -> Result<u16, u16> {
         let mut config: Config = settings.parse().unwrap();
         for index in (0..).take(outcomes.len()) {

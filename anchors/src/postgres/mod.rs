@@ -1,8 +1,8 @@
 //! An anchor in a row of a PostgreSQL table.
 //!
-//! Each call is one simple query, which the server runs as one transaction. That is why values are
-//! quoted, and not passed as parameters. A transaction of several messages would keep the row
-//! locked if its client were cut off, and settings of the session would leak through a pooler.
+//! Each call is one simple query, which the server runs as one transaction. That protocol has no
+//! parameters, so values are quoted. A transaction of several messages would keep the row locked if
+//! its client were cut off, and settings of the session would leak through a pooler.
 
 mod hosts;
 
@@ -71,6 +71,8 @@ pub struct PostgresRow {
     name: String,
     /// Returns a future that opens a connection. It does nothing until it is polled.
     connect: Box<dyn Fn() -> Connecting + Send + Sync>,
+    /// Keeps the connection between calls. It opens a new one in a task, which goes on if the
+    /// member drops the call.
     link: Link<Connection>,
     /// The latest error of connecting that no call has returned. An attempt to connect can outlive
     /// its call, and then leaves its error here.
@@ -135,6 +137,7 @@ impl PostgresRow {
                     Err(error) => Err(Failure::of_configuration(&*error)),
                 };
                 match &result {
+                    // The errors of the hosts that were tried first no longer matter.
                     Ok(_) => drop(failures.take()),
                     Err(failure) => failures.put(failure.clone()),
                 }
@@ -153,7 +156,8 @@ impl PostgresRow {
         };
         let is_open = |connection: &Connection| !connection.client.is_closed();
         let call = self.link.call(is_open, (self.connect)(), request);
-        // If the call is about to be dropped, return any known error of connecting instead.
+        // Shortly before the member drops the call, return any known error of connecting, which
+        // says more than a timeout. Without one, the call goes on.
         let report = async {
             sleep(REPORT_DELAY).await;
             let Some(failure) = self.unreported.take() else { return pending().await };
@@ -203,8 +207,8 @@ impl Anchor for PostgresRow {
                 "UPDATE quorate_anchors SET record = {new} \
                  WHERE name = {name} AND record = {old} RETURNING name"
             ),
-            // Naming the column makes this fail in a table without the key, where every founder
-            // could insert a row of its own.
+            // `ON CONFLICT (name)` fails in a table that lacks the primary key. In such a table,
+            // every founder could otherwise insert a row of its own.
             None => format!(
                 "INSERT INTO quorate_anchors (name, record) VALUES ({name}, {new}) \
                  ON CONFLICT (name) DO NOTHING RETURNING name"
@@ -245,7 +249,8 @@ impl Connection {
         let attempt = |host: Config| {
             let tls = tls.clone();
             async move { host.connect(tls).await }.inspect_err(|error| {
-                // The host that hangs may be the real cause, if this one is a standby.
+                // This text is reported only while another host still hangs. That host may be the
+                // real cause, if the one that has failed is only a standby.
                 let cause = with_causes(error) + "; another host does not answer";
                 failures.put(Failure { code: error.code().cloned(), cause });
             })
@@ -292,7 +297,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// - At a stricter isolation level, the loser of a race would get an error.
 /// - A crash of the server could roll back an asynchronous commit.
 /// - A server process that waits for a lock does not notice that its client has gone, so dropped
-///   calls would use up the database's connections.
+///   calls would use up the database's connections. The 4 s end before a member drops its call.
 const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
     SET LOCAL synchronous_commit = on; \
     SET LOCAL lock_timeout = '4s';";

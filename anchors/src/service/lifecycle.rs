@@ -167,9 +167,9 @@ impl Lifecycle {
 
         if !self.has_signal_arrived {
             // A task has ended, so the process will restart and must remain a member. Unlike a
-            // plain exit, `close` gives the other jobs their notice, and releases their claims. It
-            // has a timeout, because without a quorum it takes long, while the instance is ready
-            // but has no server.
+            // plain exit, `close` gives the other jobs their notice, and releases their claims.
+            // Without a quorum, `close` takes long, and meanwhile the instance would pass its
+            // readiness probe although its servers have stopped. The timeout limits that.
             let expiry = "the jobs move only when their session expires";
             match timeout(CLOSE_TIMEOUT, member.close()).await {
                 Ok(Ok(())) => {}
@@ -211,7 +211,8 @@ impl Lifecycle {
         Poll::Pending
     }
 
-    /// Stops the servers, and adds the tasks that fail until they have ended.
+    /// Tells the servers to stop, and waits for them for at most `drain_timeout`. Adds to
+    /// `failures` each server or job that has failed by then.
     async fn drain(&mut self, failures: &mut Vec<String>) {
         self.serving = None;
         let servers = async {
@@ -219,8 +220,8 @@ impl Lifecycle {
                 failures.extend(outcome(joined).err());
             }
         };
-        // An expired timer is no failure, because any client can keep a request open. The jobs
-        // must move and the vote must be handed over before the process is killed.
+        // A timeout is no failure, because any client can keep a request open. The wait is limited
+        // because the jobs must move and the vote must be handed over before the process is killed.
         timeout(self.drain_timeout, servers).await.unwrap_or_default();
         while let Some(joined) = self.jobs.try_join_next() {
             failures.extend(outcome(joined).err());
@@ -256,7 +257,8 @@ pub enum RunError {
     Shutdown(MemberError),
 }
 
-/// The place that has spawned a task if it has returned, or else the description of its failure.
+/// The end of a task: `Ok` with the place in the source that has spawned it if it has returned, or
+/// else the description of its failure.
 type TaskEnd = Result<&'static Location<'static>, String>;
 
 /// Runs `task`, which was spawned at `place` in the application's source, and describes its end.
@@ -280,7 +282,8 @@ async fn track<T, E: Into<Box<dyn Error + Send + Sync>>>(
 
 /// Flattens the result of joining a task.
 fn outcome(joined: Result<TaskEnd, JoinError>) -> TaskEnd {
-    // The runtime is shutting down, or a destructor has panicked.
+    // `track` catches panics, so joining fails only if the runtime is shutting down, or a
+    // destructor has panicked.
     joined.map_err(|error| error.to_string())?
 }
 

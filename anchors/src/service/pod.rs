@@ -212,6 +212,7 @@ mod tests {
 
     #[test]
     fn an_invalid_variable_is_named_with_its_value_and_limit() {
+        // Each row has a variable, an invalid value, and the end of the expected message.
         for (name, value, limit) in [
             ("LEASE", "", "must not be empty"),
             ("CLUSTER_NAME", "", "must not be empty"),

@@ -74,7 +74,8 @@ pub(super) fn with_secrets(
 /// secret itself, as when a manifest fills the variable with a `secretKeyRef`.
 fn check_is_path(variable: &str, value: &str) -> Result<(), SetupError> {
     let path = Path::new(value);
-    // A secret in Base64 can have slashes too, but does not name a directory that exists.
+    // A secret in Base64 can have slashes too, but does not name a directory that exists. The root
+    // does not count, because it is the parent of a secret whose only slash comes first.
     let has_directory = path.parent().is_some_and(|parent| parent != "/" && parent.is_dir());
     if path.exists() || has_directory {
         return Ok(());
@@ -89,7 +90,8 @@ fn check_is_path(variable: &str, value: &str) -> Result<(), SetupError> {
 /// Returns the identity of the user `admin`, whose password is in `file`.
 fn admin(file: &str) -> Result<Identity, String> {
     let mut text = String::new();
-    // The limit keeps a device such as /dev/urandom from filling the memory.
+    // The limit keeps a device such as /dev/urandom from filling the memory. The further byte tells
+    // a file that is too long from one of exactly the limit.
     File::open(file)
         .and_then(|file| file.take(PASSWORD_BYTES_MAX + 1).read_to_string(&mut text))
         .map_err(|error| format!("cannot read the file: {error}"))?;
@@ -143,6 +145,7 @@ mod tests {
     #[test]
     fn a_secret_in_place_of_its_file_is_not_shown() {
         for variable in ["CLIENT_SECRET_FILE", "ADMIN_PASSWORD_FILE"] {
+            // A secret without a slash, with a leading one, and with one in the middle.
             for secret in ["0123tea", "/0123tea", "01/23tea"] {
                 let message = error_with(&[("SECRET_FILE", OFF), (variable, secret)]);
                 assert!(message.contains(variable) && !message.contains("tea"), "{message}");

@@ -5,6 +5,10 @@
 //! gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the jobs that are
 //! open to all clients (docs/design/operating.md, "The authority for a drain"). A *claim* is the
 //! znode with which an instance holds or waits for a job, and its session's *record* has its name.
+//!
+//! A *survey* is one reading of all jobs in a subtree, with their claims, the records and the
+//! markers. `Survey::hidden` counts the znodes that ACLs hide from it. `Survey::settled` first
+//! gives new sessions the time to write their records. `Placement` chooses the scopes.
 
 mod placement;
 
@@ -120,6 +124,7 @@ impl Drain {
         let name = &self.name;
         let is_known = survey.instances.records().any(|(_, record)| record.name == *name)
             || survey.markers.iter().any(|marker| marker.name == *name);
+        // If ACLs hide a part of the tree, the name may be there, so that error comes first.
         if !is_known {
             survey.require_complete()?;
             return Err(Failure::failed(format!(
@@ -129,8 +134,8 @@ impl Drain {
             )));
         }
         // An owner without a record counts as available: it has no name by which it could be
-        // drained. The placeholder of an evicted claim runs nothing. `job.drained` has the names
-        // that are already drained of the job.
+        // drained. A placeholder, which stands in for an evicted claim, runs nothing. `job.drained`
+        // has the names that are already drained of the job.
         let is_available = |claim: &Claim, job: &Job| {
             let record = survey.instances.record_of(claim);
             !claim.is_placeholder()
@@ -138,6 +143,8 @@ impl Drain {
                     record.name != *name && !job.drained.contains(&record.name)
                 })
         };
+        // Only this drain's own effect counts: the instance takes part in the job, is not drained
+        // of it yet, and is the last that could run it.
         let is_abandoned = |job: &&Job| {
             job.can_move()
                 && !job.drained.contains(name)
@@ -163,6 +170,7 @@ impl Drain {
         for job in movable() {
             let records = job.claims().filter_map(|claim| survey.instances.record_of(claim));
             let own: Vec<_> = records.filter(|record| record.name == self.name).collect();
+            // Release 0.5 obeys only markers below `/quorate/drained`.
             if own.iter().any(|record| record.version.starts_with("0.5.")) {
                 self.check_release_0_5(job, survey)?;
                 targets.push(Target::Release05(&job.path));
@@ -268,8 +276,8 @@ impl Undrain {
     }
 }
 
-/// Returns whether `scope` has no jobs outside the subtree at `root`. The open scope, which has no
-/// znode, has jobs anywhere.
+/// Returns whether `scope` has no jobs outside the subtree at `root`. The *open scope*, that of the
+/// markers below `/quorate/drained`, is no subtree and has jobs anywhere.
 fn is_within(scope: &DrainScope, root: &Path) -> bool {
     scope.znode().map_or(root.is_root(), |znode| root.contains(znode))
 }
@@ -280,6 +288,7 @@ fn open_scope_marker(name: &str) -> Result<Path, Failure> {
     marker.ok_or_else(|| Failure::usage(format!("{name:?} is not a valid name for an instance")))
 }
 
+/// Joins paths for a message, which is cut after 400 characters to stay readable.
 fn list(paths: &[&str]) -> String {
     format::text(&paths.join(", "), 400)
 }

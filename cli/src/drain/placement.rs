@@ -26,7 +26,8 @@ use crate::{
 pub(super) enum Target<'a> {
     /// The instance contends for it.
     Current(&'a Path),
-    /// The same with release 0.5, which obeys every marker below `/quorate/drained`, and no other.
+    /// The instance contends for it with release 0.5, which obeys every marker below
+    /// `/quorate/drained`, and no other.
     Release05(&'a Path),
     /// The instance may contend for it later. It is left out if the caller may not drain it.
     Possible(&'a Path),
@@ -38,6 +39,7 @@ pub(super) struct Placement<'a> {
     name: &'a str,
     /// The subtree to which the drain is limited.
     root: &'a Path,
+    /// A cache of ACLs, from which it follows whether the instances of a job obey a scope.
     acls: Acls<'a>,
     /// The scopes that already have a marker for the name.
     marked: BTreeSet<DrainScope>,
@@ -48,6 +50,7 @@ pub(super) struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
+    /// Starts with the existing markers in `survey`, which is a reading of all jobs below `root`.
     pub(super) fn new(client: &'a Client, name: &'a str, root: &'a Path, survey: &Survey) -> Self {
         let markers = survey.markers.iter().filter(|marker| marker.name == name);
         Self {
@@ -72,6 +75,7 @@ impl<'a> Placement<'a> {
             };
             let scope = missing[index].clone();
             debug_assert!(!self.refused.contains(&scope), "a refused scope is not chosen again");
+            // A marker that exists already serves as well as a new one.
             if matches!(cause, OpError::NodeExists { .. }) {
                 self.marked.insert(scope);
             } else {
@@ -105,6 +109,8 @@ impl<'a> Placement<'a> {
         Ok(scopes)
     }
 
+    /// Returns the widest scope within `root` that the instances of `job` obey, and that has not
+    /// been refused. `DrainScope::all_for` lists the scopes that cover a job, widest first.
     fn widest_scope(&mut self, job: &Path) -> Result<Option<DrainScope>, Error> {
         for scope in DrainScope::all_for(job) {
             let is_candidate = is_within(&scope, self.root) && !self.refused.contains(&scope);
@@ -156,7 +162,8 @@ impl<'a> Placement<'a> {
     fn create_open_parents(&self) -> Result<Option<OpError>, Error> {
         let directory = drain_markers();
         for path in directory.parent().into_iter().chain([directory]) {
-            // A creation is refused without the permission, even if the znode exists.
+            // A creation is refused without the permission, even if the znode exists. It is
+            // therefore tried only if the znode is known to be missing.
             if self.client.exists(&path, quorate::Consistency::Linearizable).wait() != Ok(None) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! The limit on HTTP connections. At the limit the oldest gives way, so that idle connections
-//! cannot lock out a probe.
+//! The limit on HTTP connections. At the limit, the oldest connection is ended, so that idle
+//! connections cannot lock out an orchestrator's health probe.
 
 use std::{
     collections::VecDeque,
@@ -37,6 +37,7 @@ impl Slots {
         let max =
             (file_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         let mut open = self.lock();
+        // Whether an earlier turn of the loop has already waited `RESPONSE_TIME` for a free slot.
         let mut has_had_response_time = false;
         while open.len() >= max {
             let Some(oldest) = open.front() else { break };
@@ -45,7 +46,8 @@ impl Slots {
                 // The oldest connection has had its grace. Its reads end, but a request that has
                 // already arrived is still answered.
                 oldest.connection.end_input();
-                // No slot was freed in time, so its client does not read. End the write too.
+                // No slot was freed in time, so the oldest connection's client does not read its
+                // response. End the write too.
                 if has_had_response_time {
                     let _ = oldest.connection.socket.shutdown(Shutdown::Both);
                 }
@@ -99,12 +101,14 @@ mod tests {
             let idle = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let slot = slots.admit(listener.accept().unwrap().0);
             thread::spawn(move || {
+                // The deadline is out of the test's reach, so only `admit` can end this read.
                 let _ = slot.connection.read(&mut [0], Instant::now() + NEVER);
                 drop(slot);
             });
             assert!(slots.lock().len() <= CONNECTIONS_MAX);
             idle
         };
+        // The clients send nothing and stay open, and there are more of them than slots.
         wait::until_returns("all are admitted", || {
             (0..CONNECTIONS_MAX + 4).map(connect).collect::<Vec<_>>()
         });

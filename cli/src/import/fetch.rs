@@ -1,4 +1,8 @@
 //! Reads the tree of a running server into memory.
+//!
+//! The `Tally` counts the znodes with each outcome for the summary. `Tally::abandon` reports a
+//! znode that is left out with its descendants, which fails the import unless the user accepts that
+//! loss.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -73,12 +77,14 @@ fn read(
         znodes.push((path.to_owned(), Box::new(node.znode)));
         Ok(children)
     };
+    // This visits the subtree concurrently, parents first. `"read"` begins its progress reports.
     walk("read", options.scope(), visit, give_up);
     let znodes = std::mem::take(&mut lock().0);
     Ok(Tree::from_znodes(znodes)?)
 }
 
-/// Returns the path of each persistent znode, with the zxid of its data and its ACL's version.
+/// Returns the path of each persistent znode, with the zxid of its last write and its ACL's
+/// version. Ephemeral znodes are not imported, so their changes do not matter.
 fn revisions(tree: &Tree) -> impl Iterator<Item = (String, i64, i32)> {
     let persistent = tree.iter().filter(|(_, znode)| tree.kind(znode) != Kind::Ephemeral);
     persistent.map(|(path, znode)| (path, znode.stat.mzxid, znode.stat.aversion))

@@ -52,7 +52,8 @@ pub(super) fn import(
     fs::create_dir_all(data.parent().unwrap_or(data)).map_err(in_data_dir)?;
     platform::file::create_private_directory(data).map_err(in_data_dir)?;
     let staging = data.join(STAGING);
-    // The closure releases the lock before the cleanup below, also after an error.
+    // The closure releases the directory's lock, also after an error, before the cleanup below
+    // deletes the lock file.
     let built = (|| {
         let _lock = dir.lock().map_err(in_data_dir)?;
         remove(&staging).map_err(in_data_dir)?;
@@ -84,11 +85,13 @@ fn build(
     limits: Limits,
 ) -> Result<(), Failure> {
     options.check_source(&source)?;
+    // This counts the znodes with each outcome, for the summary that `conclude` prints.
     let tally = Tally::default();
     let tree = match source {
         Source::Files(tree) => tree,
         Source::Server(_) => fetch(&source, options, &tally)?,
     };
+    // This server is the only voter, until the others have joined.
     let config = Config::founding(cluster, id, [id]).limits(limits).build()?;
     let mut builder = StoreBuilder::new(config);
     State::new(&mut builder, &options.policy, &tally).add_tree(&tree, &options.below)?;
@@ -104,7 +107,9 @@ fn build(
     Ok(tally.conclude(&options.policy)?)
 }
 
-/// Moves the files of a store. The data directory may be a mount point, so it cannot be replaced.
+/// Moves the files of a store into `data`. That directory may be a mount point, so it cannot be
+/// replaced by a rename. If this is interrupted, `change_files` makes the next opening find no
+/// store instead of a damaged one.
 fn install(from: &Path, dir: &StoreDir, data: &Path) -> io::Result<()> {
     dir.change_files(|| {
         for entry in fs::read_dir(from)? {
@@ -117,6 +122,7 @@ fn install(from: &Path, dir: &StoreDir, data: &Path) -> io::Result<()> {
     })
 }
 
+/// Removes a directory if it exists. On Windows, it waits while another program has a file open.
 fn remove(dir: &Path) -> io::Result<()> {
     match platform::file::when_unused(|| fs::remove_dir_all(dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

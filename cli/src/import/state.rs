@@ -1,4 +1,8 @@
 //! Selects the znodes of a tree for a new store, and reports those that cannot be copied.
+//!
+//! `Policy` has the user's rules, such as `--skip` and `--map-acl`, and `Tally` has the counts for
+//! the summary. `contains(top, path)` tests whether `path` is in the subtree at `top`.
+//! `SYSTEM_ROOT` is `/zookeeper`, which each cluster maintains itself.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -90,6 +94,8 @@ impl<'a> State<'a> {
             ctime: source.stat.ctime,
             mtime: source.stat.mtime,
             version: source.stat.version,
+            // As in ZooKeeper's files, the builder takes this for the number of children ever
+            // created.
             cversion: source.stat.children_made,
             aversion: source.stat.aversion,
             ..StatRecord::default()

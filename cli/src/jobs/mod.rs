@@ -42,6 +42,7 @@ pub(crate) struct Jobs {
 impl Jobs {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let mut fleet = Fleet::new(cluster, cluster.client()?);
+        // This names the command's own client in the output of `quorate clients`.
         fleet.set_name("jobs");
         let mut surveyor = Surveyor::new(self.path.clone());
         let first =
@@ -86,6 +87,7 @@ impl Jobs {
 
     /// Prints the survey, and fails if a job has a problem or an ACL may hide one.
     fn check(&self, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
+        // A closed pipe would otherwise exit with 0, which here means that there is no problem.
         print::ignore_closed_pipe();
         self.print(survey, cluster)?;
         match survey.jobs.iter().filter(|job| !job.problems.is_empty()).count() {

@@ -133,10 +133,12 @@ mod tests {
         let heads = ["PATH", "HOLDER", "NOTE"].map(str::to_owned);
         let cells = ["/\u{4e16}\u{754c}".repeat(9), "web-1 (pid 7)".into(), "no disk ".repeat(9)];
         let rows = [Row::plain(heads.to_vec()), Row::plain(cells.to_vec())];
+        // Wrapping adds and removes only spaces, so all other bytes must remain.
         let visible = |texts: &[String]| texts.concat().replace(' ', "").len();
         for width in 1..150 {
             let terminal = Terminal { width };
             let lines = terminal.lines(&cells, terminal.column_widths(&rows).as_deref());
+            // No line can be narrower than 4: the indent, and one character of double width.
             assert!(lines.iter().all(|line| display_width(line) <= width.max(4)), "{lines:#?}");
             assert_eq!(visible(&lines), visible(&cells));
         }

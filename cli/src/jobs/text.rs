@@ -2,6 +2,9 @@
 //!
 //! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.
+//!
+//! A `Survey` is one reading of all jobs. Its `instances` name the owner of each claim. The number
+//! passed to `format::text` is the length at which a text is cut, for readability only.
 
 use anstyle::{AnsiColor, Style};
 use quorate::service::{
@@ -35,6 +38,7 @@ pub(crate) fn table(jobs: &[&Job], survey: &Survey) -> Result<(), Failure> {
     terminal.table(&JOB_HEADS, rows)
 }
 
+/// A pause is an operator's own choice, so it gets a milder colour than other problems.
 fn style(kind: ProblemKind) -> Style {
     let colour = if kind == ProblemKind::Paused { AnsiColor::Yellow } else { AnsiColor::Red };
     colour.on_default()
@@ -119,6 +123,7 @@ pub(crate) fn share(job: &Job, claims: &[&Claim]) -> String {
     }
 }
 
+/// Returns the side of a read-write lock that a claim is for, which its znode's name shows.
 fn mode(claim: &Claim) -> &'static str {
     let contender = quorate::service::operating::Contender::parse(claim.path.name());
     if contender.is_some_and(|contender| contender.is_reader) { "read" } else { "write" }

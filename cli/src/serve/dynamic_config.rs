@@ -261,6 +261,8 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
     if permissions.readonly() {
         return Err(io::Error::other("it is read-only"));
     }
+    // Opening comes first, so that a file that this process may not write is not replaced by a
+    // rename either.
     let mut in_place = File::options().write(true).open(&file)?;
     let mut staged = file.clone().into_os_string();
     staged.push(".new");
@@ -292,8 +294,11 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    /// A later member id of server 2. A server's number is its id modulo 10^12.
     const REPLACEMENT: u64 = 7_000_000_000_002;
 
+    /// Writes `text` to `file`, and returns its writer. `configured` has the number of each listed
+    /// server, and whether it is a participant.
     fn config(file: &Path, text: &str, configured: &[(u64, bool)]) -> DynamicConfig {
         fs::write(file, text).unwrap();
         DynamicConfig {
@@ -303,7 +308,9 @@ mod tests {
         }
     }
 
-    /// Shows `config` members as (id, votes, host), and returns its file.
+    /// Lets `config` observe a membership, and returns the content of its file afterwards. Each
+    /// member is its id, whether it votes, and its recorded host, which is empty if unknown. A
+    /// recorded address has the peer port 1 and the election port 0.
     fn see(config: &mut DynamicConfig, members: &[(u64, bool, &str)]) -> String {
         let server = |&(id, votes, host): &(u64, bool, &str)| {
             let id = NodeId::new(id).unwrap();
@@ -320,6 +327,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = "server.1=a:1:2|z:1:2;3;4\n";
         let mut config = config(&dir.path().join("dynamic"), first, &[(1, true)]);
+        // Returns the lines after that of server 1, when `second` is the rest of the membership.
         let mut with = |second: &[_]| {
             let text = see(&mut config, &[&[(1, true, "a")], second].concat());
             text.strip_prefix(first).unwrap().to_owned()
@@ -328,9 +336,11 @@ mod tests {
         assert_eq!(with(&[(2, false, "")]), "", "its address is not recorded yet");
         assert_eq!(with(&[(2, false, "b")]), "server.2=b:1:0:observer\n");
         assert_eq!(with(&[(2, true, "b")]), "server.2=b:1:0:participant\n");
+        // A learner under a new id replaces the voter, which is no demotion.
         assert_eq!(with(&[(REPLACEMENT, false, "b")]), "server.2=b:1:0:participant\n");
         // The operator may have edited the line, and the recorded address may be the older one.
         assert_eq!(with(&[(REPLACEMENT, true, "c")]), "server.2=b:1:0:participant\n");
+        // The same id stops voting, which is a demotion.
         assert_eq!(with(&[(REPLACEMENT, false, "c")]), "server.2=b:1:0:observer\n");
         assert_eq!(with(&[]), "");
     }

@@ -68,6 +68,7 @@ mod tests {
         let native = "quorate_fsync_seconds_sum{member=\"1\"} 0.25\n\
             quorate_fsync_seconds_sum{member=\"2\"} 1\n";
         let text = render("", native);
+        // The sum is 0.25 s plus 1 s. A metric without any series counts as 0.
         assert!(text.contains("\nfsynctime_sum 1250.000\n"), "{text}");
         assert!(text.contains("\nsnapshottime_count 0\n"), "{text}");
     }

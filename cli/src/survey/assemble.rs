@@ -1,10 +1,13 @@
 //! Turns the znodes of a scan into jobs, with the reads that confirm each kind.
 //!
-//! A *claim* is the znode of a holder, a waiter or a group's member. A recipe with several
-//! [`Part`]s keeps its claims below those children, and names its kind in the data of its own
-//! znode. Locks and elections have no such data, and are recognized by the names of their claims.
-//! Curator and kazoo are ZooKeeper's libraries for Java and Python, whose recipes are recognized
-//! too.
+//! A *claim* is the znode of a holder, a waiter or a group's member. A [`Part`] is a child of a
+//! recipe's znode with a fixed name, such as `owners`. A recipe with parts keeps its claims below
+//! them, and names its kind in the data of its own znode. Locks and elections have no such data,
+//! and are recognized by the names of their claims. Curator and kazoo are ZooKeeper's libraries for
+//! Java and Python, whose recipes are recognized too.
+//!
+//! The `Index` has what the scan has found: the possible claims by their parent, the `candidates`
+//! whose data may name a recipe, and the paths of the jobs that have recently `failed`.
 
 use std::str;
 
@@ -78,9 +81,11 @@ fn described(
         Some(Recipe::Partitions) => {
             let owners = part(Part::Owners)?;
             let stored = read_all(client, std::slice::from_ref(&owners))?.pop().flatten();
+            // The data of `owners` is the number of partitions.
             let count = stored.and_then(|(data, _)| partition_count(&data)).unwrap_or(0);
             let mut holders = index.take(&owners);
             for claim in &mut holders {
+                // The claim on a partition is named by the partition's number.
                 claim.partition = claim.path.name().parse().ok();
             }
             holders.retain(|claim| claim.partition.is_some());
@@ -146,8 +151,9 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
     let mut holders: Vec<Claim> = queue.into_iter().map(|(_, claim)| claim).collect();
     // The readers at the front hold together. Otherwise, the first claim holds alone.
     let waiters = holders.split_off(readers.max(1).min(holders.len()));
-    // The znode of a holder was created when it began to wait, so its age is only an upper bound.
-    // The placeholder of an eviction has never waited.
+    // The znode of a holder was created when it began to wait, so its age is only an upper bound of
+    // the time for which it has held. A placeholder, which stands in for an evicted claim, has
+    // never waited.
     for claim in &mut holders {
         claim.is_exact = claim.is_placeholder();
     }
@@ -160,11 +166,12 @@ fn schedule(client: &Client, paths: SchedulePaths) -> Result<ScheduleState, Erro
     let [last, notes, runs, paused, request, rerun, outcomes] = &znodes[..] else {
         unreachable!("`read_all` returns one znode for each path");
     };
-    // After a resume, the znode remains until the leader has skipped the times of the pause.
+    // A resume writes `RESUME` to the znode, which remains until the leader has skipped the times
+    // of the pause.
     let pause = paused.as_ref().filter(|(data, _)| data != RESUME);
     let runs = Run::parse_all(data_of(runs));
     Ok(ScheduleState {
-        // `last` has the last recorded due time, and `notes` the rest of the leader's record.
+        // `last` has the last due time with an outcome, and `notes` lists the next ones.
         upcoming: upcoming_times(data_of(last), data_of(notes)),
         entries: schedule_entries(data_of(outcomes), &runs),
         runs,
@@ -212,7 +219,8 @@ pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Er
 
 /// The number of reads in flight.
 const READS_MAX: usize = 64;
-/// Beyond this, holders without a record are shown by their sessions alone.
+/// The most claims whose data is read. Further holders without a record are shown by their sessions
+/// alone.
 const DATA_READS_MAX: usize = 1_024;
 const DATA_CHARS_MAX: usize = 200;
 /// The number of bytes that are kept of each znode. No znode of a recipe is larger.

@@ -1,4 +1,6 @@
-//! The drain markers, and the jobs for which they count.
+//! The drain *markers*, and the jobs for which they count. A marker is a znode that tells the
+//! instances with one name to give up jobs. An instance publishes its name in its
+//! session's *record*.
 //!
 //! A marker's place gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the
 //! jobs that are open to all clients. It has *authority* over a job only if everyone who could have
@@ -24,7 +26,8 @@ pub(crate) struct Marker {
     ignoring_jobs: usize,
 }
 
-/// A cache of the ACLs in force. An ACL that this client may not read is `None`.
+/// A cache of the ACLs in force: a znode's own, or the one that a missing znode would inherit. An
+/// ACL that this client may not read is `None`.
 pub(crate) struct Acls<'a> {
     client: &'a Client,
     known: BTreeMap<Path, Option<Acl>>,
@@ -55,6 +58,7 @@ impl<'a> Acls<'a> {
     /// be able to read the scope's ACL to check that.
     pub(crate) fn is_obeyed(&mut self, scope: &DrainScope, job: &Path) -> Result<bool, Error> {
         let Some(job) = self.of(job)? else { return Ok(false) };
+        // The scope of `/quorate/drained` has no ACL of its own: any client may be its author.
         let Some(znode) = scope.znode() else { return Ok(DrainScope::has_authority(None, &job)) };
         let Some(scope) = self.of(znode)? else { return Ok(false) };
         Ok(DrainScope::has_authority(Some(&scope), &job) && DrainScope::is_readable(&scope, &job))
@@ -76,6 +80,7 @@ impl<'a> Acls<'a> {
 /// Returns the markers that a scan of `root` has `found`, and those for wider scopes, by name.
 pub(super) fn read(client: &Client, root: &Path, found: &[Path]) -> Result<Vec<Marker>, Error> {
     let mut paths = BTreeSet::from_iter(found.iter().cloned());
+    // These are the scopes that cover `root`. In a subtree, a marker's name has a fixed prefix.
     for scope in DrainScope::all_for(root) {
         let (parent, prefix) = match scope {
             DrainScope::Open => (drain_markers(), ""),
@@ -120,8 +125,8 @@ pub(super) fn apply(
                 of_name.filter(|marker| scopes.contains(&marker.scope)).collect();
             let mut is_drained = false;
             for marker in &in_scope {
-                // A drain does not move a lock or the like, so for those the name only informs, and
-                // is not worth a request for the ACL.
+                // A drain does not move a lock, a semaphore or a barrier. For those jobs, `drained`
+                // is only displayed, and is not worth a request for the ACL.
                 is_drained |= !job.can_move() || acls.is_obeyed(&marker.scope, &job.path)?;
             }
             if is_drained {

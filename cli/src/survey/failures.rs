@@ -1,7 +1,8 @@
 //! The recent failures of leaders and partitions (docs/design/operating.md, "The last failure").
 //!
 //! A failure leaves up to two traces. The instance writes a znode with a TTL, which has the error.
-//! It also adds a line to its session's *record*, which has only the checksum of the job's path.
+//! It also adds a line to its session's *record*, the znode in which it describes itself. That line
+//! has no error, and only the checksum of the job's path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,9 +66,9 @@ pub(super) fn trusted(
 ) -> Result<BTreeMap<Path, Vec<FailureZnode>>, Error> {
     let mut trusted: BTreeMap<Path, Vec<FailureZnode>> = BTreeMap::new();
     for znode in znodes {
-        // A leader's failure is a sibling of its election, so it counts only if it inherits the
-        // same ACL as the election has. A partition's failure is a child of the recipe, whose ACL
-        // protects it.
+        // The znode of a leader's failure is a sibling of the election, outside the protection of
+        // the election's ACL. It therefore counts only if it inherits the same ACL. The znode of a
+        // partition's failure is a child of the recipe, whose ACL protects it.
         if znode.is_of_leader() {
             match znode.job.shares_acl(client, &znode.recipe).wait() {
                 Ok(true) => {}
@@ -93,12 +94,14 @@ pub(super) fn read(
     for ((recipe, znodes), stored) in znodes.iter().zip(read_all(client, &paths)?) {
         let Some((data, stat)) = stored else { continue };
         let Some(failure) = LastFailure::parse(&data) else { continue };
-        // The znode has the error, so it replaces the record's account, except for the partitions.
+        // The znode has the error, so it replaces what the records say. Only their failed
+        // partitions are kept, because a partition may lack a znode.
         let mut partitions = found.remove(recipe).map(|known| known.partitions).unwrap_or_default();
         partitions.extend(znodes.iter().filter_map(|znode| znode.job.partition()));
         let failing = Failing {
             age: since(stat.mtime_ms, now_ms),
             partition: latest(znodes).job.partition(),
+            // The name is escaped, and cut after 48 characters.
             label: format::text(&failure.instance, 48),
             instance: failure.instance,
             count: failure.count,

@@ -1,7 +1,7 @@
 //! The znodes of a scan that may belong to recipes. It goes by names and stats alone.
 //!
 //! A *claim* is the znode of a holder, a waiter or a group's member. A scan has the size of each
-//! znode's data, but not the data, so `assemble.rs` confirms the candidates with reads. kazoo is
+//! znode's data, but not the data, so `assemble.rs` confirms the `candidates` with reads. kazoo is
 //! ZooKeeper's library for Python, whose semaphores have a layout of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,7 @@ pub(super) struct Index {
     pub(super) failed: Vec<Path>,
     /// The znodes that hold the error of a failed job.
     pub(super) failures: Vec<FailureZnode>,
+    /// The znodes with which `quorate drain` tells instances to give up the jobs in a subtree.
     pub(super) drain_markers: Vec<Path>,
     /// The number of znodes that were scanned.
     pub(super) znodes: u64,
@@ -66,6 +67,7 @@ impl Index {
     pub(super) fn scan(&mut self, client: &Client, roots: &[Path]) -> Result<(), Error> {
         let roots = BTreeSet::from_iter(roots);
         for roots in Vec::from_iter(roots).chunks(IN_FLIGHT_MAX) {
+            // A scan returns only descendants, so the root's own stat takes another request.
             let start = |root: &&Path| {
                 let list = List::of((*root).clone()).recursive().with_stat();
                 (
@@ -128,9 +130,10 @@ impl Index {
         }
         self.failures.extend(FailureZnode::new(&path, stat));
         let is_ephemeral = stat.owner.is_some();
+        // This tests for the name of a claim in the queue of a lock or an election.
         let is_contender = Contender::parse(name).is_some();
         // A permit of kazoo is named by a UUID, and its parent's data is the limit. An eviction may
-        // have replaced it with a placeholder.
+        // have replaced the permit with a placeholder, which has another name.
         let is_kazoo_permit = is_ephemeral
             && !is_contender
             && KAZOO_LIMIT_BYTES.contains(&parent_bytes)
@@ -186,7 +189,8 @@ pub(super) fn is_hidden(error: &Error) -> bool {
     matches!(error.op(), Some(OpError::NoNode { .. } | OpError::NoAuth { .. }))
 }
 
-/// Returns the mutex of a semaphore in kazoo's layout, or `path` if it cannot have one.
+/// Returns the sibling in which the waiters of a kazoo semaphore at `path` queue, or `path` itself
+/// if it can have no such sibling.
 pub(super) fn kazoo_mutex(path: &Path) -> Path {
     if path.is_root() {
         return path.clone();

@@ -22,6 +22,7 @@ use crate::{failure::Failure, fleet::Loads, format};
 pub(crate) struct Instances {
     /// Each record, with the time at which it was written.
     records: BTreeMap<SessionId, (SessionRecord, u64)>,
+    /// The kind and the address of the connection that uses each session.
     connections: BTreeMap<SessionId, (ClientKind, String)>,
     /// Whether an ACL hides the list of records.
     are_all_hidden: bool,
@@ -42,9 +43,10 @@ impl Instances {
         let hidden = hidden.map(|child| child.name.clone()).collect();
         let records = children.into_iter().filter_map(|child| {
             let stat = child.stat?;
+            // An owner is a lease, and a session's own lease has the session's number.
             let session = SessionId::new(stat.owner?.as_u64())?;
-            // Any client can create a znode there, but only its own session can own it. A record is
-            // thus genuine if it is named after its owner.
+            // Any client can create a znode there, but cannot make another's session own it. A
+            // record is thus genuine if it is named after its owner.
             if SessionRecord::path(session).name() != child.name {
                 return None;
             }
@@ -155,7 +157,8 @@ impl Instances {
         let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
         claim.running = record.running.get(&claim.czxid).map(aged);
         claim.stalled = record.stalled.get(&claim.czxid).map(aged);
-        // Otherwise `since_ms` is so far only the time at which the holder began to wait.
+        // Unless it is exact, `since_ms` is so far only the time at which the holder began to wait.
+        // The record's `held` has the time since the grant of each claim that had to wait.
         if claim.is_exact {
             return;
         }
@@ -195,8 +198,8 @@ impl Instances {
     }
 }
 
-/// Returns the time since `then_ms`. A cluster without a wall clock reports that as 0, which gives
-/// a duration of zero.
+/// Returns the time since `then_ms`. A cluster without a wall clock reports every time as 0, which
+/// gives a duration of zero.
 pub(super) fn since(then_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(if then_ms == 0 { 0 } else { now_ms.saturating_sub(then_ms) })
 }

@@ -34,7 +34,8 @@ pub(crate) enum Kind {
     Lock,
     ReadWriteLock,
     Election,
-    /// The limit is `None` if Curator, ZooKeeper's library for Java, has created it.
+    /// The limit is `None` if Curator, ZooKeeper's library for Java, has created the semaphore,
+    /// because Curator does not store it.
     Semaphore {
         limit: Option<u32>,
     },
@@ -145,8 +146,8 @@ impl Job {
                 }
             }
         }
-        // The candidates of an election are meant to wait for ever, so only other jobs show the
-        // wait.
+        // The waiters of a job that can move are standbys, which are meant to wait for ever. Only
+        // other jobs show the wait.
         if !self.can_move() {
             if let Some(wait) = self.waiters.iter().filter_map(|claim| claim.age(now_ms)).max() {
                 remarks.push(format!("longest wait {}", format::duration(wait)));

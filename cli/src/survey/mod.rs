@@ -3,7 +3,8 @@
 //!
 //! A scan fills an `Index` with the znodes that may belong to jobs, and `assemble` confirms them.
 //! The *records* in which sessions describe themselves then name the owner of each *claim*, which
-//! is the znode of a holder or a waiter.
+//! is the znode of a holder or a waiter. A *marker* is a znode with which `quorate drain` tells an
+//! instance to give up jobs. kazoo is ZooKeeper's library for Python.
 
 mod assemble;
 mod drains;
@@ -106,6 +107,7 @@ impl Surveyor {
     pub(crate) fn survey(&mut self, fleet: &mut Fleet<'_>) -> Result<Survey, Failure> {
         let client = fleet.client.clone();
         let mut instances = Instances::read(&client, Consistency::Linearizable)?;
+        // A record names a failed job only by the checksum of its path, which the scan resolves.
         let mut index = Index::new(instances.failed_checksums());
         let scans_all = self.is_scan_due();
         if scans_all {
@@ -130,11 +132,14 @@ impl Surveyor {
         } else {
             index.scan(&client, &self.known)?;
         }
-        // A known job may have become hidden since the last scan.
+        // The last full scan has seen all hidden znodes, unless a known job has become hidden
+        // since. The higher of the two counts is therefore reported.
         let scanned = &self.last_scan.as_ref().expect("the first survey scans").hidden;
         let hidden =
             if index.hidden.count > scanned.count { &index.hidden } else { scanned }.clone();
         let found_markers = mem::take(&mut index.drain_markers);
+        // These znodes have the last error of a job. Those that a client without access to the job
+        // could have forged are dropped.
         let failure_znodes = failures::trusted(&client, mem::take(&mut index.failures))?;
         let of_leaders = failure_znodes.values().flatten().filter(|znode| znode.is_of_leader());
         // An election whose only candidate has failed has no claim, but must still be listed.
@@ -143,6 +148,7 @@ impl Surveyor {
         self.add_vacant_elections(&mut jobs, &instances);
         jobs.sort_by(|one, other| one.path.cmp(&other.path));
         if scans_all {
+            // Until the next full scan, surveys read only these jobs, failures and markers.
             let subtrees = jobs.iter().flat_map(Job::subtrees);
             let subtrees = subtrees.chain(of_leaders.map(|znode| znode.path.clone()));
             self.known = index::outermost(subtrees.chain(found_markers.iter().cloned()));
@@ -198,9 +204,10 @@ impl Surveyor {
     }
 }
 
-/// The interval of `jobs --watch` and of the page.
+/// The interval of `jobs --watch` and of the page of `quorate ui`.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// A service writes its record within half a second, and changes it at most once a second.
+/// The time after which a claim's session has a record, if it writes one at all. A service writes
+/// its record within half a second, and changes it at most once a second.
 const RECORD_DELAY: Duration = Duration::from_millis(1_500);
 /// The pause after a scan, in multiples of its duration. Scans thus take 2% of the time.
 const SCAN_PAUSE_FACTOR: u32 = 50;

@@ -103,6 +103,7 @@ fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
                     job.holders.binary_search_by_key(&Some(*partition), |claim| claim.partition);
                 let has_failed =
                     failing.is_some_and(|failing| failing.partitions.contains(partition));
+                // A group without members has no instance that could restart the partition.
                 let will_restart = has_failed && !job.members.is_empty();
                 owner.is_err() && !will_restart
             };
@@ -133,6 +134,7 @@ fn stall(job: &Job, instances: &Instances) -> Option<Problem> {
 /// Describes by how much a schedule is overdue. `running` is the age of the run in progress. The
 /// due time of that run is not late, but the next one is if it has to wait for the run.
 fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Option<String> {
+    // Without a run, this is 0, which is before every due time.
     let started_ms = running.map_or(0, |age| now_ms.saturating_sub(format::millis(age)));
     // The due time of a run in progress stays in `upcoming` until the run has ended.
     let is_running = schedule.upcoming.first().is_some_and(|first| *first <= started_ms);
@@ -246,6 +248,9 @@ mod tests {
 
     use super::*;
 
+    /// Returns a schedule that is due at 60 s and 120 s. Each line of `runs` has these fields,
+    /// separated by tabs: the due time, the start and the duration in milliseconds, the outcome,
+    /// `due` or `requested`, the instance, and the error.
     fn schedule(runs: &str) -> ScheduleState {
         let runs = Run::parse_all(format!("quorate:runs\n{runs}").as_bytes());
         ScheduleState {
@@ -260,10 +265,13 @@ mod tests {
     #[test]
     fn a_time_is_overdue_after_ten_seconds_unless_it_runs_or_is_paused() {
         let state = schedule("");
+        // The arguments are the age of the run in progress, and the current time in milliseconds.
         assert_eq!(delay(&state, None, 69_999), None);
         assert_eq!(delay(&state, None, 70_000).unwrap(), "by 10s");
+        // The run for 60 s has started at 61 s, so only the time 120 s can be late.
         assert_eq!(delay(&state, Some(Duration::from_secs(68)), 129_000), None);
         assert_eq!(delay(&state, Some(Duration::from_secs(70)), 131_000).unwrap(), "by 11s");
+        // Here, it has started only at 138 s.
         assert_eq!(delay(&state, Some(Duration::from_secs(2)), 140_000).unwrap(), "by 20s");
         assert_eq!(delay(&ScheduleState { paused_ms: Some(1), ..state }, None, 500_000), None);
     }
@@ -272,6 +280,7 @@ mod tests {
     fn a_schedule_has_failed_until_a_run_succeeds() {
         let failed = "1\t1000\t5\tfailed\tdue\ta\tno disk\n1\t2000\t0\tgiven_up\tdue\ta\t\n";
         let interrupted = format!("{failed}2\t3000\t5\tinterrupted\tdue\ta\t\n");
+        // At 9 s, the last failure has started 7 s ago. Its error is that of the earlier attempt.
         let found = failed_run(&schedule(&interrupted), 9_000);
         assert_eq!(found.unwrap().detail, "7s ago, given up: \"no disk\"");
         assert!(

@@ -1,4 +1,7 @@
 //! The frame of each page, and its address.
+//!
+//! A *survey* is one reading of all jobs, with their claims, their problems and the names of their
+//! instances. `Latest` has the last one that succeeded, and the error of a later one.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -121,6 +124,7 @@ pub(super) fn render(view: View, query: &Query, state: &State) -> Markup {
                                 placeholder="Filter by path or instance" aria-label="Filter";
                         }
                     }
+                    // The addresses in `--connect`, cut after 60 characters.
                     span.address { (format::text(&state.addresses, 60)) }
                 }
                 // refresh.js shows this if it cannot load the page again.

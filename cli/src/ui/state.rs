@@ -30,6 +30,7 @@ pub(super) struct State {
 pub(super) struct Latest {
     pub(super) survey: Option<Sample<Survey>>,
     pub(super) statuses: Option<Sample<Statuses>>,
+    /// The load of each client since the previous poll, busiest first.
     pub(super) rates: Arc<Vec<Rate>>,
     /// The members whose clients are unknown, each with the reason.
     pub(super) missing_rates: Vec<String>,
@@ -61,7 +62,8 @@ impl State {
         // The previous totals of all clients, from which their rates are computed.
         let mut earlier: Option<(Loads, Instant)> = None;
         loop {
-            // A member answers these without a quorum, so they explain a survey that fails.
+            // A member reports its status and its clients even without a quorum, so these can
+            // explain a survey that fails.
             if let Ok(statuses) = Sample::take(|| fleet.statuses()) {
                 let names = statuses.value.names.clone();
                 lock(&self.latest).statuses = Some(statuses);
@@ -108,6 +110,7 @@ impl State {
         if let Some(fresh) = last.as_ref().filter(is_fresh) {
             return Ok(fresh.clone());
         }
+        // The page lists one level: the children.
         let usage = Sample::take(|| Usage::measure(&self.client, path, 1, CHILDREN_MAX))?;
         Ok(last.insert(usage).clone())
     }

@@ -26,7 +26,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Opens a session at one of `HOST:PORT,..`.
+    /// Opens a session at one of `HOST:PORT,..`, which may be followed by a chroot such as `/app`.
+    /// `auth` is a scheme with its credentials.
     pub(crate) fn connect(servers: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
         let (hosts, chroot) = servers.split_at(servers.find('/').unwrap_or(servers.len()));
         let hosts = hosts.split([',', ';', ' ']).filter(|host| !host.is_empty());
@@ -73,6 +74,7 @@ impl Client {
         {
             return Ok(answer);
         }
+        // The connection is closed, and the request was not sent on it, so this sends no duplicate.
         *connection = self.open().ok();
         connection
             .as_mut()
@@ -115,6 +117,7 @@ fn with_port(host: &str) -> io::Result<String> {
         Some((name, port)) if !name.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(host.to_owned())
         }
+        // In a bracketed IPv6 address without a port, the colon belongs to the address.
         Some(_) if !host.ends_with(']') => {
             Err(io::Error::other(format!("invalid address `{host}`: must be HOST:PORT")))
         }

@@ -55,6 +55,7 @@ impl Connection {
             return Err(io::Error::other("the server refused to open a session"));
         }
         if let Some((scheme, proof)) = auth {
+            // ZooKeeper's clients always send the type 0.
             let auth = AuthPacket { kind: 0, scheme, auth: Some(proof.as_bytes()) };
             send(&mut socket, |out| Request::Auth(auth).encode(XID_OF_AUTH, out))?;
             let packet = receive(&mut socket)?;
@@ -146,6 +147,8 @@ mod tests {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         thread::spawn(move || {
+            // The first address closes the connection without a response, and the second grants a
+            // session.
             drop(listeners[0].accept());
             let (mut socket, _) = listeners[1].accept().unwrap();
             receive(&mut socket).unwrap();

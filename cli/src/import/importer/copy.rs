@@ -3,6 +3,10 @@
 //!
 //! No request can set a znode's version or ACL version (`aversion`). To preserve them, the import
 //! repeats a write until the target's counter has reached the source's.
+//!
+//! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
+//! (`policy`) and the counts for the summary (`tally`). A `Node` is a znode as read from either
+//! side.
 
 use quorate::zookeeper::ErrorCode;
 
@@ -30,6 +34,7 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
+    // This refuses a znode that a chroot would place in the target's own `/zookeeper`.
     ends.from.check_destination(path, &ends.to.with_chroot(path))?;
     let children = ends.from.children(&source, path)?;
     let mut written = write(ends, path, &source, &[]);
@@ -69,8 +74,10 @@ fn write(
         let is_changed = amend(ends, path, source, &target)?;
         return Ok(if is_changed { Outcome::Changed } else { Outcome::Same });
     }
+    // A new znode starts with the version 0 and the ACL version 0.
     let data_writes = writes_to_raise(ends, 0, source.znode.stat.version);
     make(ends.to, ancestors, (path, source), data_writes)?;
+    // A container or TTL znode that has expired right after its creation still counts as made.
     match raise_acl_version(ends, path, source, 0) {
         Err(error) if !source.has_expired(error) => Err(error),
         _ => Ok(Outcome::Made),
@@ -109,7 +116,8 @@ pub(crate) fn amend(
     }
     let mut data_writes =
         writes_to_raise(ends, target.znode.stat.version, source.znode.stat.version);
-    // The content must be copied even if the version cannot be matched. So must the ACL below.
+    // Different data takes one write even if the version cannot be matched. The same holds for the
+    // ACL below.
     if data_writes == 0 && source.data() != target.data() {
         data_writes = 1;
     }

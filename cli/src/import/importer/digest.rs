@@ -36,8 +36,8 @@ impl Digest {
         Self(self.0.map(|sum| recorded.wrapping_sub(sum)))
     }
 
-    /// Like [`matches`](Self::matches), for a digest that is off by `error` because of a bug in
-    /// ZooKeeper. See `files/known_error.rs`.
+    /// Like [`matches`](Self::matches), for a `recorded` digest that is off by `error`. A bug makes
+    /// ZooKeeper log such digests after a write to the root (see `files/known_error.rs`).
     pub(super) fn matches_with_error(self, recorded: u64, error: Self) -> bool {
         self.error_of(recorded).0.iter().zip(&error.0).any(|(found, known)| found == known)
     }
@@ -68,6 +68,7 @@ fn checksum(path: &[u8], znode: &Znode) -> u32 {
     let mut numbers = [0; 60];
     let longs = [stat.czxid, stat.mzxid, stat.pzxid, stat.ctime, stat.mtime];
     numbers[..40].copy_from_slice(longs.map(i64::to_be_bytes).as_flattened());
+    // `children_made` is the `cversion` of ZooKeeper's files, and `aversion` the ACL's version.
     let ints = [stat.version, stat.children_made, stat.aversion];
     numbers[40..52].copy_from_slice(ints.map(i32::to_be_bytes).as_flattened());
     numbers[52..].copy_from_slice(&stat.owner.to_be_bytes());

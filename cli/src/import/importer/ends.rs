@@ -1,4 +1,8 @@
 //! The source and the target of an import.
+//!
+//! An import copies in a first pass, and verifies in a second. `Policy` has the user's rules, such
+//! as `--skip` and `--map-acl`, `Tally` has the counts for the summary, and a `Node` is a znode as
+//! read from either side.
 
 use std::{
     collections::HashSet,
@@ -56,7 +60,8 @@ impl Endpoints<'_> {
     /// Reports a znode whose visit has failed with `error`.
     pub(crate) fn give_up(&self, path: &str, error: Error) {
         self.given_up().insert(path.to_owned());
-        // The user may accept the loss of a znode that is itself the cause, but no other failure.
+        // If the znode itself is the cause, `abandon` leaves it out with its descendants, provided
+        // that the user accepts that loss. Any other failure always fails the import.
         match self.cause(path, error) {
             Some(cause) => {
                 self.tally.abandon(self.policy, path, &cause, || self.from.descendants(path));
@@ -79,6 +84,7 @@ impl Endpoints<'_> {
         if error.is(ErrorCode::InvalidAcl) {
             return Some(rights::convert(&source.znode.acl).err().unwrap_or(error.to_string()));
         }
+        // A path that quorate does not allow explains any refusal.
         if let Err(error) = quorate::Path::new(path) {
             return Some(error.to_string());
         }
@@ -175,7 +181,8 @@ impl Source {
     }
 }
 
-/// Smaller data is never blamed for a refusal.
+/// Data below this size is never blamed for a refusal, because it is far below ZooKeeper's default
+/// limit of about 1 MiB.
 const LARGE_BYTES_MIN: usize = 1_024;
 /// An allowance for the path, the ACL and the other operations of the request that has the data.
 const OVERHEAD_BYTES: usize = 16 << 10;

@@ -142,6 +142,7 @@ impl Options {
             write::make_all(to, above)?;
         }
         let give_up = |path: &str, error| ends.give_up(path, error);
+        // A walk visits all znodes, parents first. Its first argument begins its progress reports.
         walk("copied", self.scope(), |path| copy(&ends, path), give_up);
         // After a reconnection, the reads may go to a server that lacks the last writes.
         ends.sync()?;

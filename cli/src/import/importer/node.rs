@@ -92,7 +92,8 @@ impl Kind {
     /// The marker in the owner field of a TTL znode. The low bits hold the TTL in milliseconds.
     pub(crate) const TTL_OWNER: i64 = 0xff << 56;
 
-    /// Decodes the owner field in ZooKeeper's files. Release 3.5.3 marked a TTL like a container.
+    /// Decodes the owner field in ZooKeeper's files. Its release 3.5.3 marked a TTL znode with
+    /// `CONTAINER_OWNER` in place of `TTL_OWNER`.
     ///
     /// A session id starts with the id of its server and the uptime of its machine, so one of
     /// server 255 or 128 can look like a TTL. `Tree::kind` corrects that, because it knows the
@@ -123,8 +124,8 @@ impl Kind {
 /// Converts the stat in a response to the form in ZooKeeper's files.
 fn stored(stat: &StatRecord) -> Stat {
     // A response's `cversion` is creations plus deletions, and the number of children is creations
-    // minus deletions. The sum overflows an `i32` before the number of creations does, so it is
-    // read as unsigned.
+    // minus deletions. The files have the number of creations, `children_made`. The sum overflows
+    // an `i32` before that number does, so it is read as unsigned.
     let twice_creations = stat.cversion.wrapping_add(stat.num_children) as u32;
     Stat {
         czxid: stat.czxid,

@@ -130,7 +130,7 @@ impl Policy {
                 return Some(item.clone());
             };
             self.used().map_acl.insert(rule);
-            // Only `REMOVE` has no colon, so the entry is dropped for it.
+            // After `check`, only `REMOVE` lacks a colon. The `?` then drops the entry.
             let (scheme, id) = self.map_acl[2 * rule + 1].split_once(':')?;
             Some(AclItem { perms: item.perms, scheme: scheme.to_owned(), id: id.to_owned() })
         };

@@ -66,7 +66,8 @@ impl Tally {
         self.count(outcome);
     }
 
-    /// Reports a znode that cannot be copied. This fails the import, unless the user accepts it.
+    /// Reports a znode that cannot be copied, and is left out with its descendants. This fails the
+    /// import, unless the user accepts it. `descendants` counts them.
     pub(crate) fn abandon(
         &self,
         policy: &Policy,
@@ -96,7 +97,8 @@ impl Tally {
     /// Prints the summary. Fails if the trees differ in a way that the user has not accepted.
     pub(crate) fn conclude(&self, policy: &Policy) -> Result<(), &'static str> {
         policy.warn_of_unused_rules();
-        // These rows are printed only if they are not zero. Scripts may rely on all others.
+        // The rows in this range are printed only if they are not zero. All others always appear,
+        // because scripts may rely on them.
         let optional = Outcome::Skipped as usize..=Outcome::Expired as usize;
         for (row, (text, count)) in TEXTS.iter().zip(&self.0).enumerate() {
             let count = count.load(Ordering::Relaxed);

@@ -27,7 +27,8 @@ pub(crate) struct Tree {
     znodes: BTreeMap<Key, Box<Znode>>,
     /// The ephemeral and TTL znodes, by the value of their owner field.
     owned: HashMap<i64, BTreeSet<Key>>,
-    /// The sessions whose ids look like the marker of a TTL znode. See [`Kind::in_files`].
+    /// The sessions whose ids look like the marker of a TTL znode, which ZooKeeper stores in the
+    /// same field as the owner. See [`Kind::in_files`].
     ambiguous_sessions: HashSet<i64>,
     /// ZooKeeper's checksum of the tree, to compare with those in its files.
     digest: Digest,
@@ -49,10 +50,12 @@ pub(crate) struct Znode {
 pub(crate) struct Stat {
     pub(crate) czxid: i64,
     pub(crate) mzxid: i64,
+    /// The zxid of the last creation or deletion of a child.
     pub(crate) pzxid: i64,
     pub(crate) ctime: i64,
     pub(crate) mtime: i64,
     pub(crate) version: i32,
+    /// The version of the ACL.
     pub(crate) aversion: i32,
     /// The number of children ever created, which is the next sequence number.
     pub(crate) children_made: i32,
@@ -117,6 +120,7 @@ impl Tree {
         let exists = self.znodes.contains_key(&key);
         let has_parent = self.change(parent, |parent| {
             let stat = &mut parent.stat;
+            // Without a logged counter, the creation counts unless the snapshot already shows it.
             let counted = stat.children_made.wrapping_add(i32::from(!exists));
             let children_made = children_made.unwrap_or(counted);
             // The snapshot may already show this creation, or later ones.
@@ -179,6 +183,7 @@ impl Tree {
         for key in subtree.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.remove(&key);
         }
+        // The subtree is gone, so its absence is no longer evidence of a missing log.
         for key in self.missing.range(&top..&top.after_subtree()).cloned().collect::<Vec<_>>() {
             self.missing.remove(&key);
         }
@@ -266,6 +271,8 @@ impl Tree {
 
     /// Adds a znode to the index by which a closed session's znodes are deleted.
     fn own(&mut self, key: &Key, owner: i64) {
+        // 0 marks a persistent znode. TTL znodes are indexed too, because their marker may turn out
+        // to be the id of a session.
         if owner != 0 && owner != Kind::CONTAINER_OWNER {
             self.owned.entry(owner).or_default().insert(key.clone());
         }
@@ -356,6 +363,7 @@ fn check_parents<'a>(mut keys: impl Iterator<Item = &'a Key>) -> Result<(), Stri
 mod tests {
     use super::*;
 
+    /// Replays the creation of each path, with `children_made` as the logged counter of its parent.
     fn create(tree: &mut Tree, paths: &[&str], children_made: i32) {
         for path in paths {
             tree.create(path, Znode::open(), Some(children_made));
@@ -366,8 +374,10 @@ mod tests {
     #[test]
     fn a_znode_that_was_recreated_during_a_snapshot_keeps_its_descendants() {
         let mut tree = Tree::initial();
+        // In a plain path, `-` would sort before `/`, between a znode and its children.
         let paths = ["/a", "/a/b", "/a/b/c", "/a/b-", "/a-"];
         create(&mut tree, &paths, 1);
+        // The replay deletes `/a` at zxid 1, and then creates everything again.
         tree.delete("/a", 1);
         assert_eq!(tree.children("/"), ["a-", "zookeeper"]);
         create(&mut tree, &paths, 1);

@@ -3,6 +3,10 @@
 //! A znode's *sequence counter* is the number of children ever created below it, and gives the next
 //! sequential child its number. If the copy's counter were lower, new children would sort before
 //! the copied ones.
+//!
+//! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
+//! (`policy`) and the counts for the summary (`tally`). A `Node` is a znode as read from either
+//! side. `given_up` has the znodes whose failure the first pass has already reported.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +29,7 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
         return Ok(Vec::new());
     }
     let Some(source) = ends.source(path)? else { return Ok(Vec::new()) };
+    // An ephemeral znode is not copied, so a persistent one at its path is only in the target.
     if source.kind == Kind::Ephemeral {
         report_if_persistent(ends, path)?;
         return Ok(Vec::new());
@@ -60,6 +65,8 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
 fn read_target(ends: &Endpoints<'_>, path: &str, source: &Node) -> Result<Option<Node>, Error> {
     match Node::read(ends.to, path)? {
         Some(target) if source.kind.expires() => match amend(ends, path, source, &target) {
+            // `false` means that nothing was written. After a write or an expiry, `target` is
+            // stale.
             Ok(false) => Ok(Some(target)),
             Err(error) if !source.has_expired(error) => Err(error),
             _ => Node::read(ends.to, path),
@@ -105,7 +112,8 @@ fn compare_counters(
     let wanted = &source.znode.stat;
     let found = &target.znode.stat;
     let mut losses = Vec::new();
-    // A counter that is ahead does no harm: new children still sort after the copied ones.
+    // `children_made` is the sequence counter. If the copy's is ahead, `distance` is `None`. That
+    // does no harm: new children still sort after the copied ones.
     let behind = distance(found.children_made, wanted.children_made).unwrap_or(0);
     if behind > ends.counters_max {
         let numbers = (found.children_made, wanted.children_made);

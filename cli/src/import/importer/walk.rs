@@ -154,5 +154,5 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
 
 /// The amount by which the delay grows with each retry.
 const RETRY_DELAY_STEP: Duration = Duration::from_millis(200);
-/// The delays of this many retries add up to about one session timeout.
+/// The delays of this many retries add up to 27 s, which is about the client's session timeout.
 const RETRIES: u32 = 16;

@@ -1,7 +1,7 @@
 //! Writes znodes in transactions, repeating writes until their counters match the source.
 //!
-//! No request can set a version or a sequence number. Each write raises one by 1, so the
-//! repetitions carry no data, except for the last.
+//! No request can set a version or a sequence number, but each write raises such a counter by 1. To
+//! save space, only the last repetition carries the data. A `Node` is a znode of the source.
 
 use quorate::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,
@@ -92,6 +92,7 @@ pub(crate) fn make_and_remove(client: &Client, path: &str, times: usize) -> Resu
 
 /// Creates a znode and its ancestors if they do not exist.
 pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
+    // Each slash but the leading one ends the path of an ancestor.
     let ends = path.match_indices('/').map(|(index, _)| index).skip(1).chain([path.len()]);
     for end in ends {
         match client.send_request(&open(&client.with_chroot(&path[..end])))?.take(|_| Some(())) {

@@ -1,9 +1,12 @@
 //! The `lock` and `lead` commands, which provide locks and leader election to programs in any
 //! language.
 //!
-//! This process holds the claim, and `job` runs the user's command under it. A `Service` grants a
-//! claim by calling a closure with its [`Term`]. The closure here only hands that out, and its
-//! future never ends, so the claim lasts until the call's future is dropped.
+//! This process holds the claim, and the module `job` runs the user's command under it. The
+//! command's parent is a *supervisor* process, which sends SIGTERM and then SIGKILL at the
+//! deadlines in a `Lease` unless those are renewed.
+//!
+//! A `Service` grants a claim by calling a closure with its [`Term`]. The closure here only hands
+//! the term out, and its future never ends, so the claim lasts until the call's future is dropped.
 
 use std::{
     cell::Cell,
@@ -133,8 +136,9 @@ impl Lock {
         client: Client,
         waiter: &mut Waiter<'_>,
     ) -> Result<Exit, Failure> {
-        // With `--wait`, the probe detects a certain outage, which ends the wait on time. `--wait
-        // 0` only asks whether the lock is taken, so the cluster always gets its time to respond.
+        // With `--wait`, an `OutageProbe` tells a cluster that is certainly down from a slow one,
+        // so that the wait can end on time. `--wait 0` only asks whether the lock is taken, so the
+        // cluster always gets its time to respond.
         let mut outage =
             self.wait.filter(|wait| !wait.is_zero()).map(|_| OutageProbe::new(cluster));
         waiter.check_quorum(&client, || outage.as_mut().is_some_and(OutageProbe::is_certain))?;
@@ -211,6 +215,7 @@ impl Lead {
         failures: &mut Failures,
     ) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
+        // `lead` has no `--wait`, so it needs no early verdict on an outage.
         waiter.check_quorum(client, || false)?;
         let service = match failures.service.take() {
             Some(service) => service,
@@ -238,10 +243,10 @@ impl Lead {
         }));
         let term = waiter.acquire(leader.as_mut(), &granted)?;
         print::note(format_args!("elected leader with fencing token {}", term.token()));
-        // A term gets notice to stop, for example from `quorate drain`. The lease is then cut to a
-        // quarter of the TTL, the point at which the supervisor sends SIGTERM, and is no longer
-        // renewed. The claim stays until the command has ended, because `leader` is not polled
-        // again.
+        // When the term gets notice, for example from `quorate drain`, the lease is cut to a
+        // quarter of the TTL, and is no longer renewed. With that much left, the supervisor sends
+        // SIGTERM. `last_deadline` keeps the shortened end. The claim stays until the command has
+        // ended, because `leader` is not polled again.
         let last_deadline = Cell::new(None);
         let state = || match (term.state(), last_deadline.get()) {
             (LeaseState::Held { until }, None) if term.is_stopping() => {
@@ -521,13 +526,15 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 }
 
 const LOST_EARLY: &str = "lost the lock before the command was started";
-/// A keep-alive is sent after a third of the TTL, and the job is terminated after three quarters.
-/// A healthy cluster needs up to 0.65 s of the time between them (docs/design/sessions.md, "The
-/// margin for an election").
+/// The shortest TTL. A keep-alive is sent after a third of the TTL, and the job is terminated after
+/// three quarters. A healthy cluster needs up to 0.65 s of the time between them
+/// (docs/design/sessions.md, "The margin for an election").
 const TTL_MIN: Duration = Duration::from_secs(2);
-/// Covers the release and the close, at round trips and commits of 300 ms.
+/// The time to wait for the release of the claim and the close of the session, at round trips and
+/// commits of 300 ms.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Covers a connection with TLS and a secret and then a read, at round trips of 300 ms.
+/// The time for the first step. It covers a connection with TLS and a secret and then a read, at
+/// round trips of 300 ms.
 const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
 /// The time for each step after the first. It can consist of several writes, each of three round
 /// trips and two commits.

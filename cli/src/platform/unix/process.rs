@@ -50,5 +50,6 @@ pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The soft limit that macOS accepts, whose hard limit is usually infinite.
+/// The soft limit to fall back to. On macOS, the hard limit is usually infinite, but this is the
+/// highest soft limit that is accepted.
 const OPEN_MAX: u64 = 10_240;

@@ -94,7 +94,8 @@ pub(crate) fn check_no_misplaced_store(data: &Path) -> Result<(), String> {
     }
 }
 
-/// Returns the `dataDir` to which the data directory would belong.
+/// Returns the parent of `data` if `data` is named `STORE_DIR`. The parent may then be the
+/// `dataDir` of a ZooKeeper.
 fn enclosing(data: &Path) -> Option<&Path> {
     if !data.ends_with(STORE_DIR) {
         return None;

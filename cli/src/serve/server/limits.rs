@@ -58,6 +58,7 @@ impl<'a> LimitUpdater<'a> {
         // update.
         if status.belongs && self.wanted(&status) != status.limits {
             let read = self.client.exists(&quorate::Path::root(), Consistency::Linearizable);
+            // The braces move `read` into a temporary, which `wait_timeout` can borrow mutably.
             match { read }.wait_timeout(FIRST_UPDATE_STEP_TIMEOUT) {
                 Some(Ok(_)) => {}
                 // A denial by an ACL is linearizable too.
@@ -69,7 +70,8 @@ impl<'a> LimitUpdater<'a> {
                 return;
             };
             self.update(&status);
-            // An update that is still in flight is left to the main loop.
+            // Wait for the update, and forget it once it has a result. One that is still in flight
+            // is left to the main loop.
             self.update.take_if(|update| update.wait_timeout(FIRST_UPDATE_STEP_TIMEOUT).is_some());
         }
     }
@@ -128,8 +130,9 @@ pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// subtree, so this only limits the size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
 /// The ratio of a session's window, the bytes of its unacknowledged replies, to the packet size.
-/// The results of one transaction may fill half of the window. That suffices for a packet of
-/// deletions, each of which takes 19 bytes and has a result that counts as 192.
+/// The results of one transaction may fill half of the window, which is 16 packets. That suffices
+/// for a packet full of deletions: each takes 19 bytes, and its result counts as 192, or about ten
+/// times as much.
 const WINDOW_PER_PACKET: usize = 32;
 /// The timeout of each step of the first update. Without a quorum, the server must still start.
 const FIRST_UPDATE_STEP_TIMEOUT: Duration = Duration::from_secs(1);

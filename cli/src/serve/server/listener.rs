@@ -33,6 +33,7 @@ impl Options {
         options.connections_max = self.connections.unwrap_or(options.connections_max);
         options.connections_of_address_max =
             self.connections_of_address.unwrap_or(options.connections_of_address_max);
+        // These are the enabled four-letter words, ZooKeeper's monitoring commands.
         options.words = self.words.clone().unwrap_or(options.words);
         options.allows_reconfig = self.reconfig.unwrap_or(true);
         options.drain_max = DRAIN_MAX;
@@ -46,8 +47,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Returns the addresses to publish in `/zookeeper/config`. `recorded` are those that the znode
-    /// has now, which stay for servers that are not configured here.
+    /// Returns the addresses to publish in `/zookeeper/config`. `recorded` has the znode's current
+    /// addresses, which stay for servers that are not configured here.
     pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
         numbered::published_addresses(status, &self.configured_addresses(), recorded)
     }

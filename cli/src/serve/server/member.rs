@@ -37,7 +37,8 @@ pub(super) struct Member {
 }
 
 impl Options {
-    /// Returns the options that the supervisor depends on.
+    /// Returns the options that the supervisor depends on. *Ensemble* is ZooKeeper's word for a
+    /// cluster, and *observer* for a learner.
     pub(super) fn ensemble(&self) -> Result<Ensemble, Failure> {
         let server = self.id()?;
         let mut addresses = self.servers();
@@ -101,6 +102,7 @@ impl Member {
         if let Some((_, own)) = own.filter(|(_, own)| !numbered::is_wildcard(own)) {
             handle.set_own_address(own.clone());
         }
+        // These actions dial the member's first peers.
         for action in supervisor.member_started(id) {
             transport::carry_out(&handle, &action);
         }
@@ -165,6 +167,8 @@ fn open_store(
              {chosen_id}"
         ));
     }
+    // A server that has just taken another id waits for the cluster that it has met, and not
+    // because of ZooKeeper's data.
     let unimported = if hides_data && chosen_id == server { zookeeper } else { None };
     Ok((store, opening.role, unimported))
 }

@@ -56,6 +56,7 @@ pub(crate) type Recorded = BTreeMap<NodeId, ServerAddress>;
 pub(crate) struct Observation<'a> {
     pub(crate) status: &'a Status,
     pub(crate) recorded: &'a Recorded,
+    /// The handle to the figures and the readiness of the port for ZooKeeper clients.
     pub(crate) monitor: &'a Monitor,
 }
 
@@ -71,6 +72,7 @@ pub(crate) fn run(
     stop: &AtomicBool,
     observe: &mut dyn FnMut(Option<Observation<'_>>),
 ) -> Result<(), Failure> {
+    // The TCP transport addresses peers by member id, so the supervisor says which ids to dial.
     let supervisor = Supervisor::by_member_id(options.ensemble()?);
     let mut server = Server { options, stop, observe, logger: log::logger(), supervisor };
     while server.run_member()? {}
@@ -165,6 +167,8 @@ impl Server<'_> {
                     Action::Dial(..) | Action::Disconnect(_) => transport::carry_out(tcp, &action),
                 }
             }
+            // This starts `change` unless another is in flight, and returns one that has just
+            // succeeded.
             if let Some(completed) = membership.carry_out(change) {
                 console::log(completed);
             }

@@ -66,10 +66,12 @@ impl Options {
                 .map(|certificates| MemberCertificates::new(certificates, self.cluster_name()))
                 .transpose()?);
         };
+        // The last argument, `verifies_peers`, is always true between members.
         let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
         // --certificate serves the client port too, so clients may have certificates from the same
-        // CA for the same hosts. If it has the member name, only that name admits a peer. A key
-        // store in `ssl.quorum.*` is for servers only, and keeps ZooKeeper's rules below.
+        // CA for the same hosts. If that certificate has the member name, only that name admits a
+        // peer. A key store in `ssl.quorum.*` is for servers only, and keeps ZooKeeper's rules
+        // below.
         let needs_member_name =
             self.certificate.is_some() && certificates.has_member_name(self.cluster_name());
         let members = MemberCertificates::new(certificates, self.cluster_name())?;
@@ -128,7 +130,7 @@ impl Options {
     }
 
     /// Loads the certificates for the setting `needed_by`, which errors name. The zoo.cfg keys of
-    /// `settings` start with `prefix`.
+    /// `settings` start with `prefix`. The CAs are required only if `verifies_peers`.
     fn load(
         &self,
         needed_by: &str,
@@ -165,7 +167,8 @@ impl Options {
         let tls13 = (!settings.disables_tls13).then_some(TlsVersion::Tls13);
         builder = builder.versions(tls12.into_iter().chain(tls13));
         if let Some(names) = &settings.cipher_suites {
-            // The builder skips unknown names, and fails only if none is left.
+            // The builder silently skips unknown names, and fails only if none is left. Each name
+            // is therefore tried alone, to find those to warn of.
             let is_unsupported = |name: &&str| {
                 let alone = builder.clone().cipher_suites([*name]).load();
                 matches!(alone, Err(TlsError::NoCipherSuite { .. }))

@@ -12,6 +12,7 @@ pub(super) fn connections(transport: &TcpHandle) -> Vec<Connection> {
         peer: status.peer,
         address: status.address,
         is_established: status.connected,
+        // This is the id of the process at the peer's address, if that is another than expected.
         answered_by: status.answered_by,
     };
     transport.status().peers.into_iter().map(convert).collect()

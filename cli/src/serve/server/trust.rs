@@ -45,6 +45,7 @@ impl Options {
             options.certificates = self.member_certificates()?;
             is_authenticated || options.certificates.is_some()
         };
+        // Otherwise, the port refuses all unproven clients anyway.
         if !is_authenticated || options.accept_unproven {
             options.unproven_clients_at = self.unproven_clients_at(stop)?;
         }
@@ -79,6 +80,7 @@ impl Options {
         if is_localhost || allowed.iter().any(IpAddr::is_unspecified) {
             return Ok(None);
         }
+        // Tell the operator if the member port listens at an address where commands are refused.
         if !own.iter().all(|ip| allowed.contains(ip)) {
             refuse(&format!(" except at the address of the client port {}", client.value));
         }

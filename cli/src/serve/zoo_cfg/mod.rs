@@ -1,8 +1,8 @@
 //! Reads `zoo.cfg` as Apache ZooKeeper does.
 //!
-//! Invariant: each key is applied, is reported in a remark, or stops the start. A key that
-//! restricts access is only reported if `--ignore-setting` names it, or if the feature that it
-//! restricts is off.
+//! Invariant: each key is applied, is reported in a *remark* (a message for the operator), or stops
+//! the start. A key that restricts access and cannot be enforced stops the start, unless
+//! `--ignore-setting` names it, or the feature that it restricts is off.
 
 mod ensemble;
 mod keys;
@@ -62,6 +62,7 @@ impl ZooCfg {
 
     fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {
         let mut cfg = Self { options, http: None, remarks: Vec::new(), restrictions: Vec::new() };
+        // `text` removes the key, so no later step sees it.
         for key in ignored.iter().map(|key| key.trim()).filter(|key| keys.text(key).is_some()) {
             cfg.remarks.push(format!("{key}: ignored because of --ignore-setting"));
         }
@@ -137,6 +138,8 @@ impl ZooCfg {
         let per_address = keys.parse("maxClientCnxns", keys::connections)?;
         fill(&mut options.connections_of_address, per_address);
         fill(&mut options.connections, keys.property("maxCnxns", keys::connections)?);
+        // This is ZooKeeper's limit on a packet and on a znode's data. `property` reads a number
+        // that may also be hexadecimal or octal, as ZooKeeper does for these keys.
         let packet_bytes = keys.property("jute.maxbuffer", server::values::size)?;
         if let Some(bytes) = packet_bytes.filter(|bytes| *bytes > PACKET_BYTES_MAX) {
             self.remarks.push(format!(

@@ -23,7 +23,8 @@ enum Scope {
     ClientTls,
     /// The members use TLS with the `ssl.quorum.*` keys.
     QuorumTls,
-    /// Members do not authenticate each other in another way.
+    /// The member port is open, and admits servers that have neither a secret nor a certificate,
+    /// which are called *unproven*.
     UnauthenticatedMembers,
     /// The server has an HTTP port for metrics.
     Http,
@@ -103,7 +104,7 @@ impl ZooCfg {
     }
 
     fn read_skip_acl(&mut self, keys: &mut Keys) {
-        // ZooKeeper takes only this word, so any other leaves the ACLs in force.
+        // ZooKeeper takes only `yes`, so any other value leaves the ACLs in force.
         match keys.text("skipACL").as_deref() {
             None | Some("" | "no" | "false") => {}
             Some("yes") => {
@@ -143,6 +144,7 @@ impl ZooCfg {
         keys.text("ssl.quorum.clientHostnameVerification");
         let settings = self.read_tls(keys, "ssl.quorum.", Scope::QuorumTls)?;
         let options = &mut self.options;
+        // `portUnification` alone turns TLS on too, if there is a certificate for it.
         if is_required || is_unified && settings.key_store.is_some() {
             options.zoo_cfg.quorum_tls = Some(settings);
             options.zoo_cfg.verified_hosts = verifies_hosts.then_some(hosts);
@@ -189,7 +191,8 @@ impl ZooCfg {
             cipher_suites: list(keys, &key("ciphersuites")),
             ..TlsSettings::default()
         };
-        // Either key may list the versions of TLS, and the first takes precedence.
+        // Either key may list the versions of TLS, and the first takes precedence. The name `TLS`
+        // stands for all versions.
         let [enabled, protocol] =
             ["enabledProtocols", "protocol"].map(|name| Some((key(name), list(keys, &key(name))?)));
         if let Some((key, names)) = enabled.or(protocol) {

@@ -115,6 +115,7 @@ impl ZooCfg {
 
 /// Returns the keys whose values `flags` replace.
 pub(super) fn overridden_keys(flags: &Options) -> Vec<&'static str> {
+    // A key store has both the certificate and the key, so only both flags together replace it.
     let has_key_store = flags.certificate.is_some() && flags.key.is_some();
     let keys = [
         ("4lw.commands.whitelist", flags.words.is_some()),
@@ -133,6 +134,8 @@ pub(super) fn overridden_keys(flags: &Options) -> Vec<&'static str> {
         ("reconfigEnabled", flags.reconfig.is_some()),
         ("secureClientPort", flags.secure_client.is_some()),
         ("secureClientPortAddress", flags.secure_client.is_some()),
+        // If the flag allows clients without a certificate, the key still chooses between `want`
+        // and `none`.
         ("ssl.clientAuth", flags.clients_without_certificate == Some(false)),
         ("ssl.keyStore.location", has_key_store),
         ("ssl.quorum.keyStore.location", has_key_store),

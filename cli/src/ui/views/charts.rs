@@ -1,4 +1,8 @@
 //! The grid of a group's partitions, and the timeline of a schedule's runs.
+//!
+//! The `Survey`, one reading of all jobs, provides the name of each claim's owner. A claim
+//! is *stalled* if its job blocks its task without yielding. In the markup, `i` is a coloured
+//! square, and the numbers in the timeline are pixels.
 
 use std::collections::BTreeMap;
 
@@ -77,6 +81,7 @@ pub(super) fn timeline(job: &Job, schedule: &ScheduleState, now_ms: u64) -> Mark
     // The axis includes the present, and at least the second before it.
     let first = times.clone().fold(now_ms.saturating_sub(1_000), u64::min);
     let last = times.fold(now_ms, u64::max);
+    // `share` converts a span of milliseconds to a percentage of the width.
     let share = |span: u64| AXIS_PERCENT * span as f64 / (last - first).max(1) as f64;
     let position = |time: u64| format!("{:.2}%", MARGIN_PERCENT + share(time - first));
     let width = |span: u64| format!("{:.2}%", share(span).clamp(BAR_PERCENT_MIN, AXIS_PERCENT));

@@ -1,5 +1,8 @@
 //! The instances with their claims, and the clients with their load. A *record* is the znode in
 //! which a session publishes the name of its instance.
+//!
+//! A *survey* is one reading of all jobs and records. The number passed to `format::text` is the
+//! length at which a text is cut, for readability only.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +23,11 @@ use crate::{
 /// The jobs of one session.
 #[derive(Default)]
 struct Work<'a> {
-    /// Each with its number of claims.
+    /// The jobs that it holds, each with its number of claims.
     held: Vec<(&'a Job, usize)>,
     /// The number of queues in which it waits.
     waits: usize,
+    /// Whether one of its jobs blocks its task without yielding.
     is_stalled: bool,
 }
 
@@ -54,6 +58,8 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
                     @if let Some(record) = instances.record(*session) {
                         li {
                             span { "Move its work away" }
+                            // After `--`, a name that starts with a hyphen is not taken for an
+                            // option.
                             (command(&["drain", "--", &record.name]))
                         }
                     }

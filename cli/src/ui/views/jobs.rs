@@ -1,7 +1,8 @@
 //! The first page: the problems, and then all jobs.
 //!
 //! A *problem* is a condition of a job, and a *trouble* is one that a member reports about the
-//! cluster. The page lists both, and the drained instances.
+//! cluster. The page lists both, and the drained instances. A *survey* is one reading of all jobs.
+//! The number passed to `format::text` is the length at which a text is cut, for readability only.
 
 use maud::{Markup, html};
 
@@ -77,7 +78,7 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
         survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let mut found: Vec<_> = found.collect();
     found.sort_by_key(|(_, problem)| problem.kind);
-    // Each marker stands for a drained instance.
+    // A marker is the znode that `quorate drain` creates for an instance.
     let count = troubles.len() + found.len() + survey.markers.len();
     html! {
         @if count > 0 {
@@ -98,6 +99,8 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
                         li {
                             span.badge.notice { "drained" }
                             b { (marker.label()) }
+                            // After `--`, a name that starts with a hyphen is not taken for an
+                            // option.
                             (command(&["undrain", "--", &marker.name]))
                         }
                     }
@@ -113,6 +116,7 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
     }
 }
 
+/// Renders the troubles alone, while there is no survey yet.
 fn cluster_problems(troubles: &[String]) -> Markup {
     html! {
         @if !troubles.is_empty() {

@@ -1,4 +1,6 @@
 //! A znode, and its children by size.
+//!
+//! The number passed to `format::text` is the length at which a text is cut, for readability only.
 
 use std::iter::successors;
 
@@ -61,6 +63,7 @@ fn breadcrumbs(path: &Path) -> Markup {
 }
 
 fn znode(state: &State, path: &Path, shows_value: bool) -> Result<Markup, Error> {
+    // This scans the subtree for its size and its largest children, or reuses a recent scan.
     let sample = state.usage(path)?;
     let usage = &sample.value;
     let (data, stat) = state.client.get(path, Consistency::Linearizable).wait()?;

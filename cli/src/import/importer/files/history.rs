@@ -26,14 +26,17 @@ use super::super::{
 };
 use super::{known_error::KnownError, log::Log, replay::Txn, snapshot::Snapshot};
 
+/// A replay in progress. Its `policy` says whether the user accepts the loss of transactions.
 pub(super) struct History<'a> {
     policy: &'a Policy,
-    /// Its zxid is that of the last transaction replayed.
+    /// The tree so far. Its zxid is that of the last transaction replayed.
     tree: Tree,
+    /// The distinct ACLs, so that znodes with equal ones share their memory.
     acls: AclTable,
     /// The zxid and the digest at the end of the snapshot, until the replay reaches them.
     snapshot_end: Option<(i64, u64)>,
-    /// The damaged snapshots by their zxid, until the replay is known to include that zxid.
+    /// The damaged snapshots by their zxid, until the replay is known to include that zxid. One
+    /// that remains shows that the server had transactions which the other files lack.
     skipped: BTreeMap<i64, PathBuf>,
     /// The last zxid of the snapshot's epoch. Until then, the snapshot may be ahead of the replay.
     fuzzy_until: i64,
@@ -69,6 +72,7 @@ impl<'a> History<'a> {
             fuzzy_until: zxid | COUNTER_MASK,
             comparison: Comparison::None,
         };
+        // The snapshot includes all transactions up to `zxid`.
         history.advance(zxid, None);
         history
     }
@@ -87,8 +91,9 @@ impl<'a> History<'a> {
         let first = logs.iter().rposition(|(zxid, _)| *zxid <= next).unwrap_or(0);
         for (zxid, path) in &logs[first..] {
             self.replay_log(path)?;
-            // This log is empty, but is named after the transaction that would have been its first,
-            // so its name can still show a gap.
+            // If the replay has not reached the zxid in the log's name, the log is empty. It is
+            // named after the transaction that would have been its first, so its name can still
+            // show a gap.
             if *zxid > self.tree.zxid {
                 self.check_follows(*zxid, path)?;
             }
@@ -132,6 +137,7 @@ impl<'a> History<'a> {
         if zxid == next || zxid == expected {
             return Ok(());
         }
+        // If the counter of `zxid` is 0, `expected` is above it. The range is then one transaction.
         let first = expected.min(zxid - 1);
         let path = path.display();
         self.report(&format!(
@@ -155,7 +161,8 @@ impl<'a> History<'a> {
             self.known_error.restart();
         } else if let Some(digest) = logged {
             let epoch = zxid & !COUNTER_MASK;
-            // The correction is allowed only after a matching digest of the same epoch.
+            // `known_error` may excuse a new difference only if the previous digest has matched,
+            // and was of the same epoch.
             let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at >= epoch);
             let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
             self.record(is_equal);

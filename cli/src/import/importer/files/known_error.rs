@@ -1,10 +1,10 @@
 //! A mistake in the digests that ZooKeeper logs.
 //!
 //! A digest is a checksum of the tree after a transaction. The leader computes it in advance, from
-//! the changes that are in flight. It tracks the root under one name as a parent, and under another
-//! as the target of a write. If both kinds of change are in flight, it logs a wrong digest for the
-//! later one. The following digests are off by the same amount, until nothing is in flight. Those
-//! in snapshots are right.
+//! the changes that are in flight. It tracks the root under one name when a child is created or
+//! deleted, and under another when the root's data or ACL is written. If both kinds of change are
+//! in flight, it logs a wrong digest for the later one. The following digests are off by the same
+//! amount, until nothing is in flight. The digests in snapshots are right.
 
 use super::super::{
     digest::Digest,

@@ -31,6 +31,7 @@ impl Log<BufReader<ReportingFile>> {
             return Ok(None);
         }
         let mut from = BufReader::with_capacity(ZEROS.len(), ReportingFile::open(path)?);
+        // This is the magic number of a log.
         Records(&mut from).check_header(*b"ZKLG")?;
         Ok(Some(Self { from, offset: FILE_HEADER_BYTES, record: Vec::new() }))
     }
@@ -46,6 +47,7 @@ impl<R: BufRead> Log<R> {
         let Some((checksum, length)) = parse_prefix(&self.record) else {
             return Err(self.damaged("the checksum or the length of a transaction is not valid"));
         };
+        // The further byte is the end marker. If the file ends before it, it reads as padding.
         (&mut self.from).take(length as u64 + 1).read_to_end(&mut self.record)?;
         let end = PREFIX_BYTES + length;
         let marker = self.record.get(end).copied().unwrap_or(0);
@@ -91,6 +93,7 @@ fn parse_prefix(record: &[u8]) -> Option<(u32, usize)> {
 }
 
 /// Returns `true` if `body` starts with a complete transaction, so that only its length is wrong.
+/// Each byte that equals the end marker is tried as the end.
 fn ends_early(body: &[u8], checksum: u32) -> bool {
     let mut sum = Adler32::default();
     body.split_inclusive(|&byte| byte == END_MARKER).any(|piece| {
@@ -123,7 +126,8 @@ const PREFIX_BYTES: usize = 12;
 const END_MARKER: u8 = b'B';
 /// Four times the size of the largest possible znode.
 const TXN_BYTES_MAX: usize = 256 << 20;
-/// The most bytes that the search for a hidden record checksums.
+/// The most bytes that the search for a hidden record checksums. The possible records overlap, so
+/// the search could otherwise take quadratic time.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
 /// One block of padding. Comparing whole blocks is much faster than testing each byte.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
@@ -132,7 +136,8 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 mod tests {
     use super::*;
 
-    /// Returns three records, and the size of each.
+    /// Returns three records, and the size of each. A transaction has 40 bytes, which include zeros
+    /// and an end marker that the reader must not mistake for padding or for the end.
     fn records() -> (Vec<u8>, usize) {
         let record = |number: u8| {
             let txn = [&[0, 0, number, END_MARKER][..], &[number; 36]].concat();
@@ -142,6 +147,7 @@ mod tests {
         ([1, 2, 3].map(record).concat(), PREFIX_BYTES + 41)
     }
 
+    /// Counts the transactions in `bytes`, followed by `padding` zeros.
     fn count(bytes: &[u8], padding: usize) -> io::Result<usize> {
         let padded = [bytes, &ZEROS[..padding]].concat();
         let mut log = Log { from: &padded[..], offset: 0, record: Vec::new() };
@@ -156,6 +162,7 @@ mod tests {
     fn a_write_may_be_torn_at_any_byte() {
         let (bytes, record_bytes) = records();
         for length in 0..=bytes.len() {
+            // No padding, less than a prefix, and more than a whole record.
             for padding in [0, 5, 500] {
                 assert_eq!(count(&bytes[..length], padding).unwrap(), length / record_bytes);
             }
@@ -169,6 +176,7 @@ mod tests {
             for value in [0, 1, 0x20, 0x64, 0xff] {
                 let mut damaged = bytes.clone();
                 damaged[at] = value;
+                // A zero in place of the last end marker is what a torn write leaves.
                 let is_torn = at == bytes.len() - 1 && value == 0;
                 if damaged != bytes && !is_torn {
                     assert!(count(&damaged, 0).is_err(), "{value} at {at}");
@@ -181,6 +189,8 @@ mod tests {
     #[test]
     fn an_overwritten_prefix_does_not_hide_later_records() {
         let (bytes, record_bytes) = records();
+        // The second record's prefix looks like padding, or has a length beyond the end of the
+        // file. Either would pass for the end of the log, if the third record were overlooked.
         for prefix in [[0; 12], [0, 0, 0, 0, 9, 9, 9, 9, 0, 9, 9, 9]] {
             let mut damaged = bytes.clone();
             damaged[record_bytes..][..PREFIX_BYTES].copy_from_slice(&prefix);

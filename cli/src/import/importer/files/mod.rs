@@ -3,6 +3,9 @@
 //! A server keeps `snapshot.ZXID` in its `dataDir` and `log.ZXID` in its `dataLogDir`, each in the
 //! subdirectory `version-2`. A log is named after its first transaction. A snapshot is named after
 //! the zxid at which it began, and is *fuzzy*: it may show some later transactions.
+//!
+//! `History` replays the logs on a snapshot. `Policy::accept` fails with a problem and its remedy,
+//! unless the user accepts that kind of loss.
 
 mod history;
 mod known_error;
@@ -80,6 +83,7 @@ fn find_misplaced(
     logs: &[(i64, PathBuf)],
     (start, end): (i64, i64),
 ) -> Result<Option<PathBuf>, String> {
+    // If both are one directory, no file can be in the wrong one.
     if fs::canonicalize(files_dir(data)).ok() == fs::canonicalize(files_dir(log)).ok() {
         return Ok(None);
     }
@@ -127,8 +131,10 @@ fn open_history<'a>(
     }
     let problem = format!("{} has no intact snapshot", data.display());
     match logs.first().map(|(zxid, _)| *zxid) {
-        // The log starts with the very first zxid of a standalone server or of an ensemble.
+        // The log starts with the very first zxid of a standalone server or of an ensemble, so the
+        // logs alone have every transaction.
         Some(1 | FIRST_ENSEMBLE_ZXID) => {}
+        // The user vouches that the tree was empty before the first log.
         Some(_) if policy.trust_empty_snapshot => {}
         // The logs begin with the first transaction of a later epoch, the upper half of a zxid.
         // Nothing shows whether earlier epochs had transactions.
@@ -148,8 +154,8 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
     let mut snapshot =
         snapshot::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let start = zxid_in_name(file, "snapshot.").unwrap_or(0);
-    // The digest is ZooKeeper's checksum of its tree at the snapshot's `end`. If it matches,
-    // nothing is missing.
+    // The digest is ZooKeeper's checksum of its tree at the zxid `end`, when the snapshot was
+    // finished. Nothing is missing if there was no transaction since `start`, or if it matches.
     let is_fuzzy =
         |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.digest().matches(*digest);
     if let Some((end, _)) = snapshot.digest.take_if(is_fuzzy) {
@@ -163,6 +169,7 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
         say(format_args!("read {} znodes", snapshot.tree.len()));
         return Ok(snapshot.tree);
     }
+    // There are no damaged snapshots and no logs. The replay only checks the digest and reports.
     History::new(snapshot, start, BTreeMap::new(), policy).replay(&[])
 }
 

@@ -62,6 +62,7 @@ impl<R: Read> Records<R> {
         }
         let version = self.int()?;
         let _database = self.long()?;
+        // ZooKeeper's logs and snapshots both have the format version 2.
         if version != 2 {
             return Err(io::Error::other(format!("unsupported format version {version}")));
         }

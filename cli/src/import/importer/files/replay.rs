@@ -67,12 +67,14 @@ impl<'a> Txn<'a> {
             }
             MULTI => self.apply_parts(from, tree, acls)?,
             CLOSE_SESSION => self.close_session(from, tree)?,
-            // Their bodies are an error code and a timeout, which precede the digest.
+            // The body of the first is an error code, and that of the second a timeout. It is
+            // skipped to reach the digest.
             FAILED | CREATE_SESSION => drop(from.int()?),
             // A check changes nothing, and as a part of a multi it has no digest.
             CHECK => return Ok(None),
             kind => return Err(io::Error::other(format!("unknown transaction type {kind}"))),
         }
+        // The digest follows the body, as its version and its value. Older servers write none.
         let has_digest = from.int().is_ok_and(|version| version == digest::VERSION);
         match from.long() {
             Ok(value) if has_digest => Ok(Some(value as u64)),
@@ -89,6 +91,7 @@ impl<'a> Txn<'a> {
         let path = from.text()?;
         let data = from.buffer()?;
         let acl = acls.share(from.acl()?);
+        // Only these two types have the flag, which is one byte.
         let is_ephemeral = matches!(self.kind, CREATE | CREATE_2) && from.array()? != [0];
         // This is the parent's new sequence counter. Servers before 3.4 did not log it, and -1 also
         // stands for none.
@@ -114,6 +117,7 @@ impl<'a> Txn<'a> {
         Ok(())
     }
 
+    /// Applies the operations of a multi, each of which is stored as a type and a body.
     fn apply_parts(
         self,
         from: &mut Records<&[u8]>,
@@ -139,7 +143,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Deletes the znodes that the session owned. Servers log their paths since 3.6, because a
-    /// fuzzy snapshot may show a later znode at such a path.
+    /// snapshot, which is written while transactions go on, may show a later znode at such a path.
     fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
         // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
         // and a list with its length. If the size is that of a digest, a first number of 2 or more

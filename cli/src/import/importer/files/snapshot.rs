@@ -27,7 +27,8 @@ use super::{
 
 pub(super) struct Snapshot {
     pub(super) tree: Tree,
-    /// The zxid and the digest of the server's tree when it had written the last znode.
+    /// The zxid and the digest (ZooKeeper's checksum) of the server's tree when it had written the
+    /// last znode.
     pub(super) digest: Option<(i64, u64)>,
 }
 
@@ -51,12 +52,14 @@ fn open(path: &Path) -> io::Result<Box<dyn Read>> {
 }
 
 fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
+    // This is the magic number of a snapshot.
     from.check_header(*b"ZKSN")?;
     let mut sessions = Vec::new();
     for _ in 0..from.int()? {
         sessions.push(from.long()?);
         let _timeout = from.int()?;
     }
+    // A znode refers to its ACL by an id in `acls`. `table` makes equal ACLs share their memory.
     let mut table = AclTable::default();
     let mut acls = HashMap::from([(OPEN_ACL_ID, table.share(vec![AclItem::world()]))]);
     for _ in 0..from.int()? {
@@ -111,7 +114,7 @@ fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option
     Ok((zxid > 0 && version == digest::VERSION).then_some((zxid, value)))
 }
 
-/// Reads the checksum of all preceding bytes.
+/// Reads the checksum in a seal, and compares it with that of all preceding bytes.
 fn check_seal<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<()> {
     let sum = from.0.sum();
     if from.long()? != sum {

@@ -30,13 +30,15 @@ use super::Lease;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Message {
-    /// From the holder: the current deadlines.
+    /// From the holder: the times at which the command gets SIGTERM and SIGKILL, unless the lock's
+    /// lease is renewed.
     Lease(Lease),
     /// From the holder: a signal to forward.
     Signal(Signal),
     /// From the holder: it is about to stop, as after Ctrl-Z.
     Suspend,
-    /// From the holder: it runs again. It has not stopped if no shell could continue it.
+    /// From the holder: it runs again after `Suspend`. `has_stopped` is false if the kernel has
+    /// discarded the stop, as it does when no shell could continue the holder.
     Resume { has_stopped: bool },
     /// From the holder: a process in its group has tried to use the terminal.
     TerminalWanted,
@@ -182,6 +184,7 @@ mod tests {
             Message::Suspend,
             Message::Resume { has_stopped: true },
             Message::TerminalWanted,
+            // A raw status has the exit code, here 7, in its second byte.
             Message::Exited(ExitStatus::from_raw(7 << 8)),
             Message::Expired,
         ];

@@ -8,7 +8,8 @@ use super::POLL_INTERVAL;
 
 /// The descendants of this process that were started after [`track`](Self::track).
 pub(super) struct Descendants {
-    /// Children that are not part of the job, such as those of a shell that has executed `quorate`.
+    /// The children that already existed, and so do not belong to the user's command. A shell that
+    /// has replaced itself with `quorate` can leave such children.
     unrelated: Vec<Pid>,
 }
 
@@ -94,6 +95,7 @@ mod tests {
 
     #[test]
     fn the_name_of_a_process_cannot_hide_its_parent() {
+        // The name is `a) S 1 (b`, which imitates a parent 1. The real parent is 42.
         assert_eq!(parent_in("7 (a) S 1 (b) R 42 7 7 0"), Pid::from_raw(42));
         assert_eq!(parent_in("1 (init) S 0 1 1 0"), None);
         assert_eq!(parent_in(""), None);

@@ -27,7 +27,8 @@ impl Exec {
     /// Replaces this process with the command. Returns only on failure.
     pub(crate) fn run(&self) -> Failure {
         let failure = self.exec();
-        // This process counts as the job, so a stalled standard error must not keep it running.
+        // The caller prints the failure. This process counts as the running job until it exits, so
+        // that write must not block on a stalled standard error.
         let _ = console::detach();
         failure
     }

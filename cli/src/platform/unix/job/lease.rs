@@ -1,4 +1,7 @@
 //! The deadlines of a job, on a clock that all processes of the machine share.
+//!
+//! The *job* is the user's command of `quorate lock` or `lead`, with its descendants. Its parent,
+//! the *supervisor*, is a separate process that gets the deadlines over a socket and enforces them.
 
 use std::time::Duration;
 
@@ -70,6 +73,7 @@ mod tests {
 
     #[test]
     fn a_job_is_terminated_and_then_killed_before_its_lease_ends() {
+        // The lease ends at 100 s. A quarter of its TTL of 20 s is 5 s, and a tenth is 2 s.
         let lease = Lease::ending_at(Duration::from_secs(100), Duration::from_secs(20));
         assert_eq!(lease.terminate_at, Duration::from_secs(95));
         assert_eq!(lease.kill_at, Duration::from_secs(98));

@@ -6,8 +6,10 @@
 //!     the command, and its descendants: a process group that can borrow the terminal
 //! ```
 //!
-//! The supervisor ends the job if the holder is stopped or killed. The holder does the
-//! same if the supervisor is. This module is the holder's side.
+//! The *holder* is the process of `quorate lock` or `lead`, and the *job* is the user's command
+//! with its descendants. The supervisor ends the job if the holder is stopped or killed. The holder
+//! does the same if the supervisor is. This module is the holder's side. A `Lease` here is a pair
+//! of deadlines: the times for the job's SIGTERM and SIGKILL.
 
 mod channel;
 mod descendants;
@@ -54,7 +56,8 @@ pub(crate) enum Exit {
 pub(crate) struct Job {
     supervisor: Child,
     channel: Channel,
-    /// `None` if the system cannot track them. Only the command's process group can then be killed.
+    /// The processes below this one, or `None` if the system cannot track them. Only the command's
+    /// process group can then be killed.
     descendants: Option<Descendants>,
     /// The thread that passes Ctrl-Z on to the job.
     suspension: Suspension,
@@ -80,6 +83,8 @@ impl Job {
             WARNED.call_once(|| crate::print::note(NO_PROC));
         }
         let (channel, remote) = Channel::pair()?;
+        // The supervisor's standard input is the channel, so the real one travels over that socket
+        // to the command. Both this and the first lease must be there when the supervisor starts.
         channel.send_stdin()?;
         channel.send(Message::Lease(lease))?;
         let mut supervisor = internal_command("supervise")?;
@@ -180,15 +185,16 @@ fn internal_command(name: &str) -> io::Result<Command> {
         Some(program) => {
             let mut command = Command::new(program);
             // The name hides the supervisor from `pkill quorate`. If both it and the holder got
-            // that signal, the supervisor would assume that the job has it too, and would not
-            // forward it.
+            // that signal, the supervisor would take it for a signal to all processes, including
+            // the job, and would not forward it.
             command.arg0("job-supervisor");
             command
         }
         // The name under which this process was started leads to the same program.
         None => Command::new(env::args_os().next().ok_or(io::ErrorKind::NotFound)?),
     };
-    // The file in QUORATE_CONFIG may have changed since the holder read it.
+    // The hidden commands need no options, so they get an empty file. The one in QUORATE_CONFIG may
+    // have become invalid since the holder read it.
     command.args(["--config", "/dev/null", name]);
     Ok(command)
 }

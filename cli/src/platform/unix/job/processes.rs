@@ -23,8 +23,10 @@ use super::{
 pub(super) struct Processes {
     /// The id of the command, and of its process group.
     pid: Pid,
-    /// `None` if the system cannot track them. Signals then reach only the command's process group.
+    /// The processes below this one, or `None` if the system cannot track them. Signals then reach
+    /// only the command's process group.
     descendants: Option<Descendants>,
+    /// The controlling terminal, if there is one. The job borrows it from the holder when needed.
     terminal: Option<Terminal>,
     /// Runs beside the command if there is a terminal.
     sentinel: Option<Sentinel>,
@@ -71,6 +73,7 @@ impl Processes {
         let has_children = loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
                 Ok(Some((pid, status))) => stops.extend(self.handle_wait_status(pid, status)),
+                // `ECHILD` means that no child is left.
                 Err(Errno::CHILD) => break false,
                 Ok(None) | Err(_) => break true,
             }
@@ -224,6 +227,8 @@ mod tests {
 
     #[test]
     fn a_group_is_killed_only_while_the_job_has_a_process_in_it() {
+        // `cause` is the signal of which the child must die. The SIGTERM below ends it only if
+        // `kill_group_of_job` has spared it.
         for (is_in_job, cause) in [(true, Signal::KILL), (false, Signal::TERM)] {
             let mut child =
                 std::process::Command::new("sleep").arg("60").process_group(0).spawn().unwrap();

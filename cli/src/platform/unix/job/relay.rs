@@ -74,11 +74,14 @@ mod tests {
     fn only_a_signal_that_both_receive_in_time_is_a_broadcast() {
         let ms = Duration::from_millis;
         let mut relay = Relay::default();
+        // The supervisor gets the signal within `BROADCAST_TIME` of the holder.
         relay.holder_received(Signal::TERM, ms(0));
         assert_eq!(relay.decide(ms(100)), None);
         relay.supervisor_received(Signal::TERM, ms(100));
         assert_eq!(relay.decide(ms(100)), Some(Decision::Broadcast(Signal::TERM)));
 
+        // Only the holder gets SIGTERM, which is forwarded after 200 ms. Both get SIGHUP, whose
+        // decision waits behind that of SIGTERM.
         relay.supervisor_received(Signal::HUP, ms(200));
         relay.holder_received(Signal::TERM, ms(300));
         relay.holder_received(Signal::HUP, ms(300));
@@ -86,6 +89,7 @@ mod tests {
         assert_eq!(relay.decide(ms(500)), Some(Decision::Forward(Signal::TERM)));
         assert_eq!(relay.decide(ms(500)), Some(Decision::Broadcast(Signal::HUP)));
 
+        // The two are more than `HOLDER_DELAY_MAX` apart, so they are separate signals.
         relay.supervisor_received(Signal::INT, ms(1_000));
         relay.holder_received(Signal::INT, ms(3_000));
         assert_eq!(relay.decide(ms(3_200)), Some(Decision::Forward(Signal::INT)));

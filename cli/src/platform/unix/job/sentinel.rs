@@ -65,6 +65,8 @@ pub(crate) fn run() -> Result<(), Failure> {
         // On SIGQUIT, exit with the signal's number. The default action would dump core.
         let quit = Signal::QUIT.as_raw();
         signal_hook::flag::register_conditional_shutdown(quit, quit, Arc::new(true.into()))?;
+        // The supervisor has blocked the signals for job control, but this process must stop on
+        // them.
         suspension::unblock()?;
         io::stdin().read_to_end(&mut Vec::new()).map(drop)
     };

@@ -24,6 +24,7 @@ pub(super) struct Handlers {
 /// The signals of the holder.
 pub(crate) struct Signals {
     handlers: Handlers,
+    /// The thread that handles Ctrl-Z and the other signals for job control.
     pub(super) suspension: Suspension,
     /// Whether SIGHUP means that the terminal was closed. Otherwise it requests a reload.
     has_terminal: bool,
@@ -90,7 +91,8 @@ impl Signals {
         if self.handlers.ignored.contains(&Signal::INT) || process::id() == 1 {
             return;
         }
-        // The guard in `main` will not be dropped.
+        // Dropping a `FlushGuard` writes out the queued messages. The one in `main` will not be
+        // dropped, because the signal ends the process.
         drop(console::FlushGuard);
         let _ = signal_hook::low_level::emulate_default_handler(Signal::INT.as_raw());
     }

@@ -2,7 +2,8 @@
 //! the holder exits.
 //!
 //! The *holder* is the process of `quorate lock` or `lead`, which has the session and starts this
-//! one (see `mod.rs`).
+//! one (see `mod.rs`). The *job* is the user's command with its descendants. A `Lease` here is a
+//! pair of deadlines from the holder: the times for the job's SIGTERM and SIGKILL.
 
 use std::{
     env,
@@ -49,8 +50,9 @@ impl Supervise {
     }
 
     fn supervise(&self) -> io::Result<()> {
-        // The supervisor must never be stopped from the terminal, and must survive a signal that is
-        // sent to all processes of a service. See `Relay`.
+        // The supervisor must never be stopped from the terminal, so it blocks the signals for job
+        // control, and leads a process group of its own. The handlers let it survive a signal that
+        // is sent to all processes of a service.
         suspension::block()?;
         setpgid(None, None)?;
         let mut signals = Handlers::install()?;
@@ -64,6 +66,8 @@ impl Supervise {
         let is_interactive =
             stdin.is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal();
         let descendants = Descendants::track();
+        // That hidden command arranges to die with this process, whose id it takes as `--holder`,
+        // and then executes the user's command.
         let mut command = internal_command("supervised")?;
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         command.process_group(0);
@@ -99,9 +103,11 @@ impl Supervise {
 
 struct Supervisor {
     signals: Handlers,
+    /// Tells a signal that only the holder has received from one that was sent to all processes.
     relay: Relay,
-    /// A request to stop that was not forwarded, because the job has probably received it directly,
-    /// and its time. It is sent after all if the command outlasts the grace period or the lease.
+    /// A request to stop (SIGTERM, SIGINT or SIGQUIT) that was not forwarded, because the job has
+    /// probably received it directly, with the time of that decision. It is sent after all if the
+    /// command outlasts the grace period or the lease.
     withheld: Option<(Signal, Duration)>,
     /// Whether `INVOCATION_ID` is set, as systemd does for each service.
     is_under_systemd: bool,
@@ -126,6 +132,7 @@ impl Supervisor {
             if let Some(status) = self.processes.reap() {
                 return if self.expired { Message::Expired } else { Message::Exited(status) };
             }
+            // Receiving fails once the holder has exited.
             let has_holder = self.receive(channel).is_ok();
             self.relay_signals();
             if !has_holder || !self.processes.is_command_running() {
@@ -170,8 +177,9 @@ impl Supervisor {
                     self.record_stop(signal);
                     // A stopped process handles the signal only when it continues.
                     self.processes.signal_all(&[Signal::CONT]);
-                    // A tool such as `killall` can reach both of our processes without the job.
-                    // systemd does signal the job, and kills it after a timeout of its own.
+                    // A tool such as `killall` can reach the holder and this process without the
+                    // job, so the signal is kept for later. systemd does signal the job, and kills
+                    // it after a timeout of its own.
                     if !self.is_under_systemd {
                         self.withheld.get_or_insert((signal, now));
                     }

@@ -1,7 +1,8 @@
 //! Ctrl-Z and the other signals for job control, which must stop the job together with the holder.
 //!
-//! They are blocked and taken by a thread. A handler could stop the holder only with SIGSTOP, even
-//! where no shell would ever continue it. The supervisor inherits the mask, and so never stops.
+//! These signals are blocked, and a thread waits for them. A handler could stop the holder only
+//! with SIGSTOP, which takes effect even where no shell would ever continue the process. The
+//! supervisor inherits the mask, and so never stops.
 //!
 //! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
 //! runs the user's command (see `mod.rs`).
@@ -54,7 +55,8 @@ impl Suspension {
     /// sets `continued`.
     fn handle(&self, signal: Signal, continued: &AtomicBool) {
         // SIGTTIN or SIGTTOU: a process of the holder's group has used the terminal from the
-        // background. The job may have borrowed it, so the supervisor returns it instead of a stop.
+        // background. The cause may be that the job has borrowed the terminal, so the holder does
+        // not stop, but asks the supervisor to give the terminal back.
         if signal != Signal::SIGTSTP && self.send(Message::TerminalWanted) {
             return;
         }
