@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Client, LimitName, List as ListRequest, OpError, Path,
+    Client, LimitName, List as ListRequest, OpError, Path, Stat,
     node::Consistency,
     service::Service,
     tree::{ChildRange, Outcome},
@@ -117,20 +117,15 @@ impl List {
         loop {
             let page = client.list(list.clone(), Consistency::Linearizable).wait()?;
             for child in page.children {
-                match child.stat {
-                    Some(stat) if cluster.json => {
-                        let line = json!({ "name": child.name, "stat": print::json_stat(&stat) });
-                        print::say(&print::json(&line))?;
-                    }
-                    Some(stat) => rows.push(vec![
-                        stat.version.to_string(),
-                        stat.data_length.to_string(),
-                        stat.children.to_string(),
-                        print::kind(&stat).to_owned(),
-                        print::line(&child.name),
-                    ]),
-                    // No stat was requested, or an ACL hides it.
-                    None => print::say(&print::line(&child.name))?,
+                // A child has no stat if its ACL hides the stat from this client.
+                let stat = child.stat.as_ref();
+                if cluster.json {
+                    let line = json!({ "name": child.name, "stat": stat.map(print::json_stat) });
+                    print::say(&print::json(&line))?;
+                } else if self.long {
+                    rows.push(child_row(&child.name, stat));
+                } else {
+                    print::say(&print::line(&child.name))?;
                 }
             }
             match page.resume {
@@ -144,6 +139,21 @@ impl List {
             Ok(())
         }
     }
+}
+
+/// Returns a child's row in the table of `ls --long`.
+fn child_row(name: &str, stat: Option<&Stat>) -> Vec<String> {
+    let mut row = match stat {
+        Some(stat) => vec![
+            stat.version.to_string(),
+            stat.data_length.to_string(),
+            stat.children.to_string(),
+            print::kind(stat).to_owned(),
+        ],
+        None => vec!["-".to_owned(); 4],
+    };
+    row.push(print::line(name));
+    row
 }
 
 #[derive(Args)]

@@ -7,6 +7,7 @@ use quorate::{
     Detail, EventKind, Filter, Path, Stat,
     client::{Changes, Client, Completion, Error},
     node::{self, Consistency},
+    tree::WatchEnd,
 };
 use serde_json::json;
 
@@ -48,8 +49,8 @@ impl Watch {
                 Some(Ok(changes)) => print_changes(&changes, cluster.json)?,
                 // The watch cannot continue without a gap, usually because the member's history no
                 // longer has the next changes. Start again from the present.
-                Some(Err(Error::WatchEnded(_))) => {
-                    print::note("warning: the watch fell too far behind; some changes were missed");
+                Some(Err(Error::WatchEnded(cause))) => {
+                    print::note(gap_warning(cause));
                     watcher = client.watch_with(watch.clone()).wait()?;
                 }
                 Some(Err(error)) => return Err(error.into()),
@@ -57,6 +58,20 @@ impl Watch {
             }
             monitor.poll();
         }
+    }
+}
+
+/// Returns the warning that the watch starts again, after it has ended for `cause`.
+fn gap_warning(cause: WatchEnd) -> &'static str {
+    match cause {
+        WatchEnd::Compacted { .. } => {
+            "warning: the watch fell too far behind; some changes were missed"
+        }
+        WatchEnd::RolledBack => {
+            "warning: the cluster was rolled back to an earlier state; some of the changes above \
+             are lost"
+        }
+        _ => "warning: the watch was interrupted; some changes may have been missed",
     }
 }
 
@@ -142,3 +157,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a response after which the cluster counts as disconnected. A failover to
 /// another member usually takes less, and is not reported.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_compacted_watch_is_said_to_be_behind() {
+        let compacted = WatchEnd::Compacted { resume_at: quorate::Zxid::default() };
+        assert!(gap_warning(compacted).contains("behind"));
+        assert!(gap_warning(WatchEnd::RolledBack).contains("rolled back"));
+        assert!(gap_warning(WatchEnd::NodeEnded).contains("interrupted"));
+    }
+}

@@ -45,6 +45,21 @@ fn a_recursive_change_that_fails_half_way_says_so() {
 }
 
 #[test]
+fn a_listing_keeps_its_format_for_a_child_that_may_not_be_read() {
+    let server = Server::start();
+    server.say(&["set", "/orders/secret", "x"]);
+    server.say(&["acl", "/orders/secret", "world:anyone:w"]);
+
+    let line = server.say(&["ls", "--json", "/orders"]);
+    let child: serde_json::Value = serde_json::from_str(&line).expect("a line of JSON");
+    assert_eq!(child, serde_json::json!({ "name": "secret", "stat": null }));
+
+    let table = server.say(&["ls", "--long", "/orders"]);
+    let row = table.lines().nth(1).expect("a row below the header");
+    assert_eq!(row.split_whitespace().collect::<Vec<_>>(), ["-", "-", "-", "-", "secret"]);
+}
+
+#[test]
 fn an_empty_password_is_refused() {
     let server = Server::start();
     let file = server.path("empty");
