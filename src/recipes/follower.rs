@@ -24,7 +24,7 @@ pub(crate) struct QueueFollower {
     /// The zxid of the newest event, or `listed_at`.
     complete_to: Zxid,
     /// The number that the next child gets, once a creation has been seen. It has 128 bits, because
-    /// the number in a name can have 20 digits or be negative.
+    /// the number in a name can be any `u64`, or negative if ZooKeeper's counter has wrapped.
     next_number: Option<i128>,
 }
 

@@ -12,7 +12,7 @@ use crate::{
 /// The totals of one client since it connected. Refused requests count too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
-    /// Reads, pages and new watches.
+    /// Reads and new watches. Each page of a list or a scan is one read.
     pub reads: u64,
     /// Transactions and new sessions.
     pub writes: u64,
@@ -29,7 +29,8 @@ pub struct Load {
 pub struct ClientLoads {
     /// The member.
     pub member: NodeId,
-    /// Its clients, with the highest totals first.
+    /// Its connections, with the most requests and events first. The totals of its own process and
+    /// of the closed connections come last.
     pub clients: Vec<ClientLoad>,
 }
 
@@ -41,11 +42,11 @@ pub struct ClientLoad {
     /// Identifies the connection among those of its kind, until the member restarts. The first
     /// number stands for the transport or gateway, and the second for the client within that.
     pub connection: (u64, u64),
-    /// Its address, if that is known.
+    /// Its address, or an empty string if that is unknown.
     pub address: String,
     /// The name that it has given itself, if it and its member run release 0.6 or later.
     pub name: Option<String>,
-    /// Some of its sessions.
+    /// Up to 16 of its sessions.
     pub sessions: Vec<SessionId>,
     /// Its totals.
     pub load: Load,
@@ -70,6 +71,7 @@ impl ClientLoad {
 }
 
 impl Load {
+    /// Counts `request` if it is a write. Reads and watches are counted where they arrive.
     pub(crate) fn count_request(&mut self, request: &Request) {
         match request {
             Request::Txn { txn, .. } | Request::SessionTxn { txn, .. } => {

@@ -142,7 +142,8 @@ mod tests {
 
     use super::{Listed::*, *};
 
-    /// Runs all cases of a family at full length, and otherwise an even sample of them.
+    /// Runs an even sample of the cases of a family, or all of them at full length
+    /// (`QUORATE_TEST_LENGTH=full`).
     ///
     /// At full length, the family must have exactly `cases` cases, and `second_histories` gives the
     /// number of excused cases for each cause. The counts reveal a change that excuses more of

@@ -109,6 +109,7 @@ impl Network {
         let shown = Arc::clone(&logged_id);
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
         options.logger = options.logger.new(slog::o!("member" => member));
+        // This warns of an unauthenticated port, or of a certificate that peers would refuse.
         options.warn(local_addr);
         listener.register(&registration)?;
         let handshakes = Handshakes::new(listener, &options)?;
@@ -131,6 +132,7 @@ impl Network {
                 member.certificates().clone(),
                 local.options.logger.clone(),
             )
+            // The member's status then shows when this port's certificate expires.
             .of_port("member", &local.inbox.mailbox)
         });
         Ok(Self {
@@ -190,7 +192,8 @@ impl Network {
         Ok(())
     }
 
-    /// Changes the member's id to one that no peer has seen before.
+    /// Changes the member's id to one that no peer has seen before, and forgets the peers of the
+    /// previous id.
     pub(super) fn set_id(&mut self, id: NodeId) {
         self.local.id = id;
         self.local.logged_id.store(id.as_u64(), Ordering::Relaxed);
@@ -203,8 +206,8 @@ impl Network {
         self.local.discovery_handler = Some(discovery_handler);
     }
 
-    /// Sends a discovery request to every address of `address`. The discovery handler receives the
-    /// results.
+    /// Sends a discovery request to every IP address to which `address` resolves. The discovery
+    /// handler receives the results.
     pub(super) fn probe(&mut self, address: String, request: Bytes) {
         // A closed transport sends no requests.
         if self.inbound.is_some() {

@@ -1,10 +1,10 @@
 //! Writes `tests/stores/0.5`: the contents that the modules `common` and `ranges` describe, and
 //! those that release 0.5 adds:
 //!
-//! - Below `/values`, the results of puts with a TTL, of the check for an unwritten container, and
-//!   of a move to another lease.
+//! - Below `/values`, the results of puts with a TTL, of a transaction that is guarded by
+//!   `Check::Unwritten`, and of a put that moves a znode to another lease.
 //! - `/zookeeper`, whose creation takes no sequence number from the root.
-//! - A session with a TTL of 500 ms, which `fast_takeover` permits. It has the recipes' claims.
+//! - A session with a TTL of 500 ms, which `fast_takeover` permits. It owns the recipes' claims.
 //! - The znodes for operators: below `/quorate`, the description of that session and the markers of
 //!   drains, and below the schedule, its recent runs.
 //!

@@ -48,7 +48,7 @@ impl Serve {
             }
             http = http.or_else(|| cfg.http.clone());
             // The start fails if the file restricts access in a way that this server cannot
-            // enforce.
+            // enforce. TLS for metrics is such a restriction only if there is an HTTP port.
             let enforced = cfg.check_restrictions(http.is_some());
             enforced.map_err(|why| Failure::in_file(file, why))?;
             // The remaining restrictions concern features that are off, so a warning is enough.
@@ -63,6 +63,7 @@ impl Serve {
             .map_err(Failure::failed)?;
         let mut dynamic_config = DynamicConfig::new(&options);
         // The main loop calls this with each status, and with `None` while no member is open.
+        // `recorded` has the addresses of the members for `/zookeeper/config`.
         let mut observe = |seen: Option<server::Observation<'_>>| {
             if let Some(probes) = &probes {
                 probes.observe(seen);

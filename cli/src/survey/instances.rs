@@ -132,6 +132,7 @@ impl Instances {
         if claim.is_placeholder() {
             return "(being evicted)".to_owned();
         }
+        // A claim has its data only if nothing else names its owner.
         let data =
             claim.data.as_ref().map(|data| format!(" \"{}\"", format::text(data, NAME_CHARS)));
         self.label(claim.session) + &data.unwrap_or_default()
@@ -153,7 +154,8 @@ impl Instances {
         else {
             return;
         };
-        // The ages in a record are as of the time at which it was written.
+        // The ages in a record are as of the time at which it was written. `running` is the age of
+        // a scheduled run, and `stalled` the time for which a job has blocked its task.
         let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
         claim.running = record.running.get(&claim.czxid).map(aged);
         claim.stalled = record.stalled.get(&claim.czxid).map(aged);
@@ -173,7 +175,8 @@ impl Instances {
             return;
         }
         // At a path where the service has waited (`contended`), a claim without an age was granted
-        // after the record was written. Anywhere else, it was granted when its znode was created.
+        // after the record was written, and is shown as new. Anywhere else, it was granted when its
+        // znode was created.
         claim.is_new = record.contended.contains(&RecentFailure::checksum_of(job));
         claim.is_exact = !claim.is_new;
     }

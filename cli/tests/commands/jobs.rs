@@ -37,6 +37,7 @@ use crate::{
 
 /// A script whose worker ignores all signals that it can, and starts a process session of its own.
 /// The worker writes its id to the file `$0`. It exits when the test's directory is deleted.
+/// `ulimit` keeps SIGQUIT from leaving a core dump.
 const DETACHED_WORKER: &str = r#"
     ulimit -c 0
     echo $PPID > "$0.supervisor"
@@ -263,8 +264,9 @@ fn the_command_has_the_input_and_the_exit_code_of_lock() {
     assert_exit(&output.expect("it runs"), 42, "text");
     assert_exit(&server.run(&["lock", "/job", "--", &input]), 126, "input");
     assert_exit(&server.run(&["lock", "/job", "--", &server.path("none")]), 127, "none");
-    // The server grants a TTL of at most a day, which is less than a tenth of this one. The job
-    // must still run.
+    // The server grants a TTL of at most a day, which is less than a tenth of this one. A job is
+    // killed a tenth of the TTL before its lease ends, so this job runs only if `lock` computes
+    // that from the granted TTL.
     assert_exit(&server.run(&["lock", "/job", "--ttl=1000h", "--", "sleep", "0.2"]), 0, "");
 }
 
@@ -298,7 +300,8 @@ fn a_standby_runs_its_job_after_an_upgrade() {
         let candidates = server.say(&["ls", "/job"]);
         (candidates.lines().count() == 2).then_some(()).ok_or(candidates)
     });
-    // The upgrade removes the program and changes its options while the standby waits.
+    // The upgrade removes the program and changes its options while the standby waits. The standby
+    // must need neither file to start its supervisor.
     fs::remove_file(&program).expect("it exists");
     fs::write(&options, "option-of-the-next-release = 1\n").expect("written");
     leader.signal(Signal::TERM);
@@ -356,6 +359,7 @@ fn a_signal_to_all_processes_of_a_service_reaches_the_job_once() {
         holders.push(holder);
     }
     for mut holder in holders {
+        // `lead` exits with 0, because a signal is its normal end.
         assert!(holder.wait().success());
         assert_eq!(holder.output().matches("got TERM").count(), 1, "{}", holder.output());
     }

@@ -54,7 +54,8 @@ pub(crate) struct SessionCell {
     /// behind the refused one.
     pub(crate) host_gate: RefusalGate,
     /// The gate that closes when a full mailbox refuses a write. The writes in the mailbox precede
-    /// the refused one and may proceed, so this gate is checked only when a write arrives.
+    /// the refused one and may proceed, so this gate is checked only when a write is about to enter
+    /// the mailbox.
     pub(crate) mailbox_gate: RefusalGate,
     pub(crate) expiry: Expiry,
     /// The reason why the session has ended, as [`end`](Self::end) encodes it, or 0 while it lives.
@@ -87,8 +88,9 @@ impl SessionCell {
         self.ttl_us.store(as_micros(ttl), Ordering::Relaxed);
     }
 
-    /// Returns whether a queued write must be withheld, because the host has refused a write that
-    /// its caller had not `seen`. That caller does not know of the gap in its writes.
+    /// Returns whether a queued write must be withheld, because its caller did not know of an
+    /// earlier refusal by the host, and so of the gap in its writes. `seen` is the number of
+    /// refusals that the caller had seen when it made the write.
     pub(crate) fn withholds(&self, seen: Seen) -> bool {
         !self.host_gate.admits(seen) && !Mutant::LaterTaken.active()
     }

@@ -209,7 +209,7 @@ fn huge_numbers_are_refused_in_every_role() {
     let far = follower().step(id(3), vote_request(VOTE, 2 + (1 << 32), 5, 2));
     assert_eq!(far, Err(Rejected::Misbehaving(Misbehaving::Term)));
     in_every_role(|term| vote_request(VOTE, term + (1 << 32) - 1, edge, 2));
-    // Nothing can follow them.
+    // No entry can follow the largest accepted index.
     let beyond = follower().step(id(2), append(2, (edge, 2), 4, vec![entry(edge + 1, 2)]));
     assert_eq!(beyond, Err(Rejected::Misbehaving(Misbehaving::Entries)));
     // This node is already in the last valid term, so the next one is near but out of range.

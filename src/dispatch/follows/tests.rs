@@ -111,6 +111,7 @@ fn a_follower_whose_load_has_failed_tries_again_at_the_next_tick() {
     pair.follows.load_failed(1, crate::node::RequestError::NoLeader.into());
     assert!(pair.follows.waits_for_a_tick());
     pair.follows.tick(&mut pair.link, &mut pair.routes);
+    // A retry begins with a barrier, unless there is no leader to complete one. Either counts.
     let awaits_barrier = pair.follows.barriers.values().any(|ids| ids.contains(&1));
     assert!(awaits_barrier || pair.follows.groups[&1].watch.is_some());
 }

@@ -5,9 +5,9 @@
 //! tells a cluster that starts with an empty tree when the *downtime* began, for which its
 //! schedules then report their due times as unknown.
 //!
-//! No rule of the protocol depends on that time. One that is too early makes schedules report runs
-//! that have taken place, but one that is too late hides a loss. In doubt, it therefore stays
-//! behind.
+//! No rule of the protocol depends on that time. If it is too early, schedules report runs as
+//! unknown although they have taken place. If it is too late, it hides a loss. In doubt, the
+//! earlier time is therefore kept.
 
 use std::time::Duration;
 

@@ -33,6 +33,7 @@ fn dropping_a_member_does_not_cancel_its_shutdown_and_nothing_warns() {
             // The calls to the anchor need this thread.
             let builder = world.builder(dir, "127.0.0.1:0").anchor(anchor.clone(), tokio::spawn);
             // The first member stops last, and then waits for a successor for half of its patience.
+            // A lower patience keeps that wait short.
             let patience = if all.is_empty() { Duration::from_secs(16) } else { DEADLINE };
             let member = builder.leave_on_stop(patience).logger(log.logger()).start().unwrap();
             member.ready().await.unwrap();
@@ -188,6 +189,7 @@ fn a_job_on_another_thread_keeps_its_notice_beside_one_that_cannot_be_polled() {
             steps.recv().await.unwrap();
         }
         drop(member);
+        // A job that has seen its notice may have returned early, so the call of its lock fails.
         elsewhere.join().unwrap().expect_err("it has seen its notice");
         steps.try_recv().expect("it has finished");
     });

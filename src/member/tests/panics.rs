@@ -61,7 +61,7 @@ fn a_panic_of_the_controller_stops_a_running_member() {
 #[test]
 fn a_panic_of_a_task_stops_a_member_with_or_without_a_node() {
     let at: [String; 2] = addresses();
-    // The second founder never starts, so the member then runs no node.
+    // In the case with two founders, the second never starts, so the member runs no node.
     for founders in [&at[..1], &at[..]] {
         let world = World::new(founders);
         let member = world.start("1", &at[0]);

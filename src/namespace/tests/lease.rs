@@ -119,7 +119,8 @@ fn a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     {
         assert!(!fixture.beat(session, Some(lease), epoch, number));
     }
-    // Moving the session renews no lease. The new attachment numbers its keep-alives from 1.
+    // Moving the session renews its own lease, but no additional one. The new attachment numbers
+    // its keep-alives from 1.
     fixture.move_to(id, secret(1), Epoch(2));
     assert_eq!(fixture.lease_deadline(lease), base_us + 100);
     assert!(!fixture.beat(id, Some(lease), 1, 5), "the older attachment is over");
@@ -246,6 +247,7 @@ fn ephemeral_nodes_are_bounded_over_a_session_and_its_leases() {
 
 #[test]
 fn the_tree_is_bounded() {
+    // The root counts as one of the three znodes.
     let mut fixture = Fixture::with(Parameters { nodes_max: 3, ..parameters() });
     fixture.plain(create("/a", "", CreateMode::Persistent)).result.unwrap();
     fixture.plain(create("/a/b", "", CreateMode::Persistent)).result.unwrap();
@@ -257,6 +259,7 @@ fn the_tree_is_bounded() {
     let three = Txn::all([two[0].clone(), two[1].clone(), create("/d", "", CreateMode::Container)]);
     assert_eq!(fixture.plain(three).result, in_txn(2));
     fixture.plain(Txn::all(two)).result.unwrap();
+    // A full tree must survive a snapshot, which `restored` asserts.
     restored(&fixture.ns, 100);
 }
 
@@ -288,6 +291,7 @@ fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
             Applied::Expired { .. }
         ));
     }
+    // The third session reaches the bound by itself, and the last two add no znodes.
     assert_eq!(due(&fixture, 9), ids[2..], "one that owns as many as it may goes");
 }
 

@@ -116,8 +116,8 @@ impl Admission {
             return Ok(Verdict::Consumed);
         }
 
-        // This precedes the handling of a rejection, so that an empty server does not stop for the
-        // rejection of a cluster that its configuration does not lead to.
+        // An empty server refuses the frames of a cluster that its configuration does not lead to.
+        // That comes first, so that a rejection by such a cluster does not stop the server.
         self.check_caller(cx, frame, out)?;
         if let Body::Refused { reason, known, promise, answers } = frame.body {
             // A rejection that names another boot concerns another process with this id, such as a
@@ -157,7 +157,8 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         // These three calls record the sender's cluster and report it to the bootstrap check. They
-        // come first, because they decide what the response says.
+        // come first, because they decide what the response says. `None` means that it is unknown
+        // at whose address the probe was an answer.
         self.note_answer_or_call(cx, from, sender.store, probe, out);
         self.record_probe(cx, from, sender.store, probe);
         self.report_probe(cx, None, from, sender.store, probe);
@@ -193,6 +194,8 @@ impl Admission {
         let Some(ended) = self.identity.check_rejection(reason, known, promise) else { return };
         if self.verify_rejecter(cx, from, store, out) {
             self.note_existing_cluster(cx, from, store);
+            // A sole voter that another cluster has removed has founded a second cluster, and must
+            // not use its store again.
             self.mark_if_second_cluster(cx, &ended);
             self.end(ended, out);
         }
@@ -275,7 +278,8 @@ impl Admission {
 
         if let Err(reason) = self.identity.admit(from, sender, cx.membership, frame.body.hello()) {
             if reason == Refusal::NotAMember && cx.leader.is_none() {
-                // The sender may be a new leader that has joined while this member was away.
+                // The sender may be a new leader that has joined while this member was away. The
+                // pins of the other members would show that.
                 self.request_pins(cx, out);
             }
             return Err(self.refuse(cx, from, sender, reason, out));
@@ -341,7 +345,8 @@ impl Admission {
         Body::Refused { reason, known, promise, answers: Some(sender.boot.nonce) }
     }
 
-    /// Stops the node. If the cause is a rollback, marks the store as permanently unusable.
+    /// Stops the node. If the store was rolled back, or has lost Raft state that it had confirmed
+    /// (`Forgot`), marks the store as permanently unusable.
     pub(super) fn end(&mut self, ended: Ended, out: &mut Vec<Action>) {
         if matches!(ended, Ended::RolledBack { .. } | Ended::Forgot { .. }) {
             self.identity.set_rolled_back();

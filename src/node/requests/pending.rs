@@ -72,7 +72,8 @@ pub(crate) struct PendingCommands {
     bytes: usize,
     /// Sessions whose commands in flight must be resent.
     pub(in crate::node) resend: BTreeSet<SessionId>,
-    /// Sessions whose newest command in flight must be resent.
+    /// Sessions of which only the newest command in flight must be resent. A large backlog is more
+    /// likely queued than lost, and the answer to that one copy shows which it is.
     resend_newest: BTreeSet<SessionId>,
     /// The commands that have not been sent to the current leader. The queue may also have the keys
     /// of commands that are no longer pending.
@@ -161,6 +162,8 @@ impl PendingCommands {
     }
 
     /// Returns whether `flow` may use the reserve beyond the limits, and a command of `bytes` fits.
+    /// The reserve is for flows with few pending requests, so that a busy flow cannot lock them
+    /// out.
     #[cfg(feature = "driver")]
     pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize, limits: &Limits) -> bool {
         self.usage_with(flow, bytes).may_use_reserve(limits)
@@ -313,7 +316,8 @@ impl PendingCommands {
         leases
     }
 
-    /// Sets the time for which the commands in flight may delay a renewal.
+    /// Sets the time for which the commands in flight may delay a keep-alive that is sent after
+    /// them.
     pub(crate) fn set_queue_time(&mut self, queue_time: QueueTime) {
         self.window.set_queue_time(queue_time);
     }
@@ -340,8 +344,8 @@ impl PendingCommands {
         // are tried again.
         self.outbox.unpark();
 
-        // A command is sent only while enough of its timeout is left for the answer: twice the last
-        // latency, but at most half of the timeout.
+        // A sessionless command is sent only while enough of its timeout is left for the answer:
+        // twice the last latency, but at most half of the timeout.
         let answer_ticks = (2 * self.latency_ticks).min(timeout_ticks / 2);
         self.unsent_ticks_max = Some(timeout_ticks - answer_ticks);
 
@@ -489,8 +493,8 @@ impl PendingCommands {
 
     /// Fails each sent request to attach a session whose epoch the installed snapshot already has,
     /// because the snapshot may include that request. A resent copy would be refused as if another
-    /// client had attached it. Call this before [`answer_installed`](Self::answer_installed), which
-    /// resends the others.
+    /// client had attached the session. Call this before
+    /// [`answer_installed`](Self::answer_installed), which resends the others.
     pub(crate) fn fail_installed_attaches(
         &mut self,
         epoch_of: impl Fn(SessionId) -> Option<u64>,

@@ -47,7 +47,8 @@ pub(in crate::node) struct Drain {
     pub(in crate::node) command_block: BytesMut,
     /// The work that this drain has done.
     pub(in crate::node) budget: Budget,
-    /// Whether there has been input since the last drain. If so, the next tick requires a drain.
+    /// Whether there has been input since the last drain. If so, a tick fails with
+    /// `Misuse::NotDrained`.
     pub(in crate::node) is_due: bool,
 }
 
@@ -117,6 +118,7 @@ impl Node {
         if self.is_stopped_or_quarantined() {
             return;
         }
+        // An installed snapshot may include pending commands, whose entries are then never applied.
         self.answer_from_snapshot();
         // If this voter has won a tie-break, it goes on without the other one.
         self.break_tie();
@@ -126,6 +128,7 @@ impl Node {
         // A leader of two voters logs which processes may win the next tie-break. Neither voter can
         // go on alone until that entry is applied, so it precedes all other proposals.
         self.confirm_offer();
+        // The change is one of the membership, which was requested on this member.
         self.send_pending_change();
         self.lead();
         self.forward_to_leader();
@@ -297,8 +300,8 @@ impl Node {
 
         // Two kinds of stop are not logged as errors. With an anchor, every orderly stop ends with
         // the member's removal or the replacement of its cluster (`Succeeded`), and the `Member`
-        // reports any other cause of those. And a host replaces an empty node whose id was rejected
-        // with one that has a new id (`rejoins_after`).
+        // reports those stops itself if they have another cause. And a host replaces an empty node
+        // whose id was rejected with one that has a new id (`rejoins_after`).
         let is_routine = self.namespace.ancestry().is_anchored
             && matches!(ended, Ended::Removed { .. } | Ended::Succeeded);
         if !is_routine && !self.rejoins_after(&ended) {
@@ -391,6 +394,7 @@ impl Node {
 
         self.unapplied.extend(batch.committed);
         self.apply_committed();
+        // Applying may have found a broken invariant, after which nothing must be written.
         if self.violation.is_some() {
             return None;
         }
@@ -416,6 +420,7 @@ impl Node {
     /// few writes are in flight.
     fn may_go_ahead(&self) -> bool {
         self.admission.may_send()
+            // A change of the local record would become part of the write.
             && !self.admission.has_record()
             && self.disk.next.is_empty()
             && self.disk.has_room()

@@ -53,7 +53,8 @@ fn a_claim_ends_once_with_its_znode_its_attachment_or_its_node() {
         cluster.submit(id(1), attach(claim.session, Secret::from_bytes([1; 16]), 2));
     };
     let stop: End = |cluster, _| cluster.node(id(1)).disk_failed("input/output error");
-    // Tracking the same claim a second time ends the first registration.
+    // Tracking the same claim a second time ends the first registration. That is reported as a
+    // removal, so that no holder works on under a claim that is not tracked.
     let name_again: End = |cluster, claim| {
         track(cluster, id(1), claim);
     };

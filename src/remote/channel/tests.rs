@@ -147,7 +147,8 @@ fn a_receiver_that_does_not_read_pauses_the_sender_until_it_does() {
     // Each frame is one segment, and `WINDOW` segments may be sent and not yet consumed.
     assert_eq!(pair.unsent.len(), sent.len() - WINDOW);
     pair.is_reading = true;
-    // The acknowledgement that reopens the window is lost too.
+    // The acknowledgement that reopens the window is lost, so the sender must repeat a segment to
+    // get another.
     pair.loss_percent = 100;
     pair.run(6_000 * MILLISECOND);
     pair.loss_percent = 0;
@@ -258,6 +259,7 @@ fn the_timeout_doubles_up_to_half_a_second() {
 #[test]
 fn the_timeout_follows_the_round_trip_and_its_variation() {
     // Returns the timeout after many of these round trips, each of which follows a lost segment.
+    // The loss doubles the timeout, and the next measurement must undo that.
     let timeout_after = |round_trips: &[u32]| {
         let mut channel = Channel::new(7, LIMIT, 20 * MILLISECOND);
         let mut now = Duration::ZERO;
@@ -296,5 +298,6 @@ fn heavy_loss_halves_the_segments_in_flight_and_they_then_grow_slowly() {
     let now = channel.deadline().unwrap();
     assert_eq!(burst(&mut channel, now), 16);
     acknowledge(&mut channel, 32, now);
+    // After a heavy loss, a round trip raises the limit by only an eighth.
     assert_eq!(burst(&mut channel, now), 18);
 }

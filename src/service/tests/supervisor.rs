@@ -32,6 +32,7 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
     assert_eq!([1, 100].map(failure::default_delay), [SECOND / 10, 30 * SECOND]);
 }
 
+/// A schedule stores the failure of a run in its own list of runs instead.
 #[test]
 fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_not() {
     let mut testbed = sole_member();
@@ -47,6 +48,7 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
     }
     let mut call = pin!(service.lead("/unsupervised/job", async |term: Term| term.fail("broken")));
     testbed.finish(&mut call).unwrap_err();
+    // The call does not wait for the write of its failure.
     testbed.run(SECOND / 10);
 
     for (parent, expected) in [("/supervised", 1), ("/unsupervised", 1), ("/run", 0)] {

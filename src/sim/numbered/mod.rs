@@ -104,7 +104,8 @@ impl World {
         // A restore starts a new lineage, so the built-in checks must compare only the members of
         // the same lineage.
         cluster.histories.may_be_several = true;
-        // The machines have no applications to poll, because `step` runs the workload.
+        // The machines have no applications to poll, because `step` runs the workload. Any long
+        // interval will do.
         cluster.poll_interval = 10 * POLL_INTERVAL;
         for server in &mut cluster.machines {
             server.setup = Setup::HealingHost { uses_store: !conditions.uses_files };
@@ -267,6 +268,7 @@ impl Machine {
 /// Returns the client of the worker, which runs on the last machine.
 fn worker_of(cluster: &Cluster) -> Client {
     let process = cluster.machines.last().and_then(Machine::process);
+    // `outside` has the client of a process that does not use a local member.
     process.and_then(|process| process.outside.as_ref()).expect("it never stops").client().clone()
 }
 
@@ -276,5 +278,5 @@ fn voters(status: &Status) -> BTreeSet<NodeId> {
 
 /// The interval of the workload, of the checks, and of the conditions of waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The purpose of the random stream of the scenarios.
+/// An arbitrary number that separates the scenarios' random stream from the others of a seed.
 const STREAM: u64 = 0x4e << 32;

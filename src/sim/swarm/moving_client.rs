@@ -118,7 +118,8 @@ impl MovingClient {
                     }
                     watcher
                 }
-                // The history is no longer retained, or this member has not reached that zxid yet.
+                // The history is no longer retained, or this member has not reached that zxid in
+                // time.
                 Some(Err(_)) => {
                     records.client_position.told = None;
                     return;
@@ -151,4 +152,5 @@ impl MovingClient {
 const NAME: &str = "the moving client's watch";
 /// The mean time until the client returns to a member.
 const AWAY: Duration = Duration::from_secs(4);
+/// The most pending reads of one worker.
 const IN_FLIGHT_MAX: usize = 3;

@@ -37,6 +37,7 @@ fn open(path: &str) -> Request<'_> {
     Request::SetAcl(SetAclRequest { path, acl, version: -1 })
 }
 
+/// Returns a request that creates an open znode, whose data is also valid as a quota.
 fn create(path: &str) -> Request<'_> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::Create(OpCode::Create, CreateRequest { path, data: Some(b"count=1"), acl, flags: 0 })
@@ -71,6 +72,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
     let mut socket = dial(listener.local_addr());
     connect(&mut socket);
     let mut packet = Vec::new();
+    // Skipping ACLs does not give the client the identity of the superuser.
     assert!(!format!("{:?}", ask(&mut socket, &Request::WhoAmI, &mut packet)).contains("super"));
     // Adding a learner changes `/zookeeper/config`, but is allowed, unlike a direct write of it.
     let joining = "server.2=b:1:2:observer;3";
@@ -89,6 +91,7 @@ fn skipped_acls_open_everything_but_the_znodes_of_quorate() {
         (open("/quorate/private"), NO_AUTH),
         (open("/zookeeper/config"), NO_AUTH),
         (create("/quorate/other"), NO_AUTH),
+        // In ZooKeeper, this is the place for a quota on `/quorate`.
         (create("/zookeeper/quota/quorate"), NO_AUTH),
         (delete.clone(), NO_AUTH),
         (Request::Multi(vec![set("/quorate-private"), delete.clone()]), NO_AUTH),

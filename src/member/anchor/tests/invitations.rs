@@ -9,7 +9,8 @@
 //! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and
 //! its record has that state and a wait in seconds. `voter_with_leader(Some(1))` is the leader.
 //! `under_setting(1)` is a leader with automatic recovery, which serves only on the permit that
-//! each renewal gives it, and asks its node for a *request* (`Step::RequestPermit`) before each.
+//! each renewal gives it. Before a renewal, the protocol returns `Step::RequestPermit`, and the
+//! node answers with a *request*, which says what to write and how long the permit is to last.
 
 use super::{
     super::record::{Invitation, Offer},
@@ -146,7 +147,8 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
 #[test]
 fn a_newcomer_with_a_slow_call_waits_for_its_name_if_the_cluster_is_known_to_invite() {
     // A call of more than 500 ms is slow. Invitations and the *offer* for tie-breaks both came with
-    // release 0.8, so an offer in the record shows that the cluster invites.
+    // release 0.8, so an offer in the record shows that the cluster invites. A slow newcomer then
+    // waits until an invitation names its nonce.
     for (has_offer, milliseconds, applies) in
         [(true, 500, true), (true, 501, false), (false, 501, true)]
     {

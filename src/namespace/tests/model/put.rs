@@ -98,7 +98,7 @@ impl Model {
         let acl = Some(acl_of(&old).unwrap_or_else(Acl::open));
         let create = Op::Create { path: path.clone().into(), data: data.clone(), mode, acl };
         // The quotas were checked above for the growth alone. The creation must not fail on a quota
-        // that was already exceeded.
+        // that was already exceeded, so the flag `quotas_only_warn` is set meanwhile.
         let only_warn = std::mem::replace(&mut self.parameters.quotas_only_warn, 1);
         let created = self.step(&create.into(), actor, who, done);
         self.parameters.quotas_only_warn = only_warn;
@@ -175,6 +175,7 @@ impl Model {
         let stat = &mut self.nodes.get_mut(path.as_str()).unwrap().stat;
         if stat.lifetime == Lifetime::Container {
             stat.lifetime = Lifetime::Unlimited;
+            // A transient container would be removed together with its last child.
             stat.is_transient = false;
         }
         done.last_mut().unwrap().after = self.image(path.as_str());

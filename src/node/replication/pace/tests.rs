@@ -7,8 +7,8 @@
 //! `CLIENTS_TIMEOUT`.
 //!
 //! A *backlog* is a lasting queue of commands. A follower's *holdup* counts the ticks for which it
-//! has delayed one. After 40 ticks, a fifth of the request timeout of 10 s, the follower is *left
-//! behind*. The arguments of `proposed` are the entry's index, its size and the time.
+//! has delayed a backlog. After 40 ticks, a fifth of the request timeout of 10 s, the follower is
+//! *left behind*. The arguments of `proposed` are the entry's index, its size and the time.
 
 use super::*;
 use crate::id::ClusterId;
@@ -96,8 +96,10 @@ struct Loaded {
 
 impl Loaded {
     /// Runs `ticks`, after each of which `SLOW` lacks `slow_lag` entries and `OTHER` lacks
-    /// `other_lag`. From a lag of 10 on, a window is full, and from 20 on, a follower is not close.
-    /// Returns the number of ticks at which the backlog has waited.
+    /// `other_lag`. A window has room for two of these entries plus those that were recently
+    /// acknowledged, and is full from a lag of 10 on. From 20 on, a follower lacks an entry that is
+    /// about a second old, and is not close. Returns the number of ticks at which the backlog has
+    /// waited.
     fn run(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
         let config = config();
         let mut voters = BTreeSet::from([LEADER]);
@@ -155,7 +157,7 @@ fn a_follower_holds_up_a_backlog_for_a_fifth_of_the_timeout_until_it_has_kept_up
 fn a_follower_that_is_probed_again_gets_no_new_time() {
     let mut leader = Loaded::steady();
     assert_eq!(leader.lag(50, 12, 0), 40);
-    // The leader forgets a follower while raft probes it.
+    // The leader forgets the window of a follower while raft probes it, but keeps its holdup.
     leader.pace.retain(|id| id != SLOW);
     assert_eq!(leader.run(20, 12, 0), 0);
 }

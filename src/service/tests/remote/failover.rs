@@ -69,7 +69,8 @@ fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
     let lease = out.wait(session.grant_lease(Duration::from_secs(6))).expect("there is room");
     let first_deadline = lease.until();
     out.go_offline();
-    // Two keep-alives become due, and the third would be too late.
+    // A keep-alive is due every third of the TTL, so two become due in the outage. The next one, at
+    // 6 s, would be too late.
     out.run(Duration::from_millis(4_500));
     out.go_online();
     out.run(Duration::from_millis(500));
@@ -193,6 +194,7 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     out.run(Duration::from_millis(200));
 
     // Each testbed has the same beginning, so a new one is a copy from before all of the above.
+    // `board` is the network between its hosts.
     out.disconnect();
     let copy = Testbed::new();
     out.testbed.hosts = copy.hosts;
@@ -209,6 +211,7 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     }
     let mut observed = std::iter::from_fn(|| observation.next_timeout(Duration::ZERO));
     assert_eq!(observed.find_map(Result::err), Some(ended));
+    // The client can still open a new session.
     out.session(60);
 }
 
@@ -263,7 +266,8 @@ fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
         events += take_events(&mut watcher);
         read.is_done().then_some(())
     });
-    // The watch may deliver its first 8 events, but the read must not wait for all 500.
+    // The watch may deliver its first 8 events, but the read must not wait for all 500. The bound
+    // of 100 is merely generous.
     assert!((8..100).contains(&events), "{events} events came first");
 }
 
@@ -305,6 +309,7 @@ fn a_quiet_watch_survives_writes_elsewhere_and_the_orderly_stop_of_its_member() 
     let mut out = RemoteClient::of(Testbed::configured(short_history));
     let mut watcher = out.wait(out.client.watch(Filter::Node(path("/quiet")), None)).unwrap();
     let member = out.line.as_ref().unwrap().member;
+    // The writer uses another member, because the watcher's member will stop.
     let writer = Service::new(out.testbed.client(member % 3 + 1));
     // These are three times as many changes as the history keeps.
     for _ in 0..30 {

@@ -19,11 +19,11 @@ enum Event {
     Pause,
     /// A run of the previous minute's time is requested.
     Request,
-    /// The job moves to another second, at a moment between the old and the new one.
+    /// The calendar changes to another second, at a moment between the old and the new due time.
     Change,
-    /// The job moves to a later second, and back before that has come.
+    /// The calendar changes to a later second, and back before that second has come.
     Rollback,
-    /// The pod gets two further voters, which are then killed.
+    /// The pod gets two further voters, which are then killed, so that it loses its quorum.
     RecoveryWithTree,
     /// The pod is killed and replaced.
     RecoveryWithoutTree,
@@ -101,7 +101,8 @@ impl Play {
                 self.scene.start_pod();
             }
         }
-        // A recovery takes between 20 and 30 s, and nothing is due in that range.
+        // A recovery takes between 20 and 30 s, and so ends between the seconds 38 and 48. Nothing
+        // is due then, so the model need not know the exact time.
         self.run_to(48);
         self.tell_models(|model| model.lacks_cluster = false);
         self.run_to(MINUTE);

@@ -1,8 +1,9 @@
 //! The application of every instance: one call for each kind of job, which reports what it does.
 //!
 //! The jobs work in short *steps*, and report each to the `Observer`. The warnings in the log and
-//! the errors of the calls are reported too, as the explanations that an idle job needs. This file
-//! itself checks that no job runs twice at a time, and that no call ends unexpectedly.
+//! the errors of the calls are reported too, because the `Observer` requires one of them to explain
+//! why a job is idle for long. This file itself checks that no job runs twice at a time, and that
+//! no call ends unexpectedly.
 //!
 //! An *obstacle* is a lasting condition that keeps jobs from working: a full quota, or a round trip
 //! that is too long for the TTL. A *fast takeover* is a session with a very short TTL. A *failure

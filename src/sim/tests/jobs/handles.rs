@@ -30,8 +30,8 @@ use crate::{
     },
 };
 
-/// Runs `test` on members, and then on remote clients. Commits take 2 ms, so that a read can
-/// overtake a release.
+/// Runs `test` on members, and then on remote clients (`outside`). Commits take 2 ms, so that a
+/// read can overtake a release.
 fn on_each_client(test: impl Fn(&mut Fleet)) {
     for is_remote in [false, true] {
         println!("remote: {is_remote}");
@@ -239,7 +239,8 @@ fn a_drain_moves_a_candidate_and_the_guards_within_a_job_but_no_other_guard() {
     });
 }
 
-/// The leader never looks at its own notice, so only its guard can earn it any time.
+/// The leader's job never calls `is_stopping` or `stopping`, so it gets no notice of its own at a
+/// shutdown. Only the guard within it can delay its end.
 #[test]
 fn a_guard_stays_within_a_job_after_the_lock_under_which_it_was_acquired() {
     for is_drain in [false, true] {
@@ -465,8 +466,8 @@ fn a_removal_completes_when_the_registration_is_gone_or_times_out() {
         assert_eq!(fleet.wait(registration.remove()), Ok(()));
         assert_eq!(fleet.count_children("/workers"), 0);
 
-        // This shutdown outlasts a guard, and so leaves the session to expire. The znode therefore
-        // stays for another TTL.
+        // A guard is still held at the end of this shutdown, which must then leave the session to
+        // expire instead of closing it. The znode therefore stays for another TTL.
         let service = Service::with_ttl(fleet.client(0), TTL);
         let registration = register(fleet, service.clone());
         let _held = fleet.acquire(&service.lock("/lock"));
@@ -522,6 +523,7 @@ fn an_error_is_a_failure_in_every_kind_of_job() {
     assert!(matches!(failed, Err(Error::JobFailed { message, .. }) if message == "no database"));
 }
 
+/// A job that has checked its notice counts as interrupted, and the call would then fail.
 #[test]
 fn printing_a_term_shows_its_notice_without_accepting_it() {
     let mut fleet = Fleet::new();

@@ -26,7 +26,8 @@ pub(crate) struct Signals {
     handlers: Handlers,
     /// The thread that handles Ctrl-Z and the other signals for job control.
     pub(super) suspension: Suspension,
-    /// Whether SIGHUP means that the terminal was closed. Otherwise it requests a reload.
+    /// Whether SIGHUP means that the terminal was closed. Otherwise it asks the user's command to
+    /// reload, and does not stop this process.
     has_terminal: bool,
     /// Whether any signal has asked this process to stop.
     stopping: bool,
