@@ -136,7 +136,8 @@ pub(crate) enum Call {
     /// Reports that the last handle of a *followed path*, a local copy that a watch keeps current,
     /// was dropped.
     Unfollow(u64),
-    /// Loads a followed path again, because an ACL has hidden a change.
+    /// Loads a followed path again, because its copy shows a znode whose deletion an ACL has hidden
+    /// from the watch.
     Reload(u64),
     /// Completes when the sessions of a remote client have no request in flight. A process waits
     /// for this before it exits.
@@ -185,7 +186,8 @@ impl Call {
     /// blocked host, which is a host that takes no input because it waits for its disk or has no
     /// node.
     pub(crate) fn times_out(&self) -> bool {
-        // Contenders and observers wait without a timeout, a failed `Gateway` call would end all
+        // A call that is exempt from the bound must not be lost by a timeout either. Of the others,
+        // contenders and observers wait without a timeout, a failed `Gateway` call would end all
         // clients of that gateway, and no caller waits for the result of `Progress`.
         let has_no_timeout = matches!(
             self,

@@ -130,6 +130,7 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
     match &step.op {
         Op::Create { path, data, mode, acl } => Record::Create(proto::CreateRecord {
             path: text(path.as_str()),
+            // `given` returns `None` for null data.
             data: step.given(data).cloned(),
             mode: mode_code(*mode),
             ttl_ms: match mode.lifetime() {
@@ -323,7 +324,8 @@ pub(crate) fn mode_code(mode: CreateMode) -> u32 {
     }
 }
 
-/// Returns the mode for `code`, or `None` if the TTL or the lease does not fit that mode.
+/// Returns the mode for `code`, or `None` if the code is unknown, or the TTL or the lease does not
+/// fit that mode.
 pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> Option<CreateMode> {
     let ttl = Duration::from_millis(ttl_ms);
     Some(match code {

@@ -23,7 +23,8 @@ impl QueueTime {
         Self(shortest_ttl / QUEUES_PER_TTL)
     }
 
-    /// Returns the shorter of `usual` and this queue time.
+    /// Returns the shorter of this queue time and `usual`, the time that a window would allow on a
+    /// hop without leases.
     pub(crate) fn limit(self, usual: Duration) -> Duration {
         if Mutant::QueuesIgnoreTtl.active() { usual } else { usual.min(self.0) }
     }

@@ -65,6 +65,7 @@ impl Replies {
     /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.newest.shrink_to_fit();
+        // A vector that has been emptied may still hold its blocks.
         if self.older.is_empty() {
             self.older = Vector::new();
         }

@@ -65,8 +65,8 @@ impl Table {
         // The emptied slot moves to the end, among the free ones.
         slots.rotate_left(1);
         self.len -= 1;
-        // Shrinking starts far below `FILL`, so that a table at that size does not split and join a
-        // bucket by turns.
+        // Shrinking starts far below `FILL`, so that a table whose size hovers around one threshold
+        // does not split and join a bucket by turns.
         if self.len < self.buckets.len() * FILL / 4 {
             self.join();
         }
@@ -106,8 +106,9 @@ impl Table {
         }
         for (hash, bucket) in buckets.iter().flatten() {
             let guess = bucket.guess(*hash);
-            // These reads only load the slots and the reference count into the cache. `black_box`
-            // keeps the compiler from removing them.
+            // These reads only load the slots and the reference count into the cache. The guess may
+            // be too high, so an earlier slot is read too. `black_box` keeps the compiler from
+            // removing the reads.
             let near = [guess.saturating_sub(2), guess].map(|at| bucket.0[at].hash);
             black_box((near, bucket.0.is_unique()));
         }
@@ -115,6 +116,7 @@ impl Table {
             let (hash, bucket) = place?;
             bucket.0.get(bucket.first_from(hash)).filter(|slot| slot.hash == hash)?.znode.as_ref()
         });
+        // These reads load the start of each znode's value, and then its further cache lines.
         black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.data().len()));
         black_box(znodes.iter().flatten().fold(0, |all, znode| all ^ znode.look_ahead()));
         znodes
@@ -237,7 +239,7 @@ impl Slot {
     }
 }
 
-/// The average number of znodes per bucket.
+/// The average number of znodes per bucket above which the table grows.
 const FILL: usize = 16;
 /// The number of slots by which a full bucket grows. It is small, because free slots add to the
 /// memory of every znode.

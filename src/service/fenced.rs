@@ -90,8 +90,9 @@ impl Term {
 
     /// Submits a transaction like [`Service::txn`], fenced by this term.
     ///
-    /// To keep a value at or above the path of a lock, use [`Op::Put`](crate::Op::Put). Those
-    /// znodes are containers, and [`Op::Set`](crate::Op::Set) does not make them persistent.
+    /// To keep a value at or above the path of a lock, use [`Op::Put`](crate::Op::Put), which makes
+    /// the znode persistent. Those znodes are containers, so a value that
+    /// [`Op::Set`](crate::Op::Set) writes is deleted with its znode once the lock is unused.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.writer().txn(txn)
     }

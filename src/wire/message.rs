@@ -27,7 +27,8 @@ pub(crate) struct RaftMessage {
     pub(crate) context: Bytes,
     pub(crate) priority: i64,
     pub(crate) request_snapshot: u64,
-    /// In a leader's message, the index up to which its log is durable.
+    /// In a leader's message, the index up to which its log is durable. If the leader's store later
+    /// lacks these entries, the recipient knows that it has been rolled back.
     pub(crate) durable: u64,
     /// In a leader's message, the index after which some member lacks entries, or 0 if unknown.
     /// Followers retain the later entries for that member too.
@@ -46,7 +47,8 @@ pub(crate) struct SnapshotMeta {
 }
 
 impl RaftMessage {
-    /// Estimates the encoded size of the entries, with 40 bytes for the other fields of each.
+    /// Estimates the encoded size of the entries, with a rough 40 bytes for the other fields of
+    /// each. A wrong estimate only costs time.
     pub(super) fn entries_len(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len() + 40).sum()
     }

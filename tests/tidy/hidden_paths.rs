@@ -26,7 +26,7 @@ pub(super) fn declared(file: &Source) -> Vec<Vec<String>> {
         };
         match file.word(public + 1) {
             "mod" | "type" | "struct" | "enum" | "trait" => names.push(file.word(public + 2)),
-            // Each exported name, or its alias, is the last word before one of these.
+            // Each exported name, or its alias, is the last word before a `,`, a `}` or the `;`.
             "use" => {
                 let words = (public + 2..).map(|at| (file.word(at), file.word(at + 1)));
                 for (word, next) in words.take_while(|(word, _)| ![";", ""].contains(word)) {

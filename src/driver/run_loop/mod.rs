@@ -158,6 +158,7 @@ impl RunLoop {
         self.loop_status.lock().thread = thread;
         loop {
             let Some(pause) = self.turn() else {
+                // In a sequence of hosts, the loop goes on with the next one.
                 #[cfg(feature = "tcp")]
                 if self.await_host() {
                     continue;
@@ -165,6 +166,7 @@ impl RunLoop {
                 self.drop_host();
                 return None;
             };
+            // In a sequence of hosts, an observer may inspect the node after each turn.
             #[cfg(feature = "tcp")]
             self.notify_observer();
 

@@ -48,7 +48,8 @@ pub(super) struct Body {
     /// The encoded members and the ids of removed members, which only the node interprets.
     pub(super) members: Bytes,
     pub(super) removed: Bytes,
-    /// The checksum of the first record, which the last record repeats.
+    /// The checksum of the first record, which the last record repeats. The caller of `new` sets
+    /// it, because it covers the encoded bytes.
     pub(super) head_crc: u32,
     /// The part to which the latest record belongs.
     pub(super) part: Part,
@@ -65,7 +66,8 @@ pub(super) struct Body {
 }
 
 impl Body {
-    /// Validates the head, and returns an empty state with it and its canonical form.
+    /// Validates the *head*, which is the first record. Returns a state that has only the head's
+    /// values so far, and the head's canonical form.
     pub(super) fn new(
         head: proto::SnapshotHead,
         earlier: Option<Tree>,
@@ -112,6 +114,8 @@ impl Body {
             inherited: head.inherited,
             recovery: decode_recovery(&head)?,
         };
+        // Only a cluster that was founded with automatic recovery has `inherited`, the number of
+        // predecessors whose tree it continues.
         let uses_recovery = ancestry.recovery.is_some() || ancestry.inherited.is_some();
         check(
             !uses_recovery || (head.anchored && release >= Release::V0_7),
@@ -511,6 +515,7 @@ impl Body {
         let change = decode_and_undo(record, past, state.clock_us, &state.widest)?;
         let canonical = change_to_record(&change);
         state.history.push_front(change);
+        // Applying a command trims the history to the current limits, so `widest` is not needed.
         check(
             state.history.fits(&state.parameters),
             "there are more changes than the cluster keeps",

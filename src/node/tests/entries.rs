@@ -114,7 +114,7 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     let reap = Command::ReapNode { path, czxid: crate::Zxid::new(1) }.encode();
     let term = cluster.nodes[&leader].status().term;
     let bad = [Bytes::from(bad), Bytes::from_static(&[1, 2, 3]), expire, reap];
-    // The frame numbers are unused, so that no frame is dropped as a duplicate.
+    // The follower has not used these frame numbers yet, so no frame is dropped as a duplicate.
     for (commands, number) in bad.into_iter().zip(1_000..) {
         let frame = Frame {
             cluster: ClusterId::named("test"),
@@ -143,7 +143,8 @@ fn a_member_stops_before_a_committed_entry_that_it_cannot_decode() {
     let intact = cluster.disks[&at].entries.clone();
     let change = intact.iter().position(|entry| entry.kind == EntryKind::Membership).unwrap();
 
-    // The command has a length of 3, and consists of the unknown protobuf field 99.
+    // The command has a length of 3, and consists of the unknown protobuf field 99. The two zeros
+    // are the entry's advance of the clock and its wall time.
     let unknown_command = Entry::encode(0, 0, &[Bytes::from_static(&[3, 0x9a, 0x06, 0])]);
     // The first case damages the membership change, and the second the write of `/after`. The
     // member must stop with the state of the entry before.

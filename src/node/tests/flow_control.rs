@@ -72,6 +72,7 @@ fn applying_pauses_between_commands_and_images_and_digests_have_whole_entries() 
     let last = pause_within_entry(&mut cluster, at);
     let paused = cluster.node(at).status();
     assert_eq!((paused.applied, paused.digest), (before.applied, before.digest));
+    // An image completes the paused entry on a copy of the state, so it equals the later one.
     let image: Vec<Bytes> = cluster.node(at).image().chunks().collect();
     finish(&mut cluster);
     assert!(cluster.reply(at, last).is_ok());
@@ -87,6 +88,7 @@ fn no_snapshot_begins_within_an_entry_and_a_restart_applies_all_at_once() {
     cluster.node(at).log.demand_snapshot();
     let now = Now { mono: cluster.now + TICK, wall_ms: 0 };
     cluster.node(at).tick(now).unwrap();
+    // `local` is the snapshot that the member is writing for its own log.
     assert!(cluster.node(at).transfers.local.is_none());
     finish(&mut cluster);
     cluster.run(20);
@@ -125,7 +127,7 @@ fn a_session_finds_room_and_passes_a_flood_that_fills_the_member() {
     let small = cluster.submit_seq(at, session, 1, create("/small")).unwrap();
     cluster.settle();
     let Some(Output::Reply { zxid, .. }) = cluster.answer(at, small) else { panic!("no reply") };
-    // The zxid shows how many writes of the flood went first.
+    // The zxid shows how many writes of the flood went first. Without turns, all 4,096 would.
     assert!(zxid.as_u64() < 1_000, "{zxid:?}");
 }
 

@@ -54,7 +54,8 @@ pub(super) struct Subject {
     pub(super) at: NodeId,
     pub(super) session: SessionId,
     pub(super) lease: LeaseId,
-    /// The deadline that was promised before any keep-alive.
+    /// The deadline that was promised before any keep-alive. The reply to a grant has none, so it
+    /// is zero for an additional lease.
     until: Duration,
 }
 
@@ -69,6 +70,7 @@ impl Subject {
             }
             LeaseKind::Granted => {
                 let session = cluster.open_session(at, 1, additional_leases::LONG).session;
+                // The grant is the session's write number 1.
                 let lease = additional_leases::grant(cluster, at, session, 1);
                 Self { kind, at, session, lease, until: Duration::ZERO }
             }
@@ -180,6 +182,7 @@ fn a_deadline_counts_from_the_committed_keep_alive() {
 
 #[test]
 fn no_lease_ends_early_and_each_ends() {
+    // The number of seeds is 6 by default, and 39 if the tests run at full length.
     for seed in 1..=length::pick(6, 39) {
         check_random_faults(LeaseKind::Session, seed);
     }
@@ -321,11 +324,13 @@ fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (No
     keep_alive(cluster, at, session);
     cluster.settle();
     let state = cluster.nodes[&old].namespace.session(session).expect("lives");
+    // `keep_alive` is the number of the session's last applied keep-alive, or 0 if there is none.
     assert_eq!(state.keep_alive, 0, "it is held, and not in the log");
     cluster.node(old).transfer_leader(new).expect("a voter");
     (new, cluster.now)
 }
 
+/// The *origin* of a keep-alive is the member through which its holder has sent it.
 #[test]
 fn an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
     let mut cluster = Cluster::elected(3);
@@ -488,6 +493,8 @@ fn a_new_leader_renews_resent_keep_alives_at_its_second_tick() {
     assert_eq!(renewals(&cluster, at).len(), 1);
 }
 
+/// The keep-alives of distant members arrive late, so a new leader logs keep-alives at every tick,
+/// until one renewal interval after its first commit.
 #[test]
 fn a_new_leader_also_renews_the_keep_alives_that_arrive_after_the_first_ones() {
     let mut cluster = Cluster::elected(3);
@@ -503,7 +510,8 @@ fn a_new_leader_also_renews_the_keep_alives_that_arrive_after_the_first_ones() {
     assert_eq!(renewals(&cluster, leader).len(), 1);
 }
 
-/// Both times are 10 ticks, and the repeated keep-alive then waits for the leader's next renewal.
+/// The renewal interval and the election timeout are 10 ticks each. The repeated keep-alive then
+/// waits for the leader's next renewal.
 #[test]
 fn a_lost_keep_alive_is_repeated_after_a_renewal_interval_and_an_election_timeout() {
     let mut cluster = Cluster::elected(3);
@@ -529,6 +537,7 @@ fn one_member_with_a_fast_takeover_lets_sessions_shorten_their_ttl() {
     let at = follower(&cluster);
     cluster.configure = |_, builder| builder.fast_takeover(SHORT);
     cluster.restart(at);
+    // At its next heartbeat, the restarted member asks the leader to allow short sessions.
     cluster.run(6);
     let session = cluster.open_session(at, 1, TTL).session;
     // The session's next keep-alives ask for the short TTL.

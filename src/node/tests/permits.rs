@@ -5,9 +5,10 @@
 //! replace the cluster once the record's *wait* has passed without a renewal. If the record *lists*
 //! the voters, their *promises* not to begin a recovery extend the permit without the anchor.
 //!
-//! The *setting* is the option `recover_after`, here at its minimum of 20 s. A lease may take half
-//! of that, so a usual permit lasts 10 s, and every wait is 10 s longer than its permit. The local
-//! function `run` takes a duration, and `cluster(n)` starts `n` voters.
+//! The *setting* is the option `recover_after`, here at its minimum of 20 s. It limits TTLs to half
+//! of that, and a lease from the end of a permit must expire within the wait. So every wait is 10 s
+//! longer than its permit, and a usual permit lasts 10 s. The local function `run` takes a
+//! duration, and `cluster(n)` starts `n` voters.
 //!
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
@@ -117,8 +118,8 @@ fn the_waits_of_a_renewal_cover_its_permit_and_only_several_voters_are_listed() 
     // An extension that ends no later than the permit itself is useless.
     let in_vain = PermitNeeds { extended_time: seconds(25), ..SLOW };
     // Each case has the number of voters, the request, and then three expected times in seconds:
-    // the length of the permit, the wait of the record, and the shorter wait of the listed voters,
-    // if there is a list.
+    // the length of the permit, the wait of the record, and, if there is a list, the shorter wait
+    // after which a listed voter may begin a recovery.
     for (voters, needs, permit, wait, short_wait) in [
         (1, PermitNeeds::default(), 10, 20, None),
         (1, SLOW, 25, 35, None),
@@ -167,7 +168,8 @@ fn promises_extend_a_permit_up_to_its_end_also_with_long_election_timeouts() {
             run(&mut cluster, seconds(1));
             let remaining = remaining(&mut cluster);
             // The extensions keep the permit between 4 s and its usual 10 s, until they reach their
-            // end.
+            // end. A promise gives 10 s from its request, and can be 4 s old before the next one
+            // arrives. The lower bound leaves a margin of 2 s.
             let end = seconds(60 - passed);
             assert!(remaining >= end.min(seconds(4)), "{remaining:?} after {passed} s");
             assert!(remaining <= end.min(seconds(10)), "{remaining:?} after {passed} s");
@@ -257,6 +259,8 @@ fn a_leader_that_cannot_commit_asks_for_no_promise() {
     cluster.lose =
         Box::new(|frame| matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty()));
     cluster.submit(id(1), plain(create("/stuck")));
+    // The leader stops asking once it has committed nothing for 1.5 s, and the last promise lasts
+    // for 10 s.
     run(&mut cluster, seconds(13));
     assert_eq!(remaining(&mut cluster), Duration::ZERO);
 }
@@ -352,8 +356,8 @@ fn a_permit_under_another_setting_is_not_inherited() {
 #[test]
 #[cfg(feature = "sim")]
 fn the_rules_of_0_7_allow_only_the_permit_of_the_setting() {
-    // The cluster starts from the image of a survivor, because a recovery does not finish an
-    // upgrade. It therefore keeps the rules of 0.7.
+    // A cluster without a survivor would start with the newest rules. This one starts from the
+    // image of a survivor, which keeps the rules of 0.7 so that an upgrade can be rolled back.
     let mut cluster = Cluster::new(0);
     let survivor = Cluster::new(1).node(id(1)).image().chunks().collect();
     (cluster.founders, cluster.backup) = (vec![id(1)], Some(survivor));

@@ -65,7 +65,8 @@ impl Candidates {
         for (position, address) in addresses.into_iter().enumerate() {
             if self.0.len() < ADDRESSES_MAX || self.0.contains_key(&address) {
                 let candidate = self.0.entry(address).or_default();
-                // An incomplete list may be out of date, so it cannot demote a voter.
+                // The first `voters` addresses are those of voters. An incomplete list may be out
+                // of date, so it cannot demote a voter.
                 let stays_voter = candidate.is_voter && !is_complete;
                 candidate.is_voter = position < voters || stays_voter;
             }
@@ -107,8 +108,8 @@ impl Candidates {
         let Some(candidate) = self.0.get_mut(address) else { return };
         // The exponent is limited only to keep the shift from overflowing.
         let doubled = BACKOFF_MIN.saturating_mul(1 << candidate.failures.min(16));
-        // Between half and all of it, so that clients that have failed together do not retry
-        // together.
+        // The backoff is from half to all of the capped value, so that clients that have failed
+        // together do not retry together.
         let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
         candidate.retry_at = now.saturating_add(backoff);
         if failure == Failure::Abandoned {

@@ -280,7 +280,8 @@ impl Participant {
             from: Some(created.czxid),
             ..Watch::of(Filter::Node(self.definition.path.clone()), credit)
         };
-        // Without the watch, a read reveals the end of the round.
+        // A failure to register the watch is ignored, because the read in `attend` also reveals the
+        // end of the round.
         let watcher = self.service.inner.client.watch_with(watch).await.ok();
         // A watcher's view would keep an old version of the whole tree in memory.
         arrival.watcher = watcher.map(Watcher::without_view);
@@ -358,8 +359,8 @@ impl Round {
 }
 
 impl Drop for Participant {
-    /// Withdraws through the write queue, so that a later arrival of this service is not counted
-    /// together with the cancelled one.
+    /// Withdraws through the write queue, which applies the deletion before any later arrival of
+    /// this service. That arrival could otherwise be counted together with the cancelled one.
     fn drop(&mut self) {
         if let Some(Arrival { znode, session, .. }) = self.arrival.take() {
             let delete = Op::Delete { path: znode, version: None };

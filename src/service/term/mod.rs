@@ -7,7 +7,7 @@
 //! - `inner_lock`: notice, and the locks that a job takes.
 //! - `shutdown`: the time that a shutdown gives the term.
 //! - `verdict` and `fallible`: the failure of the job.
-//! - `observed`: the facts that the reporter needs.
+//! - `observed`: the facts that the *reporter* needs, which logs lost claims and blocking polls.
 //!
 //! A *claim* is the ephemeral znode through which the lock or leadership is held. *Notice* asks the
 //! job to stop while the term is still held. The job is *interrupted* once it has seen its notice,
@@ -96,7 +96,8 @@ struct TermState {
     terms_ended: Latch<Error>,
     /// The job's notice and inner locks, and the time that a shutdown gives it.
     shutdown: Mutex<ShutdownState>,
-    /// Set when the job may take no further lock.
+    /// Set when the job may take no further lock, because its notice or that of an enclosing job
+    /// has run out.
     locks_refused: Latch<()>,
     /// Whether the job has failed.
     verdict: Mutex<Verdict>,
@@ -110,7 +111,8 @@ struct TermState {
     /// The cause of the claim's loss, set when the claim is first seen not to be held. It is set to
     /// `None` in advance if the service deletes the claim on purpose.
     loss: OnceLock<Option<Loss>>,
-    /// Incremented before and after each poll of an async job, so it is odd during a poll.
+    /// Incremented before and after each poll of an async job, so it is odd during a poll. The
+    /// reporter detects a poll that blocks its thread by an odd value that does not change.
     polls: AtomicU64,
     /// The thread that has last polled an async job.
     polled_on: Mutex<Option<ThreadId>>,
@@ -182,9 +184,9 @@ impl Term {
     /// This is no plain getter. A job that has seen it true counts as interrupted, because it may
     /// have returned with half of its work done: its output is discarded, and an at-least-once run
     /// is repeated. For a log line, print the term with `{:?}`, which shows the notice without any
-    /// effect. A [guard](super::HeldLock) or a [candidate](super::Candidate) has no output, so
-    /// looking costs it nothing. A job within which the guard was acquired does count as
-    /// interrupted, once it releases or drops that guard.
+    /// effect. A [guard](super::HeldLock) or a [candidate](super::Candidate) has no output to
+    /// discard, so this call does not affect it. A job within which the guard was acquired does
+    /// count as interrupted, once it releases or drops that guard.
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a
@@ -291,7 +293,8 @@ impl Term {
     /// Ends the term, so that it reports [`LeaseState::Lost`] and no longer delays a shutdown.
     pub(super) fn end(&self) {
         self.0.ended.set(());
-        // Dropping the guard calls wakers, which must not happen under the lock.
+        // This guard makes a shutdown wait for the term. Dropping it calls wakers, which must not
+        // happen under the mutex.
         let guard = self.0.shutdown.lock().guard.take();
         drop(guard);
     }
@@ -374,7 +377,7 @@ impl Observable for Arc<TermState> {
         self.note_lease(lease);
 
         // The last condition is for a leader whose job has never checked for notice. A shutdown
-        // ends that term as soon as it holds no lock.
+        // ends that term as soon as the job holds no inner lock.
         let is_over = self.ended.get().is_some()
             || self.terms_ended.get().is_some()
             || (self.shutdown_begun.get().is_some() && self.shutdown.lock().check_cut_off());

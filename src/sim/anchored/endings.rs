@@ -5,10 +5,10 @@
 //! rescue. In that case, the cluster must stay down and ask for one.
 //!
 //! A *pod* is one simulated instance with a new, empty disk, and is given by its position, from 0.
-//! Its application keeps taking a lock. `stop` begins an orderly shutdown, `status` is `None` while
-//! the pod has no node, and `waiting` is the reason why it is not ready. The last instance that
-//! stops *closes* the anchor's record. Before that it is *idle*: it waits for a successor, and
-//! serves nothing.
+//! Its application keeps taking a lock. All pods here are in one environment, `PRODUCTION`. `stop`
+//! begins an orderly shutdown, `status` is `None` while the pod has no node, and `waiting` is the
+//! reason why it is not ready. The last instance that stops *closes* the anchor's record. Before
+//! that it is *idle*: it waits for a successor, and serves nothing.
 
 use std::time::Duration;
 
@@ -44,6 +44,7 @@ fn needs_rescue(ending: Ending, phase: Phase, instances: usize) -> bool {
     // killed.
     let has_begun_shutdown = matches!(phase, Phase::Leaving | Phase::Closing);
     let is_killed = ending == Ending::Kill || (ending == Ending::Drop && !has_begun_shutdown);
+    // The runtime that ends first is the one that makes the calls to the anchor.
     let lacks_anchor = ending == Ending::RuntimeEndsFirst;
     match (phase, instances) {
         // "the founder is killed, or loses its anchor or its disk space, before its cluster runs"
@@ -77,6 +78,8 @@ fn every_ending_in_every_phase_needs_a_rescue_only_where_the_manual_says() {
 #[test]
 #[ignore = "slow"]
 fn every_ending_in_every_phase_of_a_recovery_keeps_the_tree_and_the_outcomes() {
+    // These cases end the only survivor during a recovery or a tie-break. The outcomes are those of
+    // the due times of its schedules.
     let cases = phases::cases().into_iter().zip(0..);
     let failures: Vec<String> = cases.filter_map(|(case, seed)| case.run(seed).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -116,14 +119,16 @@ impl Deployment {
         self.end(pod, ending)?;
         // A write may still be on its way.
         self.run_for(Duration::from_millis(100))?;
-        // The record of an idle last instance lets the next one found without an operator.
+        // If the record says that the last instance was idle, the next one may found a cluster
+        // without an operator.
         let is_idle = self.anchor().idle_lineage().is_some();
         let replacement = self.start(PRODUCTION);
 
         // Whether the manual lists this case as one that needs a rescue.
         let is_listed = needs_rescue(ending, phase, instances) && !is_idle;
         let recovers = self.recover_after.is_some();
-        // Without the option, a lock can have a TTL of 30 s.
+        // A recovery may take 30 s. Without `recover_after`, the wait must instead outlast the lock
+        // of the ended pod, which can have a TTL of 30 s.
         let resumed = self.expect_grant(seconds(if recovers { 30 } else { 40 }));
         if is_listed && !recovers {
             let is_stuck = resumed.is_err_and(|why| why.contains("has not resumed"));
@@ -156,8 +161,8 @@ impl Deployment {
             }
             Phase::Founding => {
                 self.enter(Phase::Waiting, instances)?;
-                // The reply to the founder's write is late, so the record shows its win before it
-                // starts.
+                // The reply to the founder's write is late, so the record shows the founder's win
+                // before the founder starts its node.
                 self.anchor().write_delay = seconds(2);
                 self.wait_for_state(State::Founding)?;
                 self.anchor().write_delay = Duration::ZERO;

@@ -121,6 +121,7 @@ impl World {
 
     fn heal_network(&mut self) {
         self.cluster.network.heal(self.cluster.now);
+        // This ends the simulated faults of DNS names and of dials.
         self.cluster.names.heal();
     }
 
@@ -173,7 +174,7 @@ impl World {
 
 impl Runner for World {
     /// Longer than a DNS answer is cached (up to 30 s), plus the 60 s for which a restarted
-    /// instance assumes that it still has its founder address.
+    /// instance assumes, without proof, that its entry in the list of founders still leads to it.
     const TIMEOUT: Duration = Duration::from_secs(150);
 
     fn cluster(&self) -> &Cluster {

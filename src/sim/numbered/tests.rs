@@ -221,7 +221,8 @@ fn one_voter_at_a_time_may_stop_and_only_with_a_quorum_left() {
     world.restart(at).unwrap();
     world.settle().unwrap();
 
-    // The leader still counts a voter that has only just crashed as synced.
+    // The leader still counts a voter that has only just crashed as synced, so the refusals below
+    // cannot rest on the leader's status alone.
     world.cluster.machines[at].crash();
     // The positions add up to 3, so the second asker is the other follower.
     for asker in [leader, 3 - leader - at] {
@@ -267,8 +268,8 @@ fn a_delayed_release_does_not_end_a_later_permission_to_stop() {
     // Wait for the bootstrap without `settle`, which would call the health probes.
     world.run_for(6 * SECOND).unwrap();
     let at = follower(&world);
-    // A ready server releases any permission that it may have from before its start. The isolation
-    // loses that release, so it is repeated after the new permission has been granted.
+    // If the probe of a ready server began to release the permission, the isolation would delay
+    // that release until after the grant below.
     world.isolate(Some(world.cluster.machines[at].id));
     assert_eq!(world.cluster.machines[at].probes().unwrap().health().ready, Ok(()));
     world.run_for(10 * MILLISECOND).unwrap();
@@ -285,6 +286,7 @@ fn a_host_is_not_ready_without_a_leader_and_not_alive_without_turns() {
     world.isolate(Some(world.cluster.machines[0].id));
     world.run_for(3 * SECOND).unwrap();
     assert!(probes.health().alive.is_ok() && probes.health().ready.is_err());
+    // A host counts as unresponsive once its next turn is overdue by 1 s.
     world.cluster.pause(world.cluster.machines[0].id, 3 * SECOND);
     world.run_for(2 * SECOND).unwrap();
     assert_eq!(probes.health().check_alive(), Err(Unhealthy::Unresponsive));

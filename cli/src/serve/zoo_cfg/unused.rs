@@ -17,8 +17,8 @@ impl ZooCfg {
     pub(super) fn warn_of_unused(&mut self, values: &Values, overridden: &[&str]) {
         let mut keys_by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (key, value) in values {
-            // A restriction of access that cannot be enforced may stop the start, so it is reported
-            // later.
+            // A restriction of access that cannot be enforced may stop the start, so
+            // `check_restrictions` reports it instead.
             if self.restrictions.iter().any(|restriction| restriction.key == *key) {
                 continue;
             }
@@ -101,6 +101,7 @@ impl ZooCfg {
             "protocol" if protocols.is_some_and(|list| !list.is_empty()) => {
                 "enabledProtocols takes precedence"
             }
+            // PEM is the only format that is read, so this value is in effect.
             "keyStore.type" | "trustStore.type" if value.eq_ignore_ascii_case("PEM") => {
                 return None;
             }
@@ -141,6 +142,7 @@ pub(super) fn overridden_keys(flags: &Options) -> Vec<&'static str> {
         ("ssl.quorum.keyStore.location", has_key_store),
         ("ssl.quorum.trustStore.location", flags.authorities.is_some()),
         ("ssl.trustStore.location", flags.authorities.is_some()),
+        // If the flag turns TLS on, the key still selects the `ssl.quorum.*` certificates.
         ("sslQuorum", flags.member_tls == Some(false)),
         ("tickTime", flags.tick_ms.is_some()),
         ("znode.container.checkIntervalMs", flags.container_interval_ms.is_some()),

@@ -98,6 +98,7 @@ impl Sharing {
     /// Returns the output that delivers `events`. The caller must queue it before the next call,
     /// because placeholders are matched with their lists by order.
     pub(super) fn output(&mut self, watch: WatchId, zxid: Zxid, events: EventList) -> Output {
+        // An output without events would be mistaken for a placeholder.
         debug_assert!(!events.is_empty(), "no events would be taken for a shared list");
         let events = match events {
             EventList::Own(events) => events,

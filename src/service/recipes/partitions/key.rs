@@ -5,8 +5,8 @@
 /// below `count`. Returns 0 if `count` is 0.
 ///
 /// Keys spread evenly. When the count [grows](crate::Service::grow_partitions), keys move only to
-/// the new partitions. Pass [`Assignment::count`](super::Assignment::count) to follow that, and
-/// expect instances to disagree briefly on the partition of a key that moves.
+/// the new partitions. Pass [`Assignment::count`](super::Assignment::count) to use the current
+/// count, and expect instances to disagree briefly on the partition of a key that moves.
 ///
 /// The result is the same in every release and on every platform. It is the jump consistent hash of
 /// the key's 64-bit FNV-1a hash, which the manual shows
@@ -20,8 +20,8 @@
 #[doc(alias = "shard_of", alias = "partitioner", alias = "consistent_hash")]
 pub fn partition_of(key: impl AsRef<[u8]>, count: u32) -> u32 {
     // This is the jump consistent hash of Lamping and Veach. The key seeds a random number
-    // generator, which draws the numbers of partitions at which the key would move to the newest
-    // one.
+    // generator, which draws each partition to which the key would move as the count grows. The
+    // last of those below `count` is the result.
     let mut state = fnv1a(key.as_ref());
     let mut partition = 0;
     // The partition grows in each round, and a key takes about ln(count) rounds.

@@ -35,7 +35,8 @@ pub(super) fn cases() -> Vec<Case> {
                 for write in times {
                     for has_jitter in [false, true] {
                         // This is the share of the latency that passes before a call takes effect.
-                        // A slow webhook delays that effect, and a proxy only the reply.
+                        // In Kubernetes, a slow admission webhook delays that effect, and a proxy
+                        // only the reply. The cases take the three values in turn.
                         let percent_before = [0, 50, 100][cases.len() % 3];
                         let latency = Latency { read, write, has_jitter, percent_before };
                         cases.push(Case { latency, instances, recovers });
@@ -49,7 +50,8 @@ pub(super) fn cases() -> Vec<Case> {
 
 pub(super) fn run(case: Case, seed: u64) -> Result<(), String> {
     let mut world = Deployment::outlasting(Conditions::IDEAL, Faults::none(), seed);
-    // `outlast_anchor_outage` extends the leader's permit to serve, and would hide one that is too
+    // `outlasting` makes the pods keep writing, and sets `outlast_anchor_outage`. That option is
+    // cleared, because it extends the leader's permit to serve, and would hide one that is too
     // short.
     world.anchor_outage = None;
     if !case.recovers {
@@ -97,7 +99,8 @@ impl Deployment {
         if case.instances > 1 {
             self.kill(leader);
             return self.without_recovery(|world| {
-                // The leader may have held the lock, with the longest TTL.
+                // The leader may have held the lock, with the longest TTL. `recover_after` limits
+                // TTLs to half of its 20 s.
                 let ttl = seconds(if case.recovers { 10 } else { 30 });
                 world.expect_grant(ttl + seconds(5) + 5 * call_time)?;
                 world.without_pause(|world| world.join_in_time(1))
@@ -107,6 +110,7 @@ impl Deployment {
             // Only an operator can replace this cluster.
             return Ok(());
         }
+        // The only copy of the data is lost with the pod, so the acknowledged writes may be gone.
         self.replace(&[leader]);
         self.forget_writes(PRODUCTION);
         self.expect_recovery(BOUND + 15 * call_time)

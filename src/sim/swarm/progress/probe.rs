@@ -109,8 +109,8 @@ impl Probe {
         ]
     }
 
-    /// Returns the shortest TTL for a steady leader, the shortest for a failover, or a random
-    /// longer one.
+    /// Returns one of three TTLs: the shortest that is held without a gap while nothing fails, the
+    /// shortest that is held through a failover, or a random one up to `TTL_MAX`.
     fn draw_ttl(&self, rng: &mut Rng) -> Duration {
         match rng.below(3) {
             0 => self.bounds.steady_ttl(),
@@ -163,7 +163,8 @@ impl Task {
         }
     }
 
-    /// Makes random calls. Returns only if a failed call may have left the lock taken.
+    /// Makes random calls. Returns only if the creation of its znode has failed, or a failed call
+    /// may have left the lock taken.
     async fn make_calls(&self, session: &Session, rng: &mut Rng) {
         let value = self.path(&format!("{}-value", session.id()));
         let lock = self.path(&format!("{}-lock", session.id()));

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The *holder* is the process of `quorate lock` or `lead`, and the *job* is the user's command
-//! with its descendants. The supervisor ends the job if the holder is stopped or killed. The holder
-//! does the same if the supervisor is. This module is the holder's side. A `Lease` here is a pair
-//! of deadlines: the times for the job's SIGTERM and SIGKILL.
+//! with its descendants. If either the holder or the supervisor is stopped or killed, the other one
+//! ends the job. This module is the holder's side. A `Lease` here is a pair of deadlines: the times
+//! for the job's SIGTERM and SIGKILL.
 
 mod channel;
 mod descendants;
@@ -84,12 +84,14 @@ impl Job {
         }
         let (channel, remote) = Channel::pair()?;
         // The supervisor's standard input is the channel, so the real one travels over that socket
-        // to the command. Both this and the first lease must be there when the supervisor starts.
+        // to the command. That input and the first lease must be in the channel when the supervisor
+        // starts.
         channel.send_stdin()?;
         channel.send(Message::Lease(lease))?;
         let mut supervisor = internal_command("supervise")?;
         supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
-        // In a process group of its own, the supervisor gets no signals from the keyboard.
+        // `--report-group` asks for `Message::Started`, which names the command's process group. In
+        // a process group of its own, the supervisor gets no signals from the keyboard.
         supervisor.arg("--report-group").process_group(0);
         supervisor.arg("--").args(command).env("QUORATE_TOKEN", token.to_string());
         let sender = channel.sender()?;

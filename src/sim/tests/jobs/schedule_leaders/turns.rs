@@ -10,7 +10,7 @@
 //! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
 //! once. Dropping a call ends its instance. `starts` logs the due time of each attempt.
 //! `call_named` takes a machine, a name, the schedule, the duration of a run, and `names`. A time
-//! that is later than `max_delay` is skipped. `outside(true)` makes the clients remote.
+//! that is overdue by more than `max_delay` is skipped. `outside(true)` makes the clients remote.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_turn_ends_only_if_the_successor_has_the_same_times_and_would_skip_none() {
         (&schedule, &schedule, 3, 'b'),
         // Clocks that differ by over 10 s do not agree.
         (&schedule, &schedule, 11, 'a'),
-        // By the clock of `b`, the next time is already later than `max_delay`.
+        // By the clock of `b`, the next time is already overdue by more than `max_delay`.
         (&punctual, &punctual, 3, 'a'),
         (&schedule, &from_5_every(7), 0, 'a'),
     ] {
@@ -53,7 +53,8 @@ fn a_turn_of_short_runs_ends_after_5_s_only_beside_an_earlier_release() {
         scene.run_to(4);
         let _first = scene.call_named(0, 'a', from_5_every(1), MS, &names);
         let _second = scene.call_named(0, 'b', from_5_every(1), MS, &names);
-        // A candidate of release 0.5 announces itself with this data.
+        // A candidate of release 0.5 announces itself with this data. That release resigns every 5
+        // s, so a newer leader does the same, or it would get nearly all runs.
         let _old = has_old_release.then(|| {
             let service = scene.service(0);
             scene
@@ -96,8 +97,8 @@ fn a_busy_leader_does_not_hand_over_if_that_would_skip_a_time() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
     let schedule = from_5_every(60).max_delay(100 * MS);
-    // A run leaves only 150 ms before the next due time. Even with `max_delay`, that is too little
-    // for a handover.
+    // A run leaves only 150 ms before the next due time, or 250 ms with `max_delay`. A busy leader
+    // hands over only if it has at least 400 ms.
     let duration = 60 * SECOND - 150 * MS;
     let _calls =
         ['a', 'b'].map(|name| scene.call_named(0, name, schedule.clone(), duration, &names));
@@ -130,6 +131,7 @@ fn heavy_schedules_spread_evenly_beside_short_ones_and_then_stay() {
                 run,
             )));
         }
+        // The first machine starts before the others, so it leads all schedules at first.
         scene.fleet.run_for(SECOND / 2);
     }
     scene.run_to(37);
