@@ -31,8 +31,8 @@ impl ConnectionId {
     }
 
     /// Returns the source to which flow control attributes this client's requests outside a
-    /// session. Each client of a gateway opens only one session, so all its clients count as one
-    /// source.
+    /// session. All clients of a gateway count as one source for these requests, because each of
+    /// them opens only one session and makes its other requests within that session.
     pub(crate) fn source(self) -> Source {
         // `u64::MAX` is the number that all clients of a gateway share.
         let number = if self.protocol == Protocol::Remote { self.number } else { u64::MAX };

@@ -295,6 +295,7 @@ impl Rescue {
             return true;
         }
         let Some(location) = location else { return false };
+        // `founder` is the entry of the configured list of founders that leads to the member.
         location.addresses().chain(&location.founder).any(|name| lost.contains(name))
     }
 }
@@ -313,6 +314,7 @@ impl SurvivorView<'_> {
                 Stage::Joining => is_listed,
                 Stage::Empty | Stage::Bootstrapping => false,
             };
+            // `may_share` is false only if the peer is known to have another lineage.
             if belongs && peer.may_share(Some(self.status.lineage)) {
                 Some((id, peer))
             } else {

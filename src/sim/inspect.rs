@@ -176,5 +176,6 @@ fn describe(machine: &Machine) -> String {
     format!("{name} is {role:?} of term {term}, {log}, digest {digest:016x}{state}{waits}")
 }
 
-/// An id that no machine has: their ids are either small or odd.
+/// An id that no machine has: their ids are either small numbers, or hashes whose lowest bit is
+/// set.
 const NO_MACHINE: NodeId = NodeId::new(1 << 60).expect("it is not 0");

@@ -103,7 +103,8 @@ impl HostSignal {
         self.request_turn();
     }
 
-    /// Returns whether the member is stopped permanently, so that no other host will follow.
+    /// Returns whether `stop` was called. The stop is permanent: no other host then takes over this
+    /// host's handles.
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(SeqCst)
     }
@@ -145,7 +146,8 @@ impl HostSignal {
             return Poll::Ready(());
         }
         let previous = slot.replace(task.clone());
-        // Dropping a waker can drop its task, and with it handles that wake the host.
+        // Dropping a waker can drop its task, and with it handles that wake the host. `wake` takes
+        // this lock, so the lock is released first to avoid a deadlock.
         drop(slot);
         drop(previous);
         Poll::Pending

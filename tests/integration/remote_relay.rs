@@ -85,6 +85,8 @@ fn relay(client: TcpStream, to: &str, delay: Duration) -> io::Result<()> {
 #[test]
 fn a_member_without_a_leader_does_not_keep_a_client_from_a_distant_one() {
     let data = tempfile::tempdir().unwrap();
+    // The delay far exceeds the 250 ms after which a client dials its next address, so the other
+    // member answers first in either order.
     let distant = Relayed::start(&data.path().join("distant"), Duration::from_millis(700));
     let [near, absent] = ports::addresses();
     let builder = Member::builder("relayed").data(data.path().join("near")).listen(&near);

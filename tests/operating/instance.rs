@@ -95,6 +95,7 @@ fn start_jobs(service: &Service, name: &str) -> Result<(), quorate::Error> {
             "/invoices",
             Schedule::every(Duration::from_secs(2)),
             |_, term| {
+                // Each run takes an arbitrary short time, as real work would.
                 thread::sleep(POLL_INTERVAL * 4);
                 fail.text().into_iter().for_each(|error| term.fail(error));
             },
@@ -131,6 +132,8 @@ fn start_jobs(service: &Service, name: &str) -> Result<(), quorate::Error> {
     let bulk = switch("bulk")?;
     spawn(service, move |service| {
         bulk.wait();
+        // These claims get their own session, whose long TTL makes it unlikely to expire under
+        // their load.
         take_bulk(&Service::with_ttl(service.client().clone(), Duration::from_secs(60)))
     });
     Ok(())

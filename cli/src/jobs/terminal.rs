@@ -13,7 +13,8 @@ pub(super) struct Terminal {
     width: usize,
 }
 
-/// A row of a table. Its cells must be escaped.
+/// A row of a table. Control characters in its cells must already be escaped, because the layout
+/// depends on the width of the text that is printed.
 pub(super) struct Row {
     pub(super) cells: Vec<String>,
     pub(super) style: Style,

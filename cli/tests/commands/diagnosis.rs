@@ -68,12 +68,13 @@ fn the_wait_of_a_holder_is_not_shown_as_the_time_that_it_has_held() {
     session.create(&record, "", CreateMode::Ephemeral).wait().unwrap();
     // The line `contended` names a lock for which the service has waited, by a checksum of its
     // path. `held` has the czxid of a claim and the time since its grant. `truncated` means that
-    // the record omits lines, and release 0.5 wrote none of them.
+    // the record omits lines. Release 0.5 wrote none of these three kinds of line.
     let contended = format!("contended {}\n", RecentFailure::checksum_of(&path("/lock")));
     let held = format!("{contended}held {} 0\n", holder()["czxid"].as_str().unwrap());
     // Each case is the further lines of the holder's record, whether `jobs` then knows when the
-    // lock was granted, and whether it shows the holder as new. A service that has waited for a
-    // lock lists its claim under `held` once that has lasted for a second.
+    // lock was granted, and whether it shows the holder as new, which means granted too recently to
+    // be in the record. A service that has waited for a lock lists its claim under `held` once that
+    // has lasted for a second.
     for (lines, is_exact, is_new) in [
         ("", true, false),
         (&contended, false, true),
@@ -143,6 +144,7 @@ fn a_job_that_awaits_its_restart_has_failed_and_is_not_vacant() {
     assert!(table.contains(r#"on web (1 in a row): "no \u{1b}[2Jqueue""#), "{table}");
 
     assert!(cluster.text(&["jobs", "/leader"]).contains("queue"));
+    // The failure must not be stored as a child of the election's znode.
     assert_eq!(cluster.text(&["ls", "/leader"]), "", "Curator would take a child for the leader");
 
     // Without a policy, the failure outlasts the call and its session.
@@ -186,6 +188,8 @@ fn the_error_of_an_election_with_its_own_acl_is_neither_disclosed_nor_forged() {
     let mut lead = cluster.command(&["lead", "/job", "--", "false"]);
     let _lead = Background::start(&mut lead, cluster.data.path().join("lead"));
     let problem = cluster.sole_problem("/job", |problem| problem["problem"] == "failed");
+    // The report has neither the forged message nor the real one, and the leader has not written
+    // its error to the sibling.
     assert_eq!(problem["error"], Value::Null);
     assert_eq!(cluster.member.get(znode.as_str()).wait().unwrap().unwrap(), forged);
 }

@@ -23,7 +23,8 @@ pub(crate) trait Shutdown: Send + Sync {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing;
 
     /// Returns whether jobs are running, and the calling thread was the last to poll each of them.
-    /// If so, wakes them, so that the result changes soon if another thread can poll them.
+    /// If so, wakes them, so that the result changes soon if another thread can poll them. A thread
+    /// that stops the host uses this to avoid waiting for jobs that only it could poll.
     fn jobs_need_this_thread(&self) -> bool;
 
     /// Lets the shutdown continue as if the time of all jobs had run out.
@@ -72,10 +73,9 @@ pub(crate) struct ScheduleCounts {
     pub(crate) heavy_calls: usize,
     /// Those of the `leaders` whose schedules are heavy.
     pub(crate) heavy_leaders: usize,
-    /// The time since the Unix epoch from which the most recently ended of the `calls` started no
-    /// more runs. If a shutdown ended that call, this is the start of the shutdown. A member
-    /// records this time in its anchor, so that the next cluster knows from when no run has taken
-    /// place.
+    /// The time since the Unix epoch at which the last call to end stopped starting runs. If a
+    /// shutdown ended that call, this is the start of the shutdown. A member records this time in
+    /// its anchor, so that the next cluster knows from when no run has taken place.
     pub(crate) stopped_at: Option<Duration>,
 }
 

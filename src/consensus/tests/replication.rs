@@ -48,6 +48,7 @@ fn window(node: &mut Consensus, peer: u64) -> usize {
 fn a_lost_append_halves_the_window_until_the_peer_has_kept_up_for_a_while() {
     let mut node = leader();
     assert_eq!(window(&mut node, 2), 16);
+    // The peer rejects the append after entry 7, as it does if an earlier append was lost.
     reject(&mut node, 2, 7);
     assert_eq!(window(&mut node, 2), 8);
     // This is the time for which a member may lack an entry and still keep up.
@@ -151,7 +152,8 @@ fn an_append_that_leaves_after_its_term_has_ended_promises_no_durable_index() {
     }
 }
 
-/// Hazard H20: raft's own order differs between targets.
+/// raft-rs visits its peers in an order that differs between compilation targets. Like its random
+/// timeouts (H20 in docs/design/raft.md), that would prevent the replay of a seed.
 #[test]
 fn messages_leave_in_the_order_of_their_receivers() {
     // raft keeps its peers in a hash map, so the ids are spread out.

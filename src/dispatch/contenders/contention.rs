@@ -2,7 +2,8 @@
 //!
 //! A *contender* is the state machine for one position in the queue of a lock or an election. The
 //! lock is *granted* when the call that waits for it completes. For that, the contender must be
-//! first in the queue, the endpoint must track its znode, and the session's lease must be valid.
+//! first in the queue, the endpoint (the node or the link) must have found its znode and be
+//! watching for its removal, and the session's lease must be valid.
 //!
 //! A *runner* drives the contender. The `RunnerStatus` that the methods here return tells it to
 //! keep running, to look again at the next tick (`AwaitsRenewal`), to go on deleting the znode
@@ -39,7 +40,8 @@ pub(super) struct Contention {
     /// Whether the contender counts as a user of its path's *shared queue*, the copy of the lock's
     /// queue from which this host's contenders get their positions.
     pub(super) shares_queue: bool,
-    /// Whether the next position must come from a listing instead of the shared queue.
+    /// Whether the next position must come from a listing instead of the shared queue, because that
+    /// queue has failed, has stalled or lacks the contender's znode.
     pub(super) must_list_itself: bool,
     /// The number of periodic checks of the predecessor that were skipped because the contender was
     /// far back in the queue (see `sweep`).

@@ -221,6 +221,8 @@ impl Protocol {
     /// Decides what the instance does next.
     pub(in crate::member) fn turn(&mut self, facts: &Facts<'_>) -> Decision {
         self.register.expire(facts.now);
+        // `activity` tracks the last time at which jobs could run, which the record passes on to
+        // the next cluster.
         self.register.activity.turn(facts, self.departure.is_some());
         if facts.leader_of(self.register.record().and_then(Record::lineage)).is_some() {
             self.leader_heard_at = facts.now;
@@ -230,6 +232,8 @@ impl Protocol {
         self.track_departure(facts);
         self.track_idling(facts);
         self.track_leadership(facts);
+        // During an outage of the anchor, voters *promise* the leader not to mark the record for a
+        // while (see `outage`).
         self.track_promises(facts);
         self.estimate_recovery(facts);
         self.advance_rescue(facts);
@@ -262,6 +266,7 @@ impl Protocol {
         }
 
         decision.outage = self.outage(facts);
+        // `granted` is the node's request for a permit to serve, if a renewal has satisfied it.
         decision.granted = self.renewals.end_turn();
         decision.call = self.register.next_call(self.read_interval(facts), facts.now);
         decision
@@ -287,7 +292,7 @@ impl Protocol {
             return Some((status.lineage, LogPosition::end_of(status)));
         }
         let kept = self.kept.as_ref()?;
-        // The last member has given up its tree, so no other instance should wait for that.
+        // The last member has given up its tree, so no other instance should wait for this data.
         if kept.record.state == State::Closed {
             return None;
         }
@@ -430,8 +435,8 @@ impl Protocol {
 
     /// Decides for an instance whose node waits to be added to the cluster `lineage`.
     fn decide_as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
-        // The instance can stop at once, because the leader gives no vote to one that has not
-        // called itself a member yet.
+        // The instance can stop at once, because it is not a voter: the leader promotes a learner
+        // only after the learner's probes have reported `Stage::Member`.
         if self.departure.is_some() {
             return Decision::step(Step::Stop);
         }
@@ -455,7 +460,8 @@ impl Protocol {
             return decision;
         }
         // An instance that is leaving stops now, unless it has to found the cluster: to pass its
-        // kept data on to a successor, or because the record may already name it as the founder.
+        // kept data on to a successor that waits for it (`is_awaited`), or because the record may
+        // already name it as the founder.
         if self.departure.is_some_and(|departure| !departure.is_awaited) && !self.may_have_won() {
             return Decision::step(Step::Stop);
         }
@@ -587,8 +593,8 @@ impl Protocol {
         let reading = self.register.reading().expect("the record has been read");
         let record = reading.record.as_ref().expect("a missing record is outdated");
         // Only the leader, which is the idle voter, renews an idle record. Another member's renewal
-        // would remove the idle state, which lets that member found a cluster if the voter is
-        // killed.
+        // would remove the idle state, and that member needs this state in order to found a cluster
+        // if the voter is killed.
         if record.idle_wait().is_some() && status.leader != Some(status.id) {
             return;
         }
@@ -621,11 +627,13 @@ impl Protocol {
     fn write_renewal(&mut self, mut own: Record, status: &Status, facts: &Facts<'_>) -> bool {
         own.offer = self.offer_for_renewal(status);
         own.invitation = self.invitation_for_renewal(status, facts);
+        // The line `idle` of the record says that the last voter is idling.
         self.set_idle_line(&mut own, status);
         own.positions = self.positions_for_renewal(&own);
         let record = self.register.record().expect("a missing record is outdated");
-        // `generations` says whose data counts in a rescue, and is normally kept. The first renewal
-        // of a cluster that began empty leaves the 1 that `own` has: once an empty tree may have
+        // `generations` is the number of the record's newest lineages whose data counts in a
+        // rescue, and is normally kept. The first renewal of a cluster that began empty instead
+        // writes the default of 1, which is only the cluster itself: once an empty tree may have
         // served, earlier data must not return.
         if record.lineage() == own.lineage() && !self.renewals.is_for_empty_start() {
             own.generations = record.generations;

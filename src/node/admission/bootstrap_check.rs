@@ -7,7 +7,8 @@
 //!
 //! [`BootstrapCheck`] only weighs evidence. Its owner asks every process that the configuration
 //! names, reports each answer and each contact, and then calls [`BootstrapCheck::decide`]. A node
-//! collects the evidence with frames, and a `Member` with introductions.
+//! collects the evidence with frames, and a `Member` with the introductions that instances exchange
+//! in their probes.
 //!
 //! An *answer* is the response of a process that the owner has asked. A *contact* is a report from
 //! any process, asked or not. An *objection* is a report other than `Report::Empty`. It delays the
@@ -91,7 +92,7 @@ pub(crate) enum Report {
     OtherFounders(String),
     /// It runs without data, but waits for an existing cluster.
     OnlyJoins,
-    /// It treats this process as its peer, and its state is unknown.
+    /// It addresses this process as a member of its cluster, but has not shown that it has data.
     Unknown,
     /// It has the data of a cluster.
     Data,

@@ -53,9 +53,10 @@ impl AppliedLog {
     }
 
     /// Makes a snapshot due as soon as an entry has been applied, even one that the current
-    /// snapshot covers.
+    /// snapshot covers. This is needed if the disk lacks the snapshot that `snapshot_index` names,
+    /// or holds a state that has been replaced.
     pub(in crate::node) fn demand_snapshot(&mut self) {
-        // A snapshot starts only if the applied index is beyond this one.
+        // A snapshot starts only if the applied index is beyond `snapshot_index`.
         self.snapshot_index = 0;
         self.schedule.demand();
     }
@@ -118,7 +119,8 @@ impl Node {
     pub(in crate::node) fn compact_tail(&mut self, added: usize) {
         // `needed_after` is the index after which the slowest member lacks entries.
         self.update_needed_after();
-        // A long tail is released in steps, because freeing it would delay requests.
+        // A long tail is released in steps, because freeing it at once would delay requests. A step
+        // includes the `added` entries, so that the tail shrinks under any load.
         let step_end = self.consensus.first_index() + (added + RELEASED_ENTRIES_MAX) as u64;
         // A member that receives a snapshot needs the entries that follow it.
         let snapshots = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
@@ -202,7 +204,7 @@ impl Node {
     }
 }
 
-/// The memory used by an entry in addition to its data.
+/// An estimate of the memory that an entry uses in addition to its data.
 const ENTRY_OVERHEAD: usize = 64;
 /// The most entries by which the tail shrinks at once, unless it exceeds its size limit.
 const RELEASED_ENTRIES_MAX: usize = 2_048;

@@ -2,8 +2,9 @@
 //!
 //! `snapshots` has the methods of `Node` that start snapshots and handle their messages, and
 //! `install` those that switch to a received one. The other modules hold the state that they use:
-//! `schedule` and `pace` for a member's own snapshots, `outgoing` and `incoming` for the two sides
-//! of a transfer, and `transfer` for the encoding that all of them share.
+//! `schedule` and `pace` for when and how fast a member writes its own snapshots, `outgoing` and
+//! `incoming` for the two sides of a transfer, and `transfer` for the encoding that all of them
+//! share.
 
 pub(super) mod incoming;
 pub(super) mod install;

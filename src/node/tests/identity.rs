@@ -13,7 +13,8 @@
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
 //! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
-//! frames to drop. A `plain` request has no session.
+//! frames to drop. A `plain` request has no session. Founders start in term 1, so a higher term
+//! shows that an election has begun.
 
 use prost::Message as _;
 
@@ -96,7 +97,8 @@ fn a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         assert_eq!(status.term, 1, "it never votes again");
         let remedy = status.ended.expect("ended").to_string();
         assert!(remedy.contains("remove member 2"), "{remedy}");
-        // The members that participated before continue without it.
+        // If an election had begun before the wipe, the other two must be able to elect a leader
+        // without member 2.
         if voted.is_some_and(|(term, _)| term > 1) {
             cluster.kill(wiped);
             cluster.elect();

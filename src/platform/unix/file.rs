@@ -91,8 +91,8 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     file.write_all_at(bytes, offset)
 }
 
-/// Locks a file exclusively until it is closed, or fails with `WouldBlock`. Other handles may then
-/// be unable to read it.
+/// Locks a file exclusively until it is closed, or fails with `WouldBlock`. On Windows, other
+/// handles may then be unable to read the file.
 pub(crate) fn lock(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
@@ -193,7 +193,8 @@ const OTHERS_SEARCH: u32 = 0o001;
 /// The levels of subdirectories that `find_exposed` searches. A member that replaces its store
 /// keeps the old one in a direct subdirectory of the data directory.
 const SUBDIRECTORY_LEVELS: u32 = 1;
-/// The most entries of one directory that [`find_exposed`] examines.
+/// The most entries of one directory that [`find_exposed`] examines. The value is arbitrary, and
+/// bounds the time of the search.
 const ENTRIES_MAX: usize = 1_024;
 
 /// The error codes for a lack of file descriptors, first that for the process's own limit.

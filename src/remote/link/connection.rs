@@ -111,6 +111,7 @@ impl Link {
         self.member_version = state.version;
         let has_usable_data = has_history && self.rejection.is_none();
         if !(state.has_leader && has_usable_data) {
+            // `allows_stale_images` is whether a member without a leader may provide an image.
             self.handle_leaderless(self.allows_stale_images && has_usable_data);
         } else if matches!(
             self.connection,
@@ -120,7 +121,8 @@ impl Link {
             // The delay before a reconnect doubles with this count, so this ends that backoff.
             self.liveness.unusable_connections = 0;
             self.failed_addresses = None;
-            // A repeated state of a member that is already in use does not get here.
+            // This happens only when the member comes into use, and not each time that it repeats
+            // its state.
             self.resume(state.zxid);
         }
     }
@@ -243,7 +245,8 @@ impl Link {
     }
 }
 
-/// The interval between probes.
+/// The interval between probes. A member that wrongly reports a leader is left after this time plus
+/// the timeout of a probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between the probes of a client that has no sessions, watches or requests.
 const UNUSED_PROBE_INTERVAL: Duration = Duration::from_secs(10);

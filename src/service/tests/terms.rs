@@ -248,6 +248,7 @@ fn a_shutdown_waits_for_a_leader_that_has_checked_for_notice_and_has_not_ended()
 #[test]
 fn only_a_notice_above_5_s_is_long_and_it_extends_to_the_locks_of_the_same_service() {
     let holder = Holder::new();
+    // A shutdown of the service waits longer for a term with a *long* notice than for other jobs.
     let other = Service::new(holder.service.client().clone());
     for (notice, is_long) in [(JOB_GRACE, false), (JOB_GRACE + SECOND, true)] {
         let [run, lock] = [(); 2].map(|()| holder.term());
@@ -261,7 +262,8 @@ fn only_a_notice_above_5_s_is_long_and_it_extends_to_the_locks_of_the_same_servi
 #[test]
 fn a_term_whose_lease_has_run_out_is_interrupted_before_its_job_has_looked() {
     let holder = Holder::new();
-    // Each of these terms meets the loss in another way.
+    // Each of these terms meets the loss in another way: its job returns, its job checks for
+    // notice, or the term is asked for the reason of the loss.
     let [returning, checking, reported] = [(); 3].map(|()| holder.term());
     let wakes = Arc::new(WakeCounter::default());
     checking.wake_on_change(&Waker::from(Arc::clone(&wakes)));

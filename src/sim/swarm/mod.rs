@@ -159,13 +159,15 @@ impl Swarm {
         let is_remote = clients != ClientKind::Local;
         let bounds = Bounds::new(&world, is_remote);
         // `marks` is whether watches request progress notifications, which holds for one run in
-        // five. Dividing by the length of `NODES` gives every cluster size such runs.
+        // five. Dividing by the length of `NODES` gives every cluster size such runs. The remainder
+        // that selects them is arbitrary.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         // Every member applies every write, so the cost of a run grows with the square of its size.
         // The pace and the load are therefore scaled to the total rate of three members.
         let size = if self.harsh_world { self.founders(plan).clamp(3, 9) as u32 } else { 3 };
         // Slow calls overlap more, and a history with many overlaps cannot be checked for
-        // linearizability. The interval grows by its base value for each 250 ms that a write takes.
+        // linearizability. The interval grows by its base value for each 250 ms that a write takes,
+        // which is counted as one round trip and two commits.
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
         let records = Rc::new(RefCell::new(Records::new(pace, marks, bounds)));
@@ -217,8 +219,11 @@ impl Swarm {
         }
         // A history is undecided if its checker has reached no verdict.
         let undecided = records.check_histories().map_err(broken)?;
-        // The argument lists the members that are known to have completed all their calls.
+        // The argument lists the members that are known to have completed all their calls. The
+        // check uses that list only in runs without faults, so it is empty here.
         let summary = services.check(&[]).map_err(|found| broken((found.check, found.message)))?;
+        // An eighth of these runs also check, on a separate cluster, that a client's throughput
+        // recovers after a refused write.
         if self.harsh_world && is_remote && Rng::stream(plan.seed(), THROUGHPUT).chance(125_000) {
             throughput::check(plan, machines, clients)?;
         }
@@ -264,7 +269,8 @@ impl Swarm {
         }
     }
 
-    /// Returns whether the application provides the transport.
+    /// Returns whether the machines run a `Host`, whose transport the application provides. Workers
+    /// and a limit on the size of messages need such a transport.
     fn has_hosts(&self, plan: &Plan) -> bool {
         matches!(self.machines(plan), MachineKind::Host | MachineKind::HealingHost)
     }
@@ -289,6 +295,8 @@ impl Swarm {
         let sockets = self.zookeeper.unwrap_or(rng.chance(333_000)).then(Sockets::default);
         let streams = sockets.clone().map(|sockets| Streams::new(sockets, Rng::new(rng.next())));
         let options = services.options();
+        // The time before the first fault, with a generous allowance for the latency of the
+        // bootstrap.
         let grace = FOUNDING + records.borrow().bounds.sum(0, 10, 10);
         let worker_records = Rc::clone(records);
         let checked_records = Rc::clone(records);
@@ -385,6 +393,7 @@ fn service_options(
         fast_takeover: (is_fast && rng.chance(250_000)).then_some(ttl),
         pace: pace * SERVICE_PACE_FACTOR,
         short_ttl: bounds.steady_ttl(),
+        // Faults can end leaderships and sessions, so calls may fail with transient errors.
         is_reliable: false,
         is_remote,
         // The old rules are those of release 0.2. The other kinds of machine need later rules to
@@ -406,8 +415,8 @@ const FOUNDING: Duration = Duration::from_secs(3);
 const BLOCKING_COMMIT_MAX: Duration = Duration::from_millis(20);
 /// The time in which founders that listen first must have formed their cluster.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
-// The ids of the streams of random numbers. Each decision has its own, so that a change to one does
-// not alter the others for a seed.
+// The ids of the streams of random numbers, whose values are arbitrary. Each decision has its own
+// stream, so that a change to one does not alter the others for a seed.
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;

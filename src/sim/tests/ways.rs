@@ -3,7 +3,8 @@
 //! A machine runs a plain `Host`, a self-healing host or a `Member`. The last two *heal*: after the
 //! loss of their data, they rejoin under a new id. A *worker* is a remote client on the
 //! application's own transport. The tests check a count of the report, so that a run in which the
-//! feature went unused does not pass.
+//! feature went unused does not pass. The minimum of two counts is positive only if a run has used
+//! both features.
 //!
 //! `swarm()` returns the usual settings. Without `harsh_world`, a run has no conditions such as
 //! long links or slow disks. In a report, `acquired` counts the locks and leaderships of ordinary
@@ -81,7 +82,8 @@ fn local_reads_do_not_go_back_while_a_member_replaces_its_store() {
     let at = cluster.machines.iter().position(|it| Some(it.id) != cluster.leader()).unwrap();
     // `id` names the machine, and stays. `member` is the id of its member, which healing replaces.
     let (id, member) = (cluster.machines[at].id, cluster.machines[at].member);
-    // A follower's disk is copied here, and put back after one more boot.
+    // A follower's disk is copied here, and put back after one more boot. Each `crash` ends the
+    // process without a loss of power (`None`), and restarts it after 1 ms.
     let image = cluster.machines[at].disk.image();
     cluster.crash(id, None, Duration::from_millis(1));
     cluster.run_for(3 * second).unwrap();

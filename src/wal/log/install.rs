@@ -179,6 +179,8 @@ impl Wal {
             Err(error) if error.is_passing() => {
                 // Space, descriptors or memory are lacking. Roll back, and mark the snapshot as
                 // unverified, because its next verification calls this function again.
+                // `chores_paused` delays that verification until the next scrub, or until a file
+                // has been removed.
                 self.manifest = before;
                 self.garbage_after_manifest.truncate(garbage_before);
                 self.is_snapshot_verified = false;

@@ -61,5 +61,6 @@ fn is_unavailable(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(net::NO_ADDRESS_FAMILY)
 }
 
-/// The length of the kernel's accept queue.
+/// The requested length of the kernel's accept queue, which is a generous value. The kernel may
+/// reduce it to its own limit (`somaxconn` on Linux).
 const ACCEPT_QUEUE_LENGTH: i32 = 4096;

@@ -4,7 +4,7 @@
 //! That module has a table of the stages. The *setting* is the `recover_after` that the cluster has
 //! replicated, and the *option* is the one with which an instance is started. The anchor's record
 //! has the setting as its `wait`. Each recovery founds a *successor*, which counts the earlier
-//! clusters as its predecessors.
+//! clusters as its predecessors. The *writer* is that module, run with release 0.7.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
@@ -103,6 +103,8 @@ fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_d
     let instance = load("running", Some(FIRST_WAIT)).resume(None);
     instance.check_successor();
     instance.check_empty();
+    // The *downtime* is the period between the two clusters. It must start at the time of the last
+    // activity in the old record.
     instance.check_downtime();
 }
 

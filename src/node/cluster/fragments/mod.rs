@@ -284,8 +284,8 @@ mod tests {
     fn the_pieces_of_a_silent_sender_are_requested_long_before_its_frame_is_discarded() {
         let mut sender = Fragments::new(Some(256 << 10), 0);
         let mut receiver = Fragments::new(None, 0);
-        // Only the first piece arrives. The pieces are so large that the receiver first allows for
-        // a slow link.
+        // Only the first piece arrives. The pieces are so large that the receiver delays its
+        // request, because the next one could still be in transit on a slow link.
         let first = split(&mut sender, &frame(900_000)).remove(0);
         let mut requests = Vec::new();
         assert_eq!(receiver.receive(id(1), first.bytes, &mut requests), Ok(None));

@@ -18,7 +18,7 @@ use crate::{collections::CollectOrdered, path::Path, service::snapshots::Znodes}
 pub(super) struct Member<'a> {
     /// The name of the member's znode.
     pub(super) name: &'a str,
-    /// The data of the member's znode, which is the address in its options.
+    /// The data of the member's znode, which the application has set with `Partitioning::address`.
     pub(super) address: &'a Bytes,
     /// The path and the state of the member's probation znode, if it has one.
     pub(super) probation: Option<(&'a Path, Probation)>,
@@ -27,11 +27,13 @@ pub(super) struct Member<'a> {
 /// The state of a member whose instance has failed recently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Probation {
-    /// The instance has failed once. The member may take over the share of its predecessor.
+    /// The instance has failed once. The member may take over the partitions of its predecessor,
+    /// the earlier member with the same identity.
     FirstFailure,
     /// The instance has failed several times in a row.
     RepeatedFailure,
-    /// The probation has ended, but the plan does not reflect that yet.
+    /// The probation has ended, but the group's plan, which assigns the partitions to the members,
+    /// does not reflect that yet.
     Over,
 }
 

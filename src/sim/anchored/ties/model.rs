@@ -54,8 +54,9 @@ struct Model {
     has_slow_disks: bool,
     /// The probability that a leader is cut off just after it has applied a membership entry.
     isolation_ppm: u32,
-    /// Whether a copy of a disk has run. Until then, members accept their restarted partners, as
-    /// they do if the record has no offer.
+    /// Whether a copy of a disk has run. Only from then on does `deliver` apply `must_ignore`, the
+    /// rule against another process of the confirmed partner. Until then, members accept their
+    /// restarted partners, as real ones do if the record has no offer.
     has_copy: bool,
     tie_breaks: u64,
 }
@@ -269,7 +270,8 @@ impl Model {
     fn change_voters(&mut self, at: usize) {
         let target = id(self.rng.below(MEMBERS as u64) as usize);
         let consensus = &mut self.members[at].consensus;
-        // Only one of the two is valid, and the first would make the second wait.
+        // At most one of the two is accepted: only one fits the target's role, and no change is
+        // accepted while another is pending.
         for change in [MembershipChange::Promote(target), MembershipChange::Demote(target)] {
             let _ = consensus.propose_change(change, Bytes::new());
         }
@@ -351,7 +353,8 @@ impl Model {
         if let Some(ended) = consensus.ended() {
             return Err(format!("member {} has stopped: {ended}", id(at)));
         }
-        // A term that is not durable yet can be lost in a crash, and then get another leader.
+        // A term that is not durable yet can be lost in a crash, and then get another leader. A
+        // member is blocked while it writes its term or its vote.
         if consensus.role() == Role::Leader && !consensus.is_blocked() {
             let leader = *self.leaders.entry(consensus.term()).or_insert(id(at));
             ensure(leader == id(at), "a term has two leaders")?;

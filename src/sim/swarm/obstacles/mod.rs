@@ -1,8 +1,8 @@
 //! Checks that a job never stops without saying why (docs/design/testing.md, "Obstacles").
 //!
 //! Every instance runs every kind of job, while a quota fills or some instances are too far away
-//! for their TTL. This has a cluster of its own, because the other workloads need room for their
-//! writes, and a TTL that they can keep.
+//! for their TTL. This simulation has a cluster of its own, because the swarm's other workloads
+//! need room for their writes, and a TTL that they can keep.
 //!
 //! An *obstacle* is such a lasting condition, which keeps jobs from working without being a fault.
 //! A run has a few *episodes*. In each, the `Tenant` fills the quota, some ordinary events make the

@@ -1,8 +1,8 @@
 //! An executor that polls futures late, or drops them early.
 //!
-//! A future is polled only after its waker was called, so a lost wake-up leaves it unsettled.
+//! A future is polled only after its waker was called, so after a lost wake-up it never completes.
 //!
-//! It stands for an application that is busy, or that cancels its calls. Each task has a
+//! The executor stands for an application that is busy, or that cancels its calls. Each task has a
 //! `Schedule`, which is unrelated to the recipe of that name.
 
 use std::{
@@ -82,6 +82,8 @@ impl<C: Copy> Tasks<C> {
         self.0.retain(|task| keep(task.call));
     }
 
+    /// Makes the next `run` poll every task that is not paused, whether or not its waker was
+    /// called.
     pub(super) fn wake_all(&self) {
         self.0.iter().for_each(|task| task.woken.wake_by_ref());
     }

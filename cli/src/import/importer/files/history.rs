@@ -158,6 +158,8 @@ impl<'a> History<'a> {
         self.known_error.observe(&self.tree);
         if let Some((_, digest)) = self.snapshot_end.take_if(|(end, _)| *end == zxid) {
             self.record(self.tree.digest().matches(digest));
+            // The tree was ahead of the logged digests until here, so the amount by which they are
+            // off may have changed unnoticed.
             self.known_error.restart();
         } else if let Some(digest) = logged {
             let epoch = zxid & !COUNTER_MASK;

@@ -153,8 +153,12 @@ impl Supervisor {
                     self.interrupted = true
                 }
                 Message::Signal(signal) => self.relay.holder_received(signal, now()),
+                // The holder is about to stop, as after Ctrl-Z, and sends `Resume` when it runs
+                // again. `has_stopped` is false if the kernel has discarded that stop.
                 Message::Suspend => self.processes.suspend(),
                 Message::Resume { has_stopped } => self.processes.resume(has_stopped),
+                // A process in the holder's group has tried to use the terminal, so that group gets
+                // the terminal back.
                 Message::TerminalWanted => self.processes.serve_holder_group(),
                 Message::Started(_) | Message::Exited(_) | Message::Expired => {}
             }

@@ -16,7 +16,8 @@ use super::*;
 
 #[test]
 fn a_shutdown_during_the_write_before_a_run_leaves_a_due_time_to_the_next_leader() {
-    // Both schedules wait for a write before they start a run.
+    // Both schedules wait for a write before they start a run: the first records the run itself,
+    // and the second, because of its `max_delay`, records the attempt.
     let hourly = from_5_every(3_600);
     for schedule in [hourly.clone().at_most_once(), hourly.max_delay(60 * SECOND)] {
         let mut scene = Scene::with_slow_writes();
@@ -38,7 +39,8 @@ fn a_shutdown_during_the_deletion_of_a_request_does_not_lose_its_run() {
     let _call = scene.call(&service, from_5_every(3_600), |_, _| ready(()));
     scene.run_to(5);
     scene.fleet.wait(scene.control.run(at(1))).unwrap();
-    // The leader deletes a request before its run, so no successor would run it.
+    // The leader deletes a request before its run, so no successor would find the request. The
+    // closing leader must therefore still run it.
     scene.fleet.run_for(25 * MS);
     scene.fleet.wait(service.close()).unwrap();
     assert_eq!(scene.starts.entries(), [5, 1]);
@@ -60,6 +62,7 @@ fn a_stalled_leader_does_not_run_a_time_that_has_passed_in_a_pause_or_a_drain() 
             }
             scene.run_to(5);
             scene.fleet.wait(scene.control.resume()).unwrap();
+            // `PROMPT` is a short time that covers a few round trips.
             scene.fleet.run_for(PROMPT);
         });
         scene.run_to(6);
@@ -87,6 +90,7 @@ fn a_host_that_stops_during_a_run_reports_no_timeout() {
     // The job runs until it is told to stop, and the policy reports to `failures`.
     let _call = scene.call_with_policy(&failures.policy().run_timeout(60 * SECOND));
     scene.await_starts(1);
+    // The process of machine 0 crashes and restarts, which stops the job's host.
     scene.while_stalled(|scene| scene.fleet.restart(0));
     assert_eq!(failures.len(), 0);
 }
