@@ -159,7 +159,7 @@ impl Connection {
         // Remember what the client learns about the path. That decides whether a later create below
         // it restores parents that the release of a lock has removed (see `seen_paths`).
         match &result {
-            Ok(Outcome::Created { path, .. }) => self.seen_paths.record_creation(path.as_str()),
+            Ok(Outcome::Created { path, .. }) => self.seen_paths.forget(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
                 self.seen_paths.record_conflict(path.as_str(), self.now);
             }

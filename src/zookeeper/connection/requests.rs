@@ -107,6 +107,9 @@ impl Connection {
         packet: &Bytes,
     ) -> Result<Awaited, ErrorCode> {
         let mut txn = txn_of(request, (packet, &self.identities))?;
+        if let Body::One(Step { op: Op::Delete { path, .. }, .. }) = txn.body() {
+            self.seen_paths.forget(path.as_str());
+        }
         if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
             // If a `Service` has created the parent for a lock, the release of that lock may have
             // removed the parent since the client saw it (see `seen_paths`). The create must then

@@ -62,8 +62,9 @@ impl SeenPaths {
         }
     }
 
-    /// Records that the client itself has created `path`. No release removes such a znode.
-    pub(super) fn record_creation(&mut self, path: &str) {
+    /// Forgets `path`, because the client itself creates or deletes it. No release removes a znode
+    /// that the client has created, and one that it has deleted must not come back.
+    pub(super) fn forget(&mut self, path: &str) {
         self.take(path);
     }
 
@@ -106,11 +107,22 @@ impl SeenPaths {
 
     fn insert(&mut self, path: &str, sighting: Sighting) {
         if self.entries.len() == ENTRIES_MAX {
-            // A client that polls many absent paths must not displace the paths of its locks.
-            let absent = self.entries.iter().position(|(_, seen)| *seen == Sighting::Absent);
-            self.entries.remove(absent.unwrap_or(0));
+            self.make_room();
         }
         self.entries.push_back((hash_of(path), sighting));
+    }
+
+    /// Removes the oldest entry of the larger group: the absent paths, or all others.
+    ///
+    /// Each group can thus use about half of the entries. A client that polls many absent paths
+    /// does not displace the paths of its locks, and the paths of earlier locks leave room for the
+    /// absent paths that its threads are about to create.
+    fn make_room(&mut self) {
+        let is_absent = |(_, seen): &(u64, Sighting)| *seen == Sighting::Absent;
+        let absent_paths = self.entries.iter().filter(|entry| is_absent(entry)).count();
+        let removes_absent = absent_paths > ENTRIES_MAX / 2;
+        let oldest = self.entries.iter().position(|entry| is_absent(entry) == removes_absent);
+        self.entries.remove(oldest.expect("the larger group is not empty"));
     }
 }
 
@@ -160,7 +172,7 @@ mod tests {
                         if choice == 3 {
                             seen.record_stat("/p", Some(&Stat::default()));
                         } else {
-                            seen.record_creation("/p");
+                            seen.forget("/p");
                         }
                         [was_absent, has_appeared, is_transient] = [false; 3];
                     }
@@ -183,7 +195,23 @@ mod tests {
     }
 
     #[test]
-    fn absent_paths_are_displaced_before_those_of_locks() {
+    fn the_paths_of_earlier_locks_leave_room_for_concurrent_attempts() {
+        let mut seen = SeenPaths::default();
+        for number in 0..1_000 {
+            seen.record_stat(&format!("/earlier-{number}"), Some(&TRANSIENT()));
+        }
+        let paths = Vec::from_iter((0..ENTRIES_MAX / 2).map(|number| format!("/new-{number}")));
+        for path in &paths {
+            seen.record_stat(path, None);
+        }
+        for path in &paths {
+            seen.record_conflict(path, Duration::ZERO);
+            assert!(seen.restores(path, Duration::ZERO), "{path}");
+        }
+    }
+
+    #[test]
+    fn polled_absent_paths_do_not_displace_those_of_locks() {
         let mut seen = SeenPaths::default();
         seen.record_stat("/lock", Some(&TRANSIENT()));
         for number in 0..1_000 {
@@ -196,6 +224,6 @@ mod tests {
         }
         assert_eq!(seen.entries.len(), ENTRIES_MAX);
         assert!(!seen.restores("/lock", Duration::ZERO));
-        assert!(seen.restores("/lock-0", Duration::ZERO));
+        assert!(seen.restores(&format!("/lock-{}", ENTRIES_MAX - 1), Duration::ZERO));
     }
 }

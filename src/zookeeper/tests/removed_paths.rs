@@ -97,6 +97,19 @@ fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
 }
 
 #[test]
+fn a_path_that_the_client_itself_has_deleted_does_not_come_back() {
+    let mut world = World::new();
+    let (client, _) = world.connect();
+    world.acquire();
+    assert_eq!(world.ask(client, &exists("/locks/a")), 0);
+    // With a value, the path outlives the release.
+    world.write(Op::Put { path: "/locks/a".parse().unwrap(), data: "value".into() }.into());
+    world.release();
+    assert_eq!(world.ask(client, &super::world::delete("/locks/a")), 0);
+    assert_eq!(world.ask(client, &create("/locks/a/x", flag::EPHEMERAL)), NO_NODE);
+}
+
+#[test]
 fn a_path_below_which_a_client_has_created_a_znode_is_no_longer_removed_at_once() {
     let mut world = World::new();
     let (client, _) = world.connect();
