@@ -201,6 +201,8 @@ async fn it_gets_past_hosts_that_hang_or_refuse() {
         for port in others.into_iter().chain([port()]) {
             config.host("localhost").port(port);
         }
+        // With this timeout, the read succeeds in time only if the anchor tries the next host while
+        // an earlier one still hangs.
         config.connect_timeout(DEADLINE);
         let mut anchor = PostgresRow::new(config, NoTls, "orders");
         let read = async {

@@ -235,6 +235,7 @@ mod tests {
     fn sample(clients: &[(ClientKind, u64, u64)]) -> Loads {
         let client = |&(kind, number, reads): &(ClientKind, u64, u64)| ClientLoad {
             kind,
+            // The first number stands for the transport, which is the same for all clients here.
             connection: (1, number),
             address: String::new(),
             name: None,

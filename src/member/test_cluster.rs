@@ -106,8 +106,8 @@ impl TestCluster {
         })
     }
 
-    /// Returns the member with this index, from 0. Once it has been stopped, its calls fail, and
-    /// this returns a new `Member` after the restart.
+    /// Returns the member with this index, counted from 0. The calls of a stopped `Member` fail,
+    /// even after a restart, so call this method again to get the new one.
     ///
     /// # Panics
     ///

@@ -160,7 +160,8 @@ pub enum OpError {
         /// The id of the session.
         session: SessionId,
     },
-    /// A sequence number was skipped. Nothing was applied, and the commands are resent in order.
+    /// A sequence number was skipped. Nothing was applied, and the member resends the commands of
+    /// the session in order.
     #[error("request out of order: expected sequence number {expected}, got {actual}")]
     Gap {
         /// The next expected sequence number.
@@ -183,10 +184,10 @@ pub enum OpError {
         /// The sequence number of the request.
         seq: u64,
     },
-    /// The member no longer has the snapshot of a [scan](crate::Client::scan), which paused for too
-    /// long, or moved to another member after many writes; `Scan` lists all
-    /// causes. Discard what it has returned, and scan again. This error never comes from the state
-    /// machine.
+    /// The member no longer has the snapshot of a [scan](crate::Client::scan), for example because
+    /// the scan has paused for too long, or has moved to another member after many writes. `Scan`
+    /// lists all causes. Discard what the scan has returned, and scan again. This error never comes
+    /// from the state machine.
     #[error("the snapshot of the scan at zxid {zxid} is no longer kept; scan again")]
     ScanExpired {
         /// The zxid of the scan.
@@ -234,8 +235,8 @@ pub enum LimitName {
     TxnBytes,
     /// The size of a transaction's results, in bytes.
     ResultBytes,
-    /// The number of znodes that one transaction deletes as subtrees or ranges, counts for quotas
-    /// or lists, or creates as missing parents.
+    /// The number of znodes that one transaction deletes as subtrees or ranges, counts for a new
+    /// quota or for a list, or creates as missing parents.
     SubtreeNodes,
     /// The TTL of a znode, in milliseconds.
     NodeTtl,

@@ -71,7 +71,8 @@ impl Election {
         self.contender.action()
     }
 
-    /// Returns the state at time `now` on the caller's monotonic clock, which must not run slow.
+    /// Returns the state at time `now` on the caller's monotonic clock. That clock must not run
+    /// slow, or the leadership would seem to be held after its lease has ended.
     pub fn state(&self, now: Duration) -> State {
         self.contender.state(now)
     }

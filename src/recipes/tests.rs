@@ -7,7 +7,9 @@
 //!
 //! A contender is `Held` until the end of its lease, `Suspended` after that, and `Lost` once its
 //! znode or its session is gone. `acquire` takes the contender's random id and the data of its
-//! znode. The pair in an `Input::Listed` has the names of a page, and whether more pages follow.
+//! znode. The pair in an `Input::Listed` has the names of a page, and whether more pages follow. A
+//! client's `out` is its request in flight, and `over` the error of its writes from the end of its
+//! session until it learns of that end.
 
 mod model;
 mod observer;
@@ -131,8 +133,8 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
             _ => {
                 if let Some(input) = client.inputs.pop_front() {
                     if matches!(input, Input::SessionOver { .. }) {
-                        // After a new attachment, this replica has applied all earlier writes of
-                        // the session.
+                        // The client attaches a session again. Its member has then applied all
+                        // earlier writes, so later responses include them.
                         (client.out, client.over) = (None, None);
                         client.events_seen = model.events.len();
                         client.inputs.clear();
@@ -154,6 +156,7 @@ fn run_locks(seed: u64, faults: Faults) -> usize {
 /// Runs without faults until every contender has acquired and released the lock.
 fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift, seed: u64) {
     // Each round lets the queue come to rest, and then releases the holder and the lost contenders.
+    // Both bounds are generous.
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {

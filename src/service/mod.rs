@@ -347,8 +347,8 @@ impl Service {
         self.client().run_cancellable(async move {
             loop {
                 let attempt = async {
-                    // The session may have been opened before a loss of the quorum, so a read
-                    // checks that too.
+                    // The session may have been opened before a loss of the quorum, so a
+                    // linearizable read checks that there still is one.
                     service.session().await?;
                     service.client.exists(&Path::root(), Consistency::Linearizable).await
                 };
@@ -374,10 +374,10 @@ impl Service {
     /// Shuts down this service and its clones, so that other instances take over.
     ///
     /// Every job first gets [notice](Term::stopping), and time to return while the service works as
-    /// usual. The exception is a job of [`lead`](Self::lead) that has never looked at its notice,
-    /// whose term ends as soon as it holds no lock. A scheduled run can have a
-    /// [longer time](Schedule::notice) than the others. A [`Candidate`] steps down at once, and a
-    /// [`HeldLock`] counts as a blocking job that returns when it is dropped. After that:
+    /// usual. The exception is a job of [`lead`](Self::lead) that has never called `Term::stopping`
+    /// or `Term::is_stopping`. Its term ends as soon as the job holds no lock. A scheduled run can
+    /// have a [longer time](Schedule::notice) than the others. A [`Candidate`] steps down at once,
+    /// and a [`HeldLock`] counts as a blocking job that returns when it is dropped. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.

@@ -75,6 +75,7 @@ fn sizes_and_switches_are_taken_as_they_are_typed() {
     {
         assert_eq!(values::size("--a", typed), Ok(bytes), "{typed}");
     }
+    // A size is a positive whole number, and its largest unit is the MiB.
     for typed in ["", "0", "M", "4G", "1.5M", "-1", "99999999999999999999"] {
         let refused = values::size("--a", typed).expect_err(typed);
         assert!(
@@ -167,7 +168,7 @@ fn programs_say_what_is_wrong_and_what_helps() {
         .stdout(Stdio::piped())
         .spawn();
     let mut serves = serves.expect("it starts");
-    // The server prints its first line once it has created its store.
+    // The server prints its first line once it has created its store, so any few bytes will do.
     let mut said = [0; 8];
     let read = io::Read::read_exact(serves.stdout.as_mut().expect("piped"), &mut said);
     serves.kill().expect("its own child");

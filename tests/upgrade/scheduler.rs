@@ -47,5 +47,6 @@ fn run() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
+/// Shorter than the default, so that the test waits less for the takeover from a killed instance.
 const SESSION_TTL: Duration = Duration::from_secs(4);
 const USAGE: &str = "usage: upgrade_scheduler ADDRESS PATH";

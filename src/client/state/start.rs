@@ -49,7 +49,8 @@ impl StartProgress {
     /// Returns the time before which a call must have arrived in order to have timed out by `now`.
     pub(crate) fn cutoff(&self, timeout: Duration, now: Duration) -> Duration {
         let cutoff = now.saturating_sub(timeout);
-        // The start has not ended, or ended less than `timeout` ago, so no call has timed out.
+        // No call times out until `timeout` after `ends_at`, the actual or expected end of the
+        // start.
         if cutoff < self.0.lock().ends_at { Duration::ZERO } else { cutoff }
     }
 

@@ -83,7 +83,7 @@ pub(crate) struct Identity {
     confirmed: BTreeSet<NodeId>,
     /// A founder whose bootstrap snapshot has another checksum.
     other_bootstrap: Option<NodeId>,
-    /// Peers whose `Hello` this boot has received, and that need no further one from it.
+    /// Peers whose `Hello` this boot has received, and that need no further `Hello` from this boot.
     greeted_by: BTreeSet<NodeId>,
     /// Whether the log may lack entries that this member has acknowledged, because its tail was
     /// truncated. The member does not vote until it has caught up.
@@ -348,7 +348,8 @@ impl Identity {
         self.greeted_by.retain(|id| !removed.contains(id));
     }
 
-    /// Discards the pin of `id`, unless it is of `store`. Only a member without data may do this.
+    /// Discards the pin of `id`, unless it is of `store`, because a restore may have replaced the
+    /// pinned store. Only a member without data may do this.
     pub(crate) fn forget_other_store(&mut self, id: NodeId, store: StoreId) {
         if self.has_pinned_other_store(id, store) {
             self.pins.remove(&id);
@@ -408,8 +409,8 @@ impl Identity {
         Some(record.encode_to_vec().into())
     }
 
-    /// Returns the record of an empty joining member that continues this boot. It keeps the
-    /// earlier boots, which peers may have pinned.
+    /// Returns the record for an empty joining node that replaces this one on the same open store,
+    /// and so continues this boot. It keeps the earlier boots, which peers may have pinned.
     #[cfg(feature = "driver")]
     pub(crate) fn record_of_joiner(&self) -> Bytes {
         let record = proto::LocalRecord {
@@ -468,7 +469,8 @@ impl Identity {
         }
 
         match self.pin(from) {
-            // The log does not record a store, so only the pin contradicts the sender.
+            // The log does not record a store, so only the pin contradicts the sender. The new
+            // store is accepted only from a founder, before the bootstrap has completed.
             Some(pin) if recorded_store.is_none() && is_other_store(pin.store, sender) => {
                 return self.replace_store(from, sender, hello);
             }
@@ -596,8 +598,8 @@ impl Identity {
     /// Processes the pins in a peer's `Hello`: newer boots of other members, and its confirmation
     /// of the bootstrap.
     pub(crate) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
-        // `reply` asks for a `Hello`, and `answers` names the frame that has caused the request. A
-        // peer that asks in response to a frame has not accepted this boot yet.
+        // `reply` asks for a `Hello`, and `answers` is set if the peer responds to a frame of this
+        // member. A peer that asks in response to a frame has not accepted this boot yet.
         let needs_another_hello = hello.reply && hello.answers.is_some();
         if !needs_another_hello {
             self.greeted_by.insert(from);
@@ -753,8 +755,8 @@ impl Identity {
         }
     }
 
-    /// Returns a `Hello` with this member's durable pins. The caller fills in the fields that
-    /// depend on the recipient or on the rest of the node.
+    /// Returns a `Hello` with this member's durable pins. The fields from `receiver` on depend on
+    /// the recipient or on the rest of the node, and have placeholders for the caller to replace.
     ///
     /// `reply` makes it ask for a `Hello` in return.
     pub(crate) fn greeting(&self, reply: bool) -> Hello {

@@ -75,7 +75,8 @@ pub(in crate::node) struct RoundRequest {
 /// The rounds that one response has confirmed.
 #[derive(Debug)]
 pub(in crate::node) struct Confirmed {
-    /// The time at which the newest of these rounds began, or an earlier time.
+    /// The time of the tick in which the newest of these rounds began, which is no later than its
+    /// actual start.
     pub(in crate::node) began: Duration,
     pub(in crate::node) reads: Vec<PendingRead>,
     /// The followers to respond to.
@@ -273,8 +274,9 @@ fn split_context(context: Context) -> (u64, u64) {
 
 /// The interval between the rounds of a member without reads, in election timeouts.
 const IDLE_ELECTIONS: u64 = 2;
-/// The election timeouts for which a round without reads waits for its response. A later response
-/// could no longer show that the member is ready.
+/// The election timeouts for which a round without reads waits for its response. This is twice the
+/// lag that a ready member may have (`LAG_ELECTIONS`), so a later response could no longer show
+/// that the member is ready.
 const KEPT_ELECTIONS: u64 = 20;
 
 #[cfg(test)]

@@ -211,6 +211,7 @@ impl Watches {
 
         let mut matches = mem::take(&mut self.matches);
         for (at, change) in changes.iter().enumerate() {
+            // The change of a quota has no kind, because watches do not report it.
             let Some(kind) = change.kind else { continue };
             self.each_match(kind, &change.path, |ids| {
                 // All watches in `ids` have the same filter, so one id stands for them.
@@ -283,7 +284,8 @@ impl Watches {
         while budget.allows(Stage::Events, began.elapsed()) {
             let Some(id) = self.runnable.pop() else { break };
             if self.advance(id, namespace, budget, began, out) {
-                // A watch that has run out of credit must not hold up reads and applying either.
+                // Reads and applying wait for the watches in `resuming`. They must not wait for one
+                // that has only run out of credit, because its reader may never return any.
                 self.resuming.remove(&id);
             } else {
                 self.runnable.insert(id, self.cursors[&id].flow);
@@ -374,8 +376,9 @@ impl Watches {
         Unit::Change.time(events as u64)
     }
 
-    /// Handles a snapshot that replaces the tree at `zxid`. Every watch resumes from the snapshot's
-    /// history, or ends if that does not reach back far enough.
+    /// Handles a snapshot that has replaced the tree. Both the old and the new tree include
+    /// everything up to `zxid`. Every watch resumes from the snapshot's history, or ends if that
+    /// does not reach back far enough.
     pub(crate) fn installed(&mut self, zxid: Zxid) {
         self.sharing.forget();
         for (&id, cursor) in &mut self.cursors {

@@ -123,8 +123,8 @@ impl Node {
 
     /// Handles a call of `tick` that is too early to count as one.
     pub(in crate::node) fn handle_early_tick(&mut self, now: Duration) {
-        // A tick counts at most one interval against leases, but the gap between two ticks that
-        // count may be longer. The early calls count the rest.
+        // On a bare node, each call counts at most one interval against leases, but the gap between
+        // two accepted ticks may be longer. The early calls therefore count their time too.
         self.count_time(now);
         if self.tick_schedule.repeats >= REPEATS_MAX {
             self.report_mistake(Mistake::FrozenClock);

@@ -54,7 +54,7 @@ fn sole_voters_with_different_histories_refuse_clients() {
         assert_eq!(status.ended, None);
     }
 
-    // A peer that is down still has its data.
+    // A peer that is down still has its separate history, so the conflict remains.
     [2, 3].into_iter().for_each(|member| cluster.kill(id(member)));
     cluster.run(100);
     assert!(refuses_clients(cluster.node(id(1))));

@@ -32,10 +32,13 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
         create("/quorate/succeeded/00"),
         create("/quorate/founded"),
         create_as("/quorate/succeeded/", CreateMode::PersistentSequential),
+        // Members could not create their znodes below an ephemeral parent.
         create_as("/quorate", CreateMode::Ephemeral),
         Txn::new(put("/quorate/stopping/below")),
         Txn::all([put("/a")]).or_else([put("/quorate/stopping")]),
         Txn::new(Op::Delete { path: path("/quorate/stopping"), version: None }),
+        // A deletion of `/quorate` gets guards that the reserved znodes are absent, but failed
+        // guards would not stop a second branch.
         Txn::all([]).or_else([Op::DeleteTree { path: path("/quorate") }]),
         quota("/quorate"),
         Txn::new(Op::DeleteTree { path: path("/zookeeper") }),
@@ -64,6 +67,7 @@ fn the_subtree_of_the_members_can_be_deleted_only_while_they_have_nothing_in_it(
     };
     let delete_tree = || Op::DeleteTree { path: path("/quorate") };
     for reserved in ["/quorate/stopping", "/quorate/succeeded", "/quorate/founded"] {
+        // `/quorate/sessions` is not reserved, and must not prevent the deletion.
         assert!(run(create("/quorate")) && run(create("/quorate/sessions")));
         assert!(run(create(reserved).internal()));
         assert!(!run(Txn::new(delete_tree())) && !run(Txn::all([delete_tree()])));

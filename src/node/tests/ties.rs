@@ -62,6 +62,7 @@ fn ticks_until_tie(cluster: &mut Cluster, member: NodeId) -> Option<usize> {
 
 /// Leaves room in the log for a vote, but not for a large entry.
 fn fill_disk(cluster: &mut Cluster, member: NodeId) {
+    // The node reserves 16 KiB of this for terms and votes.
     let log_room_bytes = Some(24 << 10);
     cluster.node(member).set_disk(DiskUse { log_room_bytes, ..DiskUse::default() });
 }
@@ -235,6 +236,7 @@ fn no_third_voter_is_proposed_to_a_partner_that_has_just_died_or_run_out_of_spac
             cluster.settle();
         }
         cluster.submit(leader, Request::Promote(id(3)));
+        // A tie shows that the leader has held the promotion back, and can still claim the offer.
         assert!(ticks_until_tie(&mut cluster, leader).is_some(), "dies: {dies}");
     }
 }
@@ -290,6 +292,8 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
 
     let (mut cluster, [leader, _]) = pair();
     let commit = cluster.node(leader).consensus.last_commit();
+    // A commit of a later term is ahead of the log whatever its index, so even a running leader
+    // steps down and gives up the offer.
     let commit = Commit { term: commit.term + 1, index: 1 };
     cluster.node(leader).set_recorded(Recorded { offer: RecordedOffer::Open(OFFER), commit });
     cluster.run(1);
@@ -301,6 +305,7 @@ fn voters_that_hear_each_other_and_elect_no_leader_have_a_tie() {
     let (mut cluster, [_, follower]) = pair();
     // Only requests for pre-votes (kind 17) arrive.
     cluster.lose = Box::new(|frame| matches!(&frame.body, Body::Raft(raft) if raft.kind != 17));
+    // The partner is not silent, so the tie comes from the stall, after three election timeouts.
     assert!(ticks_until_tie(&mut cluster, follower).is_some_and(|ticks| ticks > 30));
     win(&mut cluster, follower);
     assert_eq!(cluster.node(follower).status().working_leader(), Some(follower));

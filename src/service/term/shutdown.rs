@@ -55,7 +55,8 @@ impl Term {
         self.0.shutdown.lock().guard = Some(guard);
     }
 
-    /// Returns whether a shutdown waits for this term itself.
+    /// Returns whether the term has a `ShutdownGuard` of its own. A lock within a run with a long
+    /// notice has none, because the shutdown waits for that run.
     pub(in crate::service) fn delays_shutdown(&self) -> bool {
         self.0.shutdown.lock().guard.is_some()
     }
@@ -97,7 +98,7 @@ impl Term {
             return;
         }
         let Some(service) = self.0.service.upgrade() else { return };
-        // Decided under the lock, so that a term that was seen to end stays ended.
+        // `check_cut_off` needs the same lock, so a term that has been cut off cannot gain notice.
         let mut shutdown = self.0.shutdown.lock();
         if shutdown.skips_notice && self.0.ended.get().is_none() {
             // This fails if the shutdown has already begun, and the term then still skips notice.

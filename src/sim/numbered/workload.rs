@@ -80,6 +80,7 @@ impl Workload {
         self.pending.push((data, client.txn(Txn::new(create))));
     }
 
+    /// Returns whether no creation is in flight. The put does not matter, as `check` ignores it.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }

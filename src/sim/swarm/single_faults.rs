@@ -33,8 +33,10 @@ pub(super) fn inject(
     let has_spare = 2 * live_voters.len().saturating_sub(1) > voters.len();
     let end = cluster.now() + DURATION;
     while cluster.now() < end {
+        // This is the time from which the earlier faults excuse no client.
         let calm = progress.borrow().calm_from(cluster, &live_voters);
-        // The keep-alives that are pending at the fault must have been sent in the calm.
+        // The fault waits for one more renewal, so that every keep-alive that is pending then was
+        // sent after `calm`.
         let start = calm + bounds.renewal() + rng.between(Duration::ZERO, PAUSE_MAX);
         cluster.run_for(start.saturating_sub(cluster.now()))?;
         let leader = cluster.leader().filter(|id| live.contains(id) && rng.chance(700_000));
@@ -76,6 +78,8 @@ fn fail(
     let outage = bounds.failover(failure) + bounds.call() + MARGIN;
     let mut others = cluster.present();
     others.retain(|other| *other != node);
+    // The second argument of `crash` adds a power failure, and selects the unsynced data that
+    // survives it.
     match kind {
         0..3 => cluster.crash(node, None, outage),
         3 => cluster.crash(node, Some(Keep::Everything), outage),
@@ -96,8 +100,8 @@ fn stall(
 ) -> Result<(), Violation> {
     let disk = cluster.machine(node).expect("a live member exists").disk.clone();
     let stall = rng.between(STALL_MIN, 2 * STALL_MIN);
-    // The second argument is the delay of each sync. It is removed again before a second sync can
-    // begin.
+    // The arguments are the delay of each read or write, and that of each sync. The delay is
+    // removed again before a second sync can begin.
     disk.slow_down(Duration::ZERO, stall);
     cluster.run_for(STALL_MIN)?;
     disk.slow_down(Duration::ZERO, Duration::ZERO);

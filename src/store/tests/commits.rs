@@ -116,7 +116,8 @@ fn compaction_removes_few_records_per_commit_and_survives_a_crash_after_each() {
     }
     assert_eq!(count, 102, "the header, one chunk and the new entries");
 
-    // After a crash, an idle log removes the rest, and the next snapshot has no old chunks.
+    // The crash follows an early commit, when most obsolete records are still there. An idle log
+    // removes them, and the next snapshot has no old chunks.
     store.store.records().clone_from(&states[2]);
     let (mut log, _) = store.open().unwrap();
     log.persist(&snapshot(601, 2)).unwrap();
@@ -140,6 +141,7 @@ fn a_large_write_is_split_into_commits_that_each_leave_a_prefix_of_it() {
     ];
     // Term 2, no vote, and the commit index 30.
     let hard_state = Some(HardState::new(2, 0, 30));
+    // The local record is a member's own durable state, which is opaque to the log.
     let local = Some("local".into());
     let write = Write { snapshot: steps, local, hard_state, ..entries(21..=30, 2, 40_000) };
     store.take_states();
@@ -197,6 +199,7 @@ fn a_store_whose_limits_are_too_small_fails_at_open() {
 fn the_check_stays_within_the_limits_that_a_store_declares() {
     let store = Limited::new(100_000, 200_000);
     check(|| {
+        // The recorded states are not needed, and would only use memory.
         store.take_states();
         Ok(store.clone())
     })

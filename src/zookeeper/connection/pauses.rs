@@ -38,6 +38,7 @@ impl Connection {
         // the superuser's identity, which must fit within that limit.
         let Some(identities) = proven.filter(|proven| self.has_room_for_superuser(proven)) else {
             self.respond_to_auth(xid, ErrorCode::AuthFailed);
+            // Unlike `abort`, `leave` sends the queued output before it closes the connection.
             return self.leave();
         };
         let Some(session) = self.session.map(|attached| attached.session) else {

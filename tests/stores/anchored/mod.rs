@@ -84,6 +84,7 @@ impl Stages {
     }
 
     fn rescue_with_survivor(&self) -> Result<()> {
+        // `found` has dropped the founder, so this restarts it on its data.
         let lost = self.start("first")?;
         let survivor = self.start("second")?;
         self.save_two_voters("two-voters", &survivor)?;
@@ -109,6 +110,7 @@ impl Stages {
     }
 
     fn close(&self, last: &Member) -> Result<()> {
+        // Every saved tree has `/app/id`, whose absence shows the readers that a tree is new.
         last.put("/app/id", "ends with the cluster").wait()?;
         self.hold(Some("running"));
         thread::scope(|scope| -> Result<()> {
@@ -146,6 +148,7 @@ impl Stages {
             let status = second.client().status().wait();
             status.is_ok_and(|status| status.members.values().filter(|m| m.voter).count() == 2)
         });
+        // A linearizable read ensures that the second instance has caught up before it is saved.
         second.get("/app/id").wait()?;
         self.hold(Some("running"));
         self.save(stage, "second")?;
@@ -157,7 +160,7 @@ impl Stages {
     /// Waits until the record is in the held state, and copies it and the files of `instance`.
     pub(crate) fn save(&self, stage: &str, instance: &str) -> Result<()> {
         wait_until(|| self.anchor.lock().is_held());
-        // Lets the instance finish its writes.
+        // Lets the instance finish its writes. Nothing signals their end, so the time is generous.
         thread::sleep(Duration::from_secs(3));
         let copy = self.output.join(stage).join("data");
         self.copy_files(instance, &copy)?;

@@ -17,7 +17,8 @@ use super::{
 
 /// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
 /// the children to visit next, and may be called again for a znode after a lost connection.
-/// `give_up` gets the error of its last attempt.
+/// If a znode cannot be visited, `give_up` gets its path and the last error, and its descendants
+/// are skipped.
 ///
 /// At most one list of children is held per level and per visit in flight, so the tree may be
 /// larger than memory as long as each list fits.

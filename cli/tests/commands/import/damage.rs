@@ -56,7 +56,8 @@ fn an_older_snapshot_is_used_only_if_the_logs_lead_to_the_damaged_one() {
     let migration = Migration::new();
     let create = |path| Txn::create(path, "", OPEN, None);
     Snapshot::default().write(migration.dir(), 0x1_0000_0001);
-    // The newest snapshot ends after its magic number, and no log has its transaction yet.
+    // The newest snapshot ends after its magic number, and its transaction is missing from the
+    // logs. They continue in a new epoch, so only the name of that snapshot reveals the gap.
     fs::write(migration.dir().join("snapshot.100000003"), "ZKSN").unwrap();
     write_log(migration.dir(), 0x1_0000_0002, &[create("/a")]);
     write_log(migration.dir(), 0x2_0000_0001, &[create("/c")]);
@@ -165,6 +166,7 @@ fn a_write_to_a_znode_that_does_not_exist_shows_a_loss() {
 fn a_snapshot_that_is_newer_than_the_logs_causes_a_warning() {
     let znodes = &[Znode { zxid: 0x500, ..znode("/a") }];
     let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    // The snapshot began at zxid 1 but has a change of 0x500, and no log covers the range between.
     assert_contains(&migration.import(&[]).unwrap(), "0x500, so it may lack others since 0x1");
 }
 

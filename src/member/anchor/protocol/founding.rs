@@ -41,6 +41,7 @@ impl Protocol {
     /// Returns whether an instance may found a cluster soon, so that its disk space matters.
     pub(in crate::member) fn may_found_soon(&self) -> bool {
         let is_idle = self.register.record().is_some_and(|record| record.idle_wait().is_some());
+        // `is_idling` means that this instance is the idle voter itself, whose node is suspended.
         self.is_vacant() || (is_idle && !self.is_idling())
     }
 
@@ -81,7 +82,8 @@ impl Protocol {
 
     /// Returns whether the founder of the record's cluster was recently heard to be still starting,
     /// so that no recovery may replace that cluster. Writing a large tree can take longer than the
-    /// wait of the record, and would take any other survivor as long.
+    /// wait of the record. A recovery would gain nothing, because any other survivor would need as
+    /// long.
     pub(super) fn is_founder_at_work(&self, now: Duration) -> bool {
         self.founder_heard_at.is_some_and(|at| now < at + FIRST_RENEWAL_MAX)
             && !Mutant::ReplacesSlowFounder.active()
@@ -97,6 +99,8 @@ impl Protocol {
         let reading = self.register.reading().expect("the record is vacant");
         let vacant = reading.record.clone().expect("the record is vacant");
         if let Some(reason) = self.reason_not_to_found(&vacant, reading, facts) {
+            // An instance with data lists itself in the record, so that its peers and a rescue find
+            // that data.
             self.add_own_address(facts);
             self.shorten_closed_wait(&vacant, facts);
             return Decision::wait(reason);
@@ -202,6 +206,7 @@ impl Protocol {
                      that cluster access to this anchor, or stop it, or remove the seed"
                 ));
             }
+            // The builder's option `found_at_once` waives this wait.
             if self.found_at_once || reading.unrenewed_for() >= with_drift(wait) {
                 return None;
             }
@@ -248,8 +253,9 @@ impl Protocol {
         }
     }
 
-    /// Returns whether the record may name this instance as the founder, now or later. If the
-    /// instance stopped then, the next ones would need a rescue.
+    /// Returns whether the record may name this instance as the founder, now or later. If this
+    /// instance stopped then, the record would name a cluster that never ran, and later instances
+    /// would need a rescue to replace it.
     pub(super) fn may_have_won(&self) -> bool {
         let Some(intent) = self.intent else { return false };
         // Every founding raises the zxid above `contested_zxid`, that of the record which this

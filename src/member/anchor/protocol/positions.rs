@@ -2,8 +2,8 @@
 //! (docs/design/schedules.md, "A lost tree").
 //!
 //! The *record* is the content of the external anchor, and outlives the tree of a cluster. It
-//! carries the *position* of each schedule, which says how far that has run, and has a limited
-//! number of *places* for them. A *lineage* identifies one cluster from its founding on.
+//! carries the *position* of each schedule, which says how far that schedule has run, and has a
+//! limited number of *places* for them. A *lineage* identifies one cluster from its founding on.
 //!
 //! A member that renews the record takes the positions from a *survey*, which is a reading of all
 //! schedules in its tree. Any other write copies those of the record that it replaces, and never of
@@ -24,7 +24,7 @@ impl Protocol {
         self.survey = Some((lineage, survey));
     }
 
-    /// Returns the keys of the schedules that have a place in the record.
+    /// Returns the keys (hashes of their paths) of the schedules that have a place in the record.
     pub(in crate::member) fn recorded_schedules(&self) -> BTreeSet<u64> {
         let positions = self.register.record().map_or(&[][..], |record| &record.positions);
         positions.iter().map(|position| position.key).collect_set()

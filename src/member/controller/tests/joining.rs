@@ -58,6 +58,7 @@ fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
         controller.turn(None, Links::default(), at(0));
         assert_eq!(controller.introduction().stage, stage, "{never_found}, {is_founder}");
     }
+    // With an anchor, the record decides who founds, so no instance counts as an empty founder.
     assert_eq!(empty(harness::anchored_settings()).introduction().stage, Stage::Joining);
 }
 
@@ -71,6 +72,7 @@ fn a_cluster_is_recorded_once_and_only_if_it_has_been_met() {
     call(&mut controller, &member(2, OWN), at(1));
     assert!(remembers(&mut controller));
     assert!(!remembers(&mut controller));
+    // Having met a cluster suspends a bootstrap only if a node has already begun one.
     assert!(!controller.report.for_node.suspends_bootstrap, "there is no node");
 
     // This is a running member of three voters.
@@ -216,8 +218,9 @@ fn a_bootstrap_is_given_up_for_a_cluster_that_does_not_list_the_node() {
     }
 }
 
-/// The *holder* of a name is the process that claims that founder address. Another process has
-/// answered at `b:1` before.
+/// The *holder* of a name is the process that claims that founder address, and a `nonce` identifies
+/// a process. The one that answers at `b:1` has the nonce 2, so a caller with the nonce 9 that
+/// claims `b:1` is a second holder.
 #[test]
 fn founders_do_not_bootstrap_beside_other_founders_or_a_second_holder_of_a_name() {
     let caller = Introduction { nonce: 9, ..Introduction::default() };
@@ -277,6 +280,7 @@ fn a_founder_dials_the_others_under_the_ids_that_follow_from_their_addresses() {
     let [own, other] = ["a:1", "b:1"].map(|address| settings().founder_id(address));
     let mut controller = empty(settings());
     controller.node_started(own, 1, NodeStart::Bootstrap, at(0));
+    // The node has not completed its bootstrap, so it belongs to no cluster and lists no members.
     let status = Status { id: own, belongs: false, members: BTreeMap::new(), ..status() };
     let actions = controller.turn(Some(status), Links::default(), at(0));
     assert!(actions.contains(&Action::Transport(TransportAction::Dial(other, "b:1".to_owned()))));

@@ -250,7 +250,8 @@ fn a_member_stops_only_for_a_rejection_by_its_own_cluster() {
         ],
     );
     // A neighbor is an unrelated cluster of the same name. A newcomer has joined this cluster after
-    // the end of the member's log.
+    // the end of the member's log. In `by_second_store`, the member pins store 9 for the learner,
+    // so it ignores a rejection from store 4.
     let after_probe = |lineage| vec![probing(8, probe(lineage)), removal(8, 8)];
     let by_second_store = vec![plain(4, 9, 1), probing(4, probe(OWN_LINEAGE)), removal(4, 4)];
     check(
@@ -350,6 +351,8 @@ fn an_empty_member_joins_one_cluster() {
 
 #[test]
 fn an_empty_server_follows_only_a_cluster_that_its_probes_have_reached() {
+    // Server 8 calls, but only server 2 has a configured address. A response from 8 may have come
+    // over that caller's own connection, and so proves nothing.
     let caller = |answer| vec![answer, probing(8, request(OWN_LINEAGE)), plain(8, 8, 1)];
     let old_release = greeting(8, 8, 1, Hello { release: Release::V0_2, ..member_hello(9) });
     check(
@@ -424,12 +427,14 @@ fn an_empty_server_may_join_only_a_cluster_that_has_answered_at_an_address_that_
         (Some(102), 1, true, true),
         (Some(2), 1, false, false),
         (Some(3), 1, true, false),
-        // A server without addresses can only be called, which is known after the first tick.
+        // A server without addresses can only be called, so it trusts any response. It learns that
+        // it has none only at its first tick, when the transport reports them.
         (None, 1, true, true),
         (None, 0, true, false),
     ] {
         let mut fixture = Fixture::joiner();
         fixture.node.config.heals = true;
+        // The transport names each peer by its server number, which is its id modulo 100.
         fixture.node.config.id_modulus = NonZeroU64::new(100);
         fixture.node.config.addresses_by_number = true;
         fixture.node.tick = tick;
@@ -462,7 +467,8 @@ fn a_rejection_and_a_request_are_repeated_in_the_next_tick() {
     }
 }
 
-/// The learners of a `Member` need not have met, so a copy could be the first to call.
+/// The learners of a `Member` do not connect to each other, so they may have no pins of each other.
+/// A copy of a store could then be the first to call.
 #[test]
 fn a_later_boot_of_a_recorded_store_must_answer_even_if_it_has_no_pin() {
     check(

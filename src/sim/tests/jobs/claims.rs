@@ -11,7 +11,8 @@
 //!
 //! In a `Pair`, the instance on machine 0 runs one job of each of the `KINDS`, and the one on
 //! machine 1 waits for them. `Pair::evict` blocks the first instance's jobs and begins to evict
-//! them. An eviction removes a claim, and keeps the next holder out until the lease has run out.
+//! them. An eviction removes a claim, and keeps the next holder out until the lease of the evicted
+//! one has run out.
 
 use std::num::NonZeroU64;
 
@@ -94,6 +95,8 @@ fn a_job_with_several_permits_ends_when_any_of_them_is_removed() {
     }
 }
 
+/// A member *checks* that the znode of an arrival still exists, as it does for any claim. A round
+/// that ends before this check must not cost the participant its watch on the barrier.
 #[test]
 fn a_barrier_that_opens_before_an_arrival_is_checked_needs_no_quorum_to_pass() {
     let mut fleet = Fleet::of(Cluster::builder());
@@ -101,12 +104,13 @@ fn a_barrier_that_opens_before_an_arrival_is_checked_needs_no_quorum_to_pass() {
     for round in 0..2 {
         let calls = services.each_ref().map(|service| fleet.spawn(service.barrier("/gate", 2)));
         fleet.until(|| calls.iter().any(Task::is_finished));
-        // In the second round, both services have a session, so their arrivals have shared a log
-        // entry. The other call must then finish although its member is cut off.
+        // In the second round, neither service has to open a session first, so both arrivals are in
+        // the same log entry. The other call must then finish although its member is cut off.
         if round == 1 {
             fleet.isolate(0);
         }
         fleet.expect(Duration::ZERO..=PROMPT, || calls.iter().all(Task::is_finished));
+        // A barrier returns the number of its round.
         assert_eq!(calls.map(|call| call.take()), [Ok(round), Ok(round)]);
     }
 }
