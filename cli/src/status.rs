@@ -143,7 +143,8 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
         // A status is local. After a linearizable read, the member has applied all earlier commits.
         match client.exists(&Path::root(), Consistency::Linearizable).wait_timeout(left()) {
             Some(result) if is_answered(&result) => break,
-            // Without the time for another try, even a transient error says more than a timeout.
+            // A transient error is returned too if no time is left for another try, because it
+            // tells the operator more than a timeout would.
             Some(Err(error)) if !error.is_transient() || left() < RETRY_DELAY => {
                 return Err(error.into());
             }
@@ -176,8 +177,8 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
     );
     let voters = status.members.iter().filter(|(_, member)| member.voter);
     let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
-    // `configured` has the voters that this member's configuration lists, if any. A member that has
-    // not joined yet (`belongs`) does not know the actual ones.
+    // `configured` has the voters that this member's configuration lists, if any. `belongs` is
+    // false for a member that has not joined yet, which does not know the actual voters.
     if status.belongs && !status.configured.is_empty() && status.configured != voters {
         let voters = names.brief_list(&voters);
         let configured = names.brief_list(&status.configured);
@@ -187,7 +188,8 @@ pub(crate) fn troubles(status: &node::Status, names: &MemberNames) -> Vec<String
         ));
     }
     for warning in &status.warnings {
-        // A pause while the anchor is unreachable is both in `waiting` and in `warnings`.
+        // If the cluster has stopped serving because its anchor is unreachable, `waiting` and
+        // `warnings` have the same text.
         if !troubles.contains(warning) {
             troubles.push(warning.clone());
         }

@@ -23,8 +23,8 @@ pub(crate) struct StoredPosition {
 }
 
 impl StoredPosition {
-    /// The most positions in the anchor's record, whose size is limited. Each takes about 65
-    /// characters, and up to 100 if it also has losses, failures, pauses and requested runs.
+    /// The most positions in the anchor's record, which must stay below 16 KiB. Each takes about 65
+    /// characters, and up to 100 if it also describes lost, failed and requested runs, and pauses.
     #[cfg(feature = "tcp")]
     pub(crate) const PLACES: usize = 128;
     /// The parent of the znodes with the positions that a cluster has inherited.

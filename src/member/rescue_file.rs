@@ -156,7 +156,9 @@ fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
     })
 }
 
-/// Splits a request into addresses or ids. Quotes and a byte order mark count as separators.
+/// Splits a request into addresses or ids. The file may be written by hand, so quotes and the byte
+/// order mark of a Windows editor count as separators. The words are put in lowercase, like the
+/// addresses with which they are compared.
 fn parse(text: &str) -> BTreeSet<String> {
     text.split(is_separator).filter(|word| !word.is_empty()).map(str::to_lowercase).collect_set()
 }

@@ -108,7 +108,8 @@ impl Base {
         Self::new(*zxid, &after.data)
     }
 
-    /// Like [`of`](Self::of), for a chunk of the initial content.
+    /// Like [`of`](Self::of), for a chunk of the initial content. Only the watch of a single znode
+    /// takes edits, so the chunk has at most one.
     pub(super) fn of_content(zxid: Zxid, znodes: &[ZnodeEntry]) -> Option<Self> {
         Self::new(zxid, &znodes.first()?.content.data)
     }
@@ -216,8 +217,9 @@ mod tests {
 
     #[test]
     fn edits_restore_any_change_to_sorted_and_unsorted_lines() {
-        // All 81 (3^4) sequences of four pieces. The 20 common lines before them keep the edits
-        // below half of the value, as `diff` requires.
+        // All 81 (3^4) sequences of four pieces, each of which is a part of a line, the end of a
+        // line, or empty. The digits of a number in base 3 choose them. The 20 common lines before
+        // them keep the edits below half of the value, as `diff` requires.
         let tails = (0..81_usize)
             .map(|digits| [1, 3, 9, 27].map(|unit| ["a", "b\n", ""][digits / unit % 3]).concat());
         let values: Vec<_> = tails.map(|tail| lines(20) + &tail).collect();

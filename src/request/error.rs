@@ -307,8 +307,9 @@ pub enum MembershipError {
     /// status.
     #[error("member {0} is not a learner")]
     NotALearner(NodeId),
-    /// The node is not a member. Check the ids in the cluster's status. A server that has healed
-    /// has a new one, which [`Status::member_id`](crate::node::Status::member_id) returns.
+    /// The node is not a member. Check the ids in the cluster's status. A self-healing server that
+    /// has replaced its store has a new id, which
+    /// [`Status::member_id`](crate::node::Status::member_id) returns.
     #[error("id {0} is not a member")]
     NotAMember(NodeId),
     /// The learner cannot be promoted until it has caught up. Retry, and check that all members
@@ -502,8 +503,9 @@ impl From<SubmitError> for Failure {
     /// Converts a rejection for a recipe. An exceeded limit or a reserved path fails the recipe, as
     /// the corresponding [`OpError`] does.
     ///
-    /// A recipe can report no other kind of error, so it retries after all other rejections. Leave
-    /// its queue if one persists that is not [retryable](SubmitError::is_retryable).
+    /// A recipe can report no other kind of error, so it retries after all other rejections. If a
+    /// rejection persists that is not [retryable](SubmitError::is_retryable), leave the recipe's
+    /// queue to end the retries.
     fn from(error: SubmitError) -> Self {
         match error.disposition() {
             // `NotDone` makes the recipe retry. If the session is lost, the recipe's owner ends the

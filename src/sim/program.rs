@@ -16,8 +16,8 @@ use crate::{
 /// An adapter that runs an unmodified `async` application on a simulated member.
 ///
 /// The application is a future that owns a client of its member, and is polled repeatedly. Its time
-/// must come from the simulation, so use [`Service::sleep`](crate::Service::sleep), or pass it
-/// the sleep function as an argument.
+/// must come from the simulation, so use [`Service::sleep`](crate::Service::sleep), or let the
+/// application take its sleep function as an argument, as in this example.
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};

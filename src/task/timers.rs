@@ -80,7 +80,8 @@ impl Timers {
         deadline: Duration,
         waker: &Waker,
     ) {
-        // Declared first, so that a waker that it replaces is dropped after the lock.
+        // This variable may end up with the timer's old waker. It is declared before the guard, so
+        // that it is dropped outside the lock: a waker may own a task that has other timers.
         let mut waker = waker.clone();
         let mut state = self.state.lock();
         // A pending timer with an earlier deadline is kept, and only gets the new waker. Firing
@@ -108,8 +109,8 @@ impl Timers {
             return false;
         }
         let now = self.clock.now();
-        // A pause shortens every lease, so all timers fire after one, and their owners compute
-        // their deadlines again.
+        // Leases keep running out during a pause, although this machine's clock does not count it.
+        // All timers therefore fire after a pause, and their owners compute their deadlines again.
         let limit = if state.detect_pause(&self.clock, now) { Duration::MAX } else { now };
         let mut due = Vec::new();
         while let Some(first) = state.pending.first_entry() {
@@ -158,6 +159,7 @@ impl TimerState {
             return false;
         }
         self.next_pause_check = now.saturating_add(PAUSE_CHECK_INTERVAL);
+        // This is the total length of all pauses since the clock's origin.
         let paused = (clock.paused_since)(Duration::ZERO);
         mem::replace(&mut self.paused, paused) != paused
     }

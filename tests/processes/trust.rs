@@ -2,8 +2,9 @@
 //! their certificates are replaced.
 //!
 //! Each is a process of `tools/zookeeper_server`, identified by its index. `Authority::write` takes
-//! a certificate's names, its subject and its last year, and overwrites the files of that subject.
-//! A certificate for 2021 has expired, and a member's must have the name `member.zookeeper`.
+//! a certificate's names, its subject and the year in which it expires, and overwrites the files of
+//! that subject. A certificate for 2021 has expired, and a member's must have the name
+//! `member.zookeeper`.
 
 use std::{
     fs,
@@ -124,7 +125,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     // and a member's data.
     servers.kill(2);
     servers.start(2, "2", &authority.write(&["client"], "client", 2040));
-    // The server must stay out for five seconds.
+    // The server must stay out. Five seconds are a generous time in which to join.
     for _ in 0..50 {
         assert_eq!(servers.mode(2), None, "a client's certificate is taken for a member's");
         thread::sleep(Duration::from_millis(100));
@@ -136,6 +137,7 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     // A server with an expired certificate is refused, until it reloads the renewed files.
     let ended = member(2, 2021);
     servers.start(2, "2", &ended);
+    // The server gets time in which it would join if its certificate were accepted.
     thread::sleep(Duration::from_secs(3));
     assert_eq!(servers.mode(2), None, "its certificate has ended");
     // This overwrites the expired files, at the same paths.

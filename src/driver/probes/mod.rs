@@ -62,7 +62,8 @@ struct Shared {
     address: NodeId,
     /// Whether the host is self-healing, so that users know its peers by their server numbers.
     is_numbered: bool,
-    /// A clock that advances even before the host's first turn.
+    /// The clock by which liveness is judged. The *handles' clock* (`Client::now`) can stand still
+    /// until the first turn, so by that clock a host that is never turned would seem alive.
     clock: Clock,
     /// The longest time between two turns of a host that is alive.
     silence_max: Duration,
@@ -80,7 +81,7 @@ struct State {
     status: Status,
     /// The time at which `status` was copied, on the handles' clock.
     observed_at: Duration,
-    /// The same moment on [`Shared::clock`], by which liveness is judged.
+    /// The same moment on [`Shared::clock`].
     turned_at: Duration,
     /// The reason for which the host has ended.
     stopped: Option<String>,
@@ -137,7 +138,8 @@ impl Probes {
     /// Returns the reason why the member should not stop yet. Retry later.
     pub fn may_stop(&self) -> Result<(), String> {
         let timeout = self.client.call_timeout();
-        // The request keeps its own deadline, unless the host is no longer turned.
+        // The check fails by itself after `timeout`, but only while the host is turned. This longer
+        // timeout ends the wait for a host that is not.
         let result =
             self.client.block_on_timeout(Some(timeout + RESPONSE_TIMEOUT), self.may_stop_async());
         result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
@@ -316,8 +318,8 @@ impl State {
     /// Like [`synced_since`](Self::synced_since), for a member that waits for its disk.
     ///
     /// Such a member does not learn of elections, so it accepts any voter that reports as the
-    /// leader. It cannot take the permission to stop either, so it must not count on the voter
-    /// that holds the permission.
+    /// leader. It cannot take the permission to stop either, and stops without it. The holder of
+    /// the permission may thus stop at the same time, and is left out.
     fn synced_without_holder(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
         for id in stopping::voters(&self.status) {
             if let Some(Report { synced: Some(synced), stopping, .. }) =

@@ -116,6 +116,7 @@ impl RunLoop {
         };
         if let Some(closed) = log_closed {
             // Wait until the old log is closed, because the next host may open the same directory.
+            // After the timeout, the disk is taken to hang, and the loop goes on regardless.
             let _ = closed.recv_timeout(DISK_TIMEOUT);
             // The log's background tasks name their files by path, and must not touch those of the
             // next store.
@@ -147,8 +148,9 @@ impl RunLoop {
             meter.publish(self.clock.now().mono);
             let next_turn = placeholder.turn(context, self.clock.now());
             let pause = next_turn.saturating_sub(self.clock.now().mono);
-            // Queued calls must not end the wait, because the placeholder leaves them queued.
-            // `true` therefore asks only for the work of a blocked host: turn and status requests.
+            // Queued calls must not end the wait, because the placeholder leaves them queued. The
+            // argument `true` (`is_blocked`) makes `has_work` ignore them, and count only the
+            // requests for a turn or for the status.
             self.sockets.serve_until(pause, || {
                 handover.lock().running_host.is_some() || signal.has_work(true)
             });

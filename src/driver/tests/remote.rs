@@ -35,6 +35,7 @@ struct Server {
 
 impl Server {
     fn on(sole: Testbed) -> Self {
+        // The arguments are the queue's id, and a function to wake the transport, which tests poll.
         Self { sole, queue: Arc::new(RemoteQueue::new(1, || {})) }
     }
 
@@ -249,6 +250,7 @@ fn only_the_client_of_a_scan_can_end_it() {
     // These are more changes than the history keeps, so it cannot rebuild the snapshot.
     server.write(Txn::all(vec![put("/a", 0); 20]));
     for (connection, is_kept) in [(OTHER, true), (OWNER, false)] {
+        // A snapshot's id is a lineage and a zxid, and this message takes only the zxid.
         server.ask(connection, ClientPayload::EndScan(snapshot.1));
         assert_eq!(scan(&mut server, Some(snapshot)).is_some(), is_kept);
     }
@@ -285,7 +287,7 @@ fn the_load_report_describes_each_client_and_has_a_bounded_number_of_names() {
     server.sole.wait(read).expect("it exists");
     server.ask(OWNER, watch(Watch::of(Filter::Subtree(Path::root()), 9), true, false));
     let mut events = vec![(OWNER, ConnectionEvent::Address("worker:1".to_owned()))];
-    // The report names at most 1,024 clients.
+    // The report has names only for the 1,024 busiest clients, a few of which have none.
     for connection in 10..1_100 {
         events.push((connection, ConnectionEvent::Connected(Identities::none())));
         events.push((connection, message(ClientPayload::Name("named".to_owned()))));
@@ -312,7 +314,8 @@ fn addresses(messages: Vec<ServerPayload>) -> Vec<String> {
 
 #[test]
 fn every_client_learns_the_current_addresses_whenever_it_has_connected() {
-    // The addresses are announced once a second. The client `told` does not have the `last` one.
+    // The addresses are announced once a second. `last` is the final address, and `told` is the
+    // client that got the other one when it connected, and so needs an update.
     for (last, told) in [("new", OWNER), ("old", OTHER)] {
         let mut server = Server::on(Testbed::sole_voter(|config| config));
         server.set_address("old");
@@ -337,6 +340,7 @@ fn a_member_that_has_not_joined_keeps_naming_the_peers_that_it_knows() {
 #[test]
 fn a_member_that_stops_tells_its_clients_once() {
     let mut server = Server::connected(|config| config);
+    // `prepare_to_stop` returns `true` for as long as it waits for the clients to move.
     server
         .sole
         .until("the clients had time", |sole| (!sole.host(1).prepare_to_stop()).then_some(()));

@@ -93,7 +93,7 @@ pub(super) struct Register {
     may_write: bool,
     /// Whether `may_write` outlasts this turn.
     is_write_postponed: bool,
-    /// The unit of the random delay after the last write, should it lose a race.
+    /// The unit of the random delay before the next read, if the last write loses a race.
     retry_slot: Duration,
     /// The times that the latest answered calls have taken, oldest first.
     call_times: VecDeque<Duration>,
@@ -172,7 +172,8 @@ impl Register {
                 let is_own_write = true;
                 self.observe(Some(new), is_own_write, now);
             }
-            // Another instance has written first, or the outcome is unknown.
+            // Another instance has written first, or the anchor does not know whether the write
+            // took effect, which it also reports as `false`.
             (_, Reply::Replaced(_)) => {
                 self.write_error = None;
                 // A random delay keeps the same writers from colliding again.
@@ -203,8 +204,9 @@ impl Register {
         }
     }
 
-    /// Replaces the record that has just been read, and restarts its wait. Returns `false` if no
-    /// read has just finished, in which case the caller decides again after the next one.
+    /// Replaces the record that has just been read, and renews it, which restarts the wait before
+    /// the cluster may be replaced. Returns `false` if no read has just finished, in which case the
+    /// caller decides again after the next one.
     pub(super) fn replace(&mut self, mut record: Record) -> bool {
         record.renewal = self.random_number();
         self.write(record, RETRY_SLOT)
@@ -231,19 +233,22 @@ impl Register {
             return false;
         }
         self.retry_slot = retry_slot;
+        // The nonce keeps any text from being written twice, so the text can serve as a version.
         record.nonce = self.random_number();
         record.zxid = record.zxid.max(self.highest_zxid());
         if let Some(lineage) = record.lineage() {
             record.commit = record.commit.max(self.latest_commit(lineage));
         }
-        // The record has the position of each schedule, which is exact only while the schedule
-        // cannot run. A cluster may run its schedules at any time after its founding, except while
-        // it is idle, which means that its last voter has stopped serving.
+        // The record has a *position* for each schedule, which says how far it has run. A position
+        // is *exact*, or known to be current, only while the schedule cannot run. A cluster may run
+        // its schedules at any time after its founding, except while it is idle, which means that
+        // its last voter has stopped serving.
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),
-            // A mark copies the positions of the record that it replaces. A founding record may
-            // still call them exact, although its cluster has started and run schedules.
+            // A *mark*, the record that announces a rescue, copies the positions of the record that
+            // it replaces. A founding record may still call them exact, although its cluster has
+            // started and run schedules.
             State::Rescuing { .. } => was_founding,
             State::Blank | State::Founding | State::Closed => false,
         };
@@ -431,8 +436,9 @@ impl Register {
                 if is_steady || Mutant::OutageCountsAsSilence.active() {
                     reading.watched_since = last.watched_since;
                 } else if last.record.as_ref().is_some_and(|old| old.recovery_wait().is_some()) {
-                    // Under automatic recovery, only the gap is left out of that time. After a long
-                    // gap, the cluster also gets time to reconnect.
+                    // Under automatic recovery, only the gap is left out of that time, or an anchor
+                    // that fails now and then would prevent every recovery. After a long gap, the
+                    // cluster also gets time to reconnect.
                     let setback = if gap <= CALL_TIMEOUT { gap } else { gap + RECONNECTION };
                     reading.watched_since = (last.watched_since + setback).min(now);
                 }
@@ -487,6 +493,6 @@ const RETRY_SLOT: Duration = Duration::from_millis(100);
 const RETRY_SLOTS: u64 = 8;
 /// The length at which the message of an anchor's error is cut.
 const ERROR_CHARS_MAX: usize = 1000;
-/// The time that a leader or a better survivor gets to use the anchor again after an outage: a call
-/// that still hangs, a read and a write.
+/// The time that a leader, or a survivor with better data than this instance, gets to use the
+/// anchor again after an outage: a call that still hangs, a read and a write.
 const RECONNECTION: Duration = CALL_TIMEOUT.saturating_mul(3);

@@ -116,8 +116,9 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
     }
 }
 
-/// Turns a panic into an error, because the member could otherwise never reach its anchor again. An
-/// anchor has to survive an unfinished call in any case.
+/// Turns a panic into an error, because the member could otherwise never reach its anchor again.
+/// Using the anchor after a panic is sound, because it has to cope with a call that is dropped
+/// halfway in any case.
 async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Result<Reply> {
     let mut call = pin!(call);
     poll_fn(|context| {

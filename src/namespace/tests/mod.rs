@@ -104,14 +104,15 @@ impl Fixture {
         Self { ns: Namespace::new(parameters), counter: 0, epoch: 1 }
     }
 
-    /// Opens an anonymous session. Each session needs another secret.
+    /// Opens an anonymous session. Each session needs its own secret, because a known secret
+    /// returns the existing session.
     fn open(&mut self, secret: SecretHash, ttl_us: u64) -> SessionId {
         self.open_as(secret, ttl_us, Identities::none())
     }
 
     fn open_as(&mut self, secret: SecretHash, ttl_us: u64, identities: Identities) -> SessionId {
         // The origin names the node, the boot and the request from which a command comes. `Fixture`
-        // always uses the same boot of node 1.
+        // always uses the same boot of node 1, and the argument is the request's number.
         let origin = origin(0);
         let command = Command::OpenSession { origin, secret, ttl_us, identities };
         match self.ns.apply(command) {

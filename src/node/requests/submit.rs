@@ -52,7 +52,8 @@ impl Node {
         self.accept_request(request)
     }
 
-    /// Like [`submit`](Self::submit), but opens a session even if the disk is full.
+    /// Like [`submit`](Self::submit), but opens a session even if the disk is full. A service needs
+    /// that exemption to get a session for its deletes.
     pub(super) fn accept_request(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         // If a peer has another history under the cluster's name, serving clients would cause split
@@ -149,8 +150,8 @@ impl Node {
                 self.submit_change(ticket, MembershipChange::AddLearner(id), false);
             }
             Request::Promote(id) => {
-                // A `Member` chooses the voters itself, and would undo a change that a client
-                // requests.
+                // This refuses a client's request if a `Member` owns the node, because a `Member`
+                // chooses the voters itself and would undo the change.
                 self.check_role_change(id)?;
                 self.submit_change(ticket, MembershipChange::Promote(id), false);
             }
@@ -201,6 +202,8 @@ impl Node {
         // acknowledge a command that is never applied.
         let is_other_command = match txn {
             Some(txn) => {
+                // Unlike `prepare_txn`, this needs no `under_rules_of`, because the comparison
+                // ignores the option which that removes.
                 let as_logged = txn.clone().sparing_reserved();
                 self.namespace.has_applied_other(session, seq, &as_logged)
             }
@@ -208,6 +211,7 @@ impl Node {
             None => cached.is_some(),
         };
         if is_other_command {
+            // `after_seq` is the number of the session's last submitted command.
             let expected = position.after_seq + 1;
             return Err(SubmitError::OutOfSequence { expected, actual: seq });
         }
@@ -255,6 +259,7 @@ impl Node {
         // without a `Host` has taken that many and acknowledged none, a retry can never succeed.
         // That is reported as a mistake instead of as a temporary overload.
         let window = self.namespace.parameters().window_count_max;
+        // The caller has taken every reply once no output waits to be drained.
         let has_all_replies = !self.is_hosted && self.drain.outputs.is_empty();
         if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
             return Err(Misuse::NotAcknowledged.into());
@@ -294,6 +299,7 @@ impl Node {
     /// Returns an estimate of the longest time to apply `txn`, in addition to the time for its
     /// bytes.
     fn work_of(&self, txn: &Txn) -> Duration {
+        // `txn` may also have to visit the znodes that pending commands create before it.
         self.namespace.work_of(txn, self.pending.creations_max()) + self.watches.work_of(txn)
     }
 
@@ -408,8 +414,8 @@ fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
 
 /// Encodes a command into `block`. Every member must be able to decode the result.
 fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
-    // Commands are split off the front of the block. The next one would probably not fit into so
-    // small a rest.
+    // Commands are split off the front of the block. A block with little room left is replaced,
+    // because this command would probably not fit.
     if block.capacity() < BLOCK_BYTES / 8 {
         *block = BytesMut::with_capacity(BLOCK_BYTES);
     }

@@ -41,7 +41,9 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
     let ticket = cluster.submit_seq(at, session, 1, Txn::from(large)).unwrap();
     cluster.run(60 * SECOND);
     // One copy of 900 kB takes 7 s at 1 Mbit/s, so such a link could carry eight in a minute.
+    // The write must be repeated, but clearly less often than that.
     assert!((3..=6).contains(&copies.get()), "it was sent {} times", copies.get());
+    // The caller has got a timeout, but the write of a session stays pending.
     assert!(cluster.answer(at, ticket).is_some());
 
     cluster.lose = Box::new(|_| false);
@@ -50,7 +52,9 @@ fn a_large_write_that_blocks_the_link_to_the_leader_is_repeated_less_often_than_
     assert_eq!(cluster.nodes[&at].pending.len(), 0, "it is applied soon after the link is free");
 }
 
-/// Only the large frame is lost, so the follower's read rounds keep being answered.
+/// Only the large frame is lost, so the follower's read rounds keep being answered. That shows that
+/// no queue of copies has formed, but a small frame can pass a large one, so the last copy may
+/// still be on its way.
 #[test]
 #[ignore = "slow"]
 fn a_large_write_that_reads_overtake_is_not_repeated_while_it_may_be_on_its_way() {
@@ -136,7 +140,7 @@ fn a_command_without_a_sequence_that_never_arrives_ends_unknown() {
     let txn = create_as("/p-", CreateMode::PersistentSequential);
     let ticket = cluster.submit(at, plain(txn));
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
-    // The request times out after 200 ticks.
+    // The request times out after 200 ticks, the default of `Limits::request_ticks_max`.
     cluster.run(199);
     assert!(cluster.answer(at, ticket).is_none());
     cluster.run(3);

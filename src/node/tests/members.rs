@@ -51,7 +51,8 @@ fn nothing_acknowledged_is_lost_when_the_leader_dies() {
             }
         }
     }
-    // The 12 rounds have attempted 60 writes.
+    // The 12 rounds have attempted 60 writes. The bound only ensures that the checks above have had
+    // enough writes to look for.
     assert!(acknowledged.len() >= 50, "most rounds write: {}", acknowledged.len());
     cluster.assert_agreement();
 }
@@ -72,7 +73,8 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
     cluster.run(30);
     assert!(matches!(cluster.answer(leader, added), Some(Output::Reply { result: Ok(None), .. })));
     assert_eq!(cluster.nodes[&id(4)].status().role, Role::Learner);
-    // A member that is down is not in sync, which only the leader knows.
+    // `synced` lists the leader's peers that are in sync, and is empty on other members. A member
+    // that is down is not in sync.
     let synced = (1..=4).map(id).filter(|it| ![leader, lost].contains(it)).collect();
     assert_eq!(cluster.nodes[&leader].status().synced, synced);
     assert!(cluster.nodes[&id(4)].status().synced.is_empty());
@@ -126,9 +128,9 @@ fn an_unreachable_new_member_reports_the_leader_that_must_reach_it() {
     assert_eq!(cluster.nodes[&id(4)].status().waiting, None);
 }
 
-/// A member was down while another one joined and became the leader. Only that leader can send the
-/// entry that added it, so members that know both must introduce it, or it would be refused as an
-/// unknown peer.
+/// A member was down while another one joined and became the leader. The returning member refuses
+/// the new leader as an unknown peer, but only that leader can send the entry that added it.
+/// Members that know both must therefore introduce the leader.
 #[test]
 fn a_member_that_was_away_follows_a_leader_that_joined_meanwhile() {
     for restarted in [true, false] {
@@ -209,6 +211,7 @@ fn pins_of_removed_members_are_dropped() {
         cluster.kill(id(member));
     }
     for member in (1..=3).map(id) {
+        // A greeting lists its sender's pins. `false` means that it asks for no reply.
         assert_eq!(cluster.nodes[&member].admission.greeting(false).pins.len(), 3);
         cluster.restart(member);
         cluster.run(3);
@@ -222,7 +225,8 @@ fn pins_of_removed_members_are_dropped() {
     cluster.assert_agreement();
 }
 
-/// Such a member would keep time and accept entries by different rules than its cluster.
+/// A member with other intervals or limits would keep time and accept entries by different rules
+/// than its cluster.
 #[test]
 fn a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     let mut cluster = Cluster::elected(3);
@@ -351,7 +355,7 @@ fn a_member_accepts_frames_of_peers_regardless_of_its_own_limits() {
     cluster.limits = Limits { message_bytes_max: 1 << 10, entry_bytes_max: 1 << 10, ..limits };
     cluster.restart(at);
     cluster.run(5);
-    // One entry of half a megabyte, in one message.
+    // The leader puts these writes into one entry of half a megabyte, and sends it in one message.
     for n in 0..600 {
         let path = crate::Path::sequential_prefix(&format!("/n{n}")).expect("valid");
         let data = Bytes::from(vec![7; 900]);

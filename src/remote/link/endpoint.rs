@@ -58,8 +58,9 @@ impl Endpoint for Link {
     }
 
     fn take_shared_events(&mut self) -> EventList {
-        // A member sends each watch its own events, so a link has no shared lists. This is called
-        // only if a faulty member has sent a message without events.
+        // A member sends each watch its own events, so a link has no shared lists. An output with
+        // an empty list stands for a shared one, so this is called only if a faulty member has sent
+        // a message without events.
         Vec::new().into()
     }
 
@@ -95,7 +96,7 @@ impl Endpoint for Link {
     }
 
     fn shorten_session(&mut self, session: SessionId, ttl: Duration) {
-        // The TTL is remembered, because each new member has to be asked again.
+        // The TTL is remembered, because each new member has to be asked for the short TTL again.
         if let Some(state) = self.sessions.get_mut(&session) {
             state.short_ttl = Some(ttl);
         }
@@ -112,8 +113,9 @@ impl Endpoint for Link {
     }
 
     fn assign_opened(&mut self, _: &Attachment, _: OpenerKind) -> Option<u64> {
-        // If another client may still use the opened session, the member has already attached it
-        // under a higher epoch before it responded.
+        // `None` means that the opener may use the attachment as it is. If an earlier client may
+        // still use the same session, the member has attached it under a higher epoch before it
+        // responded.
         None
     }
 

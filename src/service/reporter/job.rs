@@ -97,7 +97,8 @@ impl RunningJob {
             recipe_checksum,
             term,
             role,
-            // These two roles have no queue, so their znodes are created when they are granted.
+            // A membership and a partition have no queue. Their znodes are created when they are
+            // granted, and so are as old as the job, however long it has waited.
             has_waited: waited >= AGE_PRECISION
                 && !matches!(role, Role::Membership | Role::Partition),
             subscription: None,
@@ -191,7 +192,7 @@ impl RunningJob {
     /// Adds the times at which the job began and stalled to `draft`. A job that has neither waited
     /// nor lasted adds nothing, and so costs no write.
     pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
-        // The record identifies a claim by the czxid of its znode.
+        // The record identifies a claim by the czxid of its znode, which is also its fencing token.
         let claim = self.term.ownership().token();
         if self.role == Role::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
             try_insert(&mut draft.running_since, claim, self.began_at);
@@ -209,9 +210,9 @@ impl RunningJob {
         }
     }
 
-    /// Returns whether the claim must be listed because a call of this service has waited at its
-    /// recipe. At such a recipe, `quorate jobs` takes an unlisted claim for one that was just
-    /// granted.
+    /// Returns whether the claim must be listed although its job has not waited. If any call of
+    /// this service has waited at a recipe, `quorate jobs` does not trust the ages of the znodes
+    /// there, and takes an unlisted claim for one that was just granted.
     fn is_contended(&self, draft: &Draft, now: Duration) -> bool {
         now.saturating_sub(self.began_at) >= AGE_PRECISION
             && self.recipe_checksum.is_some_and(|checksum| draft.contended.contains(&checksum))

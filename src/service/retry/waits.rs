@@ -1,11 +1,12 @@
 //! The warnings about jobs that cannot run.
 //!
-//! Contenders and claims repeat refused requests without a timeout, so their calls see no error.
-//! The periodic check of the service finds such calls, which therefore need no timer each.
+//! The requests that obtain a claim are repeated after a refusal, without a timeout, so the
+//! application's call sees no error. The periodic check of the service finds such calls, so that
+//! they need no timers of their own.
 //!
 //! A call either waits for *the cluster*, which should answer within seconds, or for *another
 //! holder*, which may take any time and deserves no warning. A *claim* is the znode through which a
-//! job holds its lock, and a *contender* is one that still waits in a queue.
+//! job holds its lock.
 
 use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -29,7 +30,8 @@ pub(in crate::service) struct Waits {
     /// The calls by the ids of their [`Wait`]s.
     calls: Mutex<BTreeMap<u64, WaitingCall>>,
     warnings: Mutex<Warnings>,
-    /// The time since which the lease of the session has been suspended.
+    /// The time since which the lease of the session has been *suspended*: it has not been renewed
+    /// in time, and may have run out.
     suspended_since: Mutex<Option<Duration>>,
 }
 
@@ -61,7 +63,7 @@ impl Waits {
         let mut overdue = Vec::new();
         let mut unpolled = Vec::new();
         for WaitingCall { job, awaits_cluster_since, wakeups } in self.calls.lock().values() {
-            // The job of a drained instance is meant to wait.
+            // The job of a drained instance is meant to wait. A drain does not hold back a lock.
             if !job.is_lock && service.fitness.is_drained(&job.path) {
                 continue;
             }
@@ -115,7 +117,8 @@ impl Waits {
         self.calls.lock().values().any(|call| call.wakeups.check(now) >= WARN_AFTER)
     }
 
-    /// Logs that `job` cannot run, unless a recent warning has named it, or too many other jobs.
+    /// Logs that `job` cannot run, unless recent warnings have named this job already, or have
+    /// named too many others.
     pub(super) fn warn(&self, client: &Client, job: &Job, cause: Cause, why: &dyn fmt::Display) {
         let Some(warning) = self.warnings.lock().admit(job, cause, client.now()) else { return };
         let remedy = match cause {

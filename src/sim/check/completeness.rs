@@ -57,7 +57,7 @@ mod tests {
             committed.commit(id(1), index, 2).expect("the first time");
         }
         // Member 3 leads term 4. Its log ends at `last_index`, and entry 2 has `term`, if it is in
-        // memory.
+        // memory. The zeros are its commit and applied indexes, which the check ignores.
         let elected = |last_index, term| {
             let seen = BasicStatus { leads: true, last_index, ..basic_status(4, 0, 0) };
             Completeness::default().observe(id(3), &seen, &committed, |_| term)

@@ -143,8 +143,9 @@ impl fmt::Debug for Worker {
     }
 }
 
-/// Returns the name that the transport has for the worker on the machine at `position`. No member
-/// has it, because hashed ids are odd and the others are small.
+/// Returns the name that the transport has for the worker on the machine at `position`. The name is
+/// large and even, so no member has it: the id of a member is either a small number, or a hash
+/// whose lowest bit is set.
 pub(in crate::sim) fn worker_address(position: usize) -> NodeId {
     NodeId::new((1 << 61) + 2 * position as u64).expect("it has 62 bits and is not 0")
 }

@@ -41,8 +41,8 @@ fn filled() -> MemoryStore {
     store
 }
 
-/// The conformance check compares two stores behind the same replay, so this test compares the
-/// replay with an independent implementation.
+/// The conformance check reads both the tested store and its model with the same replay, and so
+/// cannot find a bug in that replay. This test compares it with an independent implementation.
 #[test]
 fn recovers_the_same_state_as_the_write_ahead_log() {
     let (store, fs) = (MemoryStore::new(), Arc::new(MemoryFs::new()));
@@ -77,8 +77,9 @@ fn compaction_and_snapshots_free_their_records() {
         let snapshot = [stage(last, 3), vec![install(last, false)]].concat();
         log.persist(&Write { snapshot, compact_to: Some(last - 1), ..Write::default() }).unwrap();
     }
-    // `remove_obsolete` acts only if few writes were made since its previous call. The first call
-    // sees the writes above, so only the second removes records.
+    // `remove_obsolete` acts only if few writes were made since its previous call, because a busy
+    // log removes records with its writes. The first call sees the writes above, so only the second
+    // removes records.
     (0..2).for_each(|_| log.remove_obsolete());
     let records = store.records();
     assert_eq!(records.len(), 6, "the header, the local record, three chunks and one entry");

@@ -155,8 +155,8 @@ impl Wal {
         if free >= bytes as u64 + KEPT_FREE_BYTES {
             return Ok(());
         }
-        // The snapshot's final size is unknown. `has_room` now requires half as much again as this
-        // attempt needed, so the estimate grows with each failure.
+        // The snapshot's final size is unknown. From here on, `has_room` requires 1.5 times the
+        // bytes that this attempt needed, so the estimate grows with each failure.
         self.failed_snapshot_bytes = (snapshot_writer.length() + bytes as u64) * 3 / 2;
         Err(WalError::no_space("write", snapshot_writer.path()))
     }

@@ -1,13 +1,14 @@
 //! The znodes that `tests/stores/ranges/mod.rs` left behind with the operations of release 0.4.
 //!
 //! The writer has deleted ranges of children, and put values under leases, in four rounds of the
-//! same writes. `releases` calls this check.
+//! same writes. The module `releases` opens the writer's stores, and calls this check.
 
 use quorate::{List, View};
 
 use super::releases::path;
 
-/// Checks each round of the writer. The last one is only in the log, and was applied by this build.
+/// Checks each round of the writer. The last one is in no snapshot, so this build has applied its
+/// operations from the log.
 pub(crate) fn check(view: &View) {
     for round in 1..=4 {
         let root = format!("/ranges/{round}");

@@ -218,6 +218,7 @@ fn an_anchor_counts_as_working_only_after_a_recent_read_and_long_after_a_failed_
     // A failed write is remembered for 30 s.
     for (time, works) in [(29, false), (30, true)] {
         answer(&mut register, found(), at(time));
+        // A turn that writes nothing clears the error, so only the memory of the failure remains.
         assert_eq!(register.next_call(INTERVAL, at(time)), None);
         assert_eq!(register.is_working(at(time)), works);
     }

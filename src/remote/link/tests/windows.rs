@@ -3,7 +3,8 @@
 //!
 //! A *window* limits the bytes in flight in one direction. It starts at 128 KiB, so one write of
 //! 200,000 bytes fills it, and grows with the measured throughput. A member stops reading at 1,024
-//! unanswered requests, so the link keeps fewer in flight.
+//! unanswered requests, so the link keeps fewer in flight. The link sets the window from the member
+//! by sending its *end*: the total number of bytes that the member may have sent on the connection.
 //!
 //! A *flow* is one session, or all requests without one. A *light* flow has fewer than four small
 //! requests in flight, and may pass a full window. A chunk for an unknown number, such as 9 or 99,
@@ -43,6 +44,7 @@ fn keep_alives_and_small_writes_of_other_flows_pass_a_backlog() {
     let keep_alive = link.keep_alive(session, 1, 0).unwrap().0;
     assert_eq!(numbers(&mut link), [keep_alive, small]);
     answer(&mut link, large[0]);
+    // The answered bytes add to the window, which then is not full until a second write is sent.
     assert_eq!(numbers(&mut link), large[1..3], "the window has grown");
 }
 
@@ -68,6 +70,7 @@ fn fewer_requests_are_in_flight_than_stop_a_member_from_reading() {
     let mut link = link();
     fail_over(&mut link);
     (0..5_000).for_each(|_| _ = write(&mut link, 1));
+    // The bounds are loose: many requests are in flight, but clearly fewer than 1,024.
     assert!((512..1_000).contains(&numbers(&mut link).len()));
 }
 
@@ -92,6 +95,7 @@ fn a_short_ttl_shortens_the_window_from_the_member() {
         let mut link = link();
         let session = open_session(&mut link, ttl, Duration::ZERO);
         link.keep_alive(session, 1, 0).unwrap();
+        // This is the first version of the protocol with windows.
         link.member_version = 4;
         link.open_receive_window();
         let mut window = 0;
@@ -117,6 +121,7 @@ fn watches_and_admin_requests_count_against_the_window() {
     let requests: [fn(&mut Link); 3] = [
         |link| _ = link.watch(Watch::of(Filter::Node(path("/a")), 1)).unwrap(),
         |link| {
+            // With `true`, the watch begins with its initial content, as that of a follower does.
             _ = crate::request::Endpoint::arm(link, Watch::of(Filter::Node(path("/a")), 1), true)
                 .unwrap()
         },
@@ -324,7 +329,8 @@ fn late_confirmations_do_not_extend_the_patience_beyond_the_lease() {
         link.maintain_leases();
         link.reason_to_leave().is_some()
     });
-    // That is 4 s, two thirds of the lease that the first keep-alive has renewed.
+    // That is 4 s, two thirds of the lease that the first keep-alive has renewed. The link keeps
+    // the last third for a failover.
     assert_eq!(left_at, Some(40));
 }
 
@@ -380,7 +386,7 @@ fn a_short_lease_does_not_make_a_client_leave_a_distant_member_that_is_healthy()
     let mut link = link();
     let session = open_session(&mut link, 3_000 * MS, 450 * MS);
     // The keep-alive waits for longer than its usual timeout of 800 ms, and the lease is running
-    // out. But a member at this distance needs that time even if it is healthy.
+    // out. But a member whose commits take 450 ms needs that time even if it is healthy.
     link.begin_turn(link.now + 600 * MS);
     link.keep_alive(session, 1, 0).unwrap();
     link.begin_turn(link.now + 1_050 * MS);
@@ -433,6 +439,8 @@ fn lists_count_with_their_responses_and_leave_room_for_other_flows() {
         let result = Err(RequestError::Op(OpError::NoNode { path: path("/a") }));
         tell(&mut link, *number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
     }
+    // The 15 responses have added 120 KiB to the window, and each further list counts as 200,000
+    // bytes, so the second one fills it.
     assert_eq!(numbers(&mut link), lists[16..18], "the window is twice as large now");
     let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
     let small = link.submit(Request::SessionTxn { seq, txn: put(10) }).unwrap().0;
@@ -489,7 +497,8 @@ fn the_size_of_a_large_list_is_expected_of_the_next_ones_until_all_are_answered(
         let second = submit(&mut link, 10);
         assert_eq!(second.len(), 1);
 
-        // The window forgets its throughput, so that it has room for only one such list.
+        // The window counts only the throughput of the last 0.3 s. A second later, it therefore has
+        // room for only one such list.
         for number in [first[1], second[0]] {
             tell(&mut link, number, ServerPayload::Refused(rejected()));
         }

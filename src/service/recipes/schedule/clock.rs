@@ -1,8 +1,8 @@
 //! The time by which a schedule runs (docs/design/schedules.md).
 //!
-//! A clock that is ahead would run times early, and one that is behind would stall the schedule.
-//! The leader therefore collects [`Readings`] of several clocks, chooses a [`Verdict`] among them,
-//! and runs by that.
+//! A clock that is ahead would start runs before their due times, and one that is behind would
+//! stall the schedule. The schedule's leader, which need not be the Raft leader, therefore collects
+//! [`Readings`] of several clocks, chooses a [`Verdict`] among them, and runs by that.
 //!
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
 //! in milliseconds. It stays the same while a clock runs normally.
@@ -22,7 +22,8 @@ pub(super) struct Clock {
     /// The offset of this machine's clock when it was last compared or read.
     machine_offset: i128,
     /// Whether this call of `Service::schedule` was the first to lead the schedule, whose record
-    /// thus began on this clock.
+    /// thus began on this clock. If the clock proves wrong, such a record may share its error and
+    /// need a correction.
     pub(super) has_begun_record: bool,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct ClockStep {
     /// Whether the earlier time is proven wrong: no second machine had confirmed it, and others
     /// have now outvoted this machine.
     pub(super) is_refutation: bool,
-    /// Whether the schedule began on the clock that has moved.
+    /// Whether the record began on the clock that has moved, and so may share its error.
     pub(super) has_begun_record: bool,
 }
 
@@ -135,13 +136,14 @@ impl Readings {
         let offsets = self.witnesses.iter().copied().chain(self.cluster).chain([self.own]);
         let earliest = offsets.filter(|offset| *offset >= record - TOLERANCE_MS).min();
         let offset = match earliest {
-            // This machine's clock is preferred to one that agrees with it, because it can be read
-            // again.
+            // This machine's clock is preferred to one that agrees with it, because `now` can then
+            // follow its adjustments, while another clock is known from one reading only.
             Some(earliest) if !agree(earliest, self.own) => earliest,
             Some(_) | None => self.own,
         };
 
-        // An instance without witnesses has only the Raft leader to confirm its time.
+        // An instance without witnesses has only the Raft leader to confirm its time. With
+        // witnesses, the Raft leader does not count, as in `majority`.
         let is_confirmed = offset == self.own
             && self.witnesses.is_empty()
             && self.cluster.is_some_and(|cluster| agree(cluster, self.own));

@@ -117,6 +117,7 @@ impl RunReport {
         // This drops the oldest runs if the list is full, and returns the encoded list.
         let data = run.append_to(&mut runs.lock());
         // The list gets its own write, so that a quota that refuses it does not stop the schedule.
+        // Dropping the result does not cancel the write.
         drop(leadership.put(path, data));
     }
 }

@@ -6,9 +6,10 @@
 //!
 //! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
 //! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
-//! its options is the number of partitions, and `named` stands for two partitions and an identity.
-//! An instance's `share` is the number of partitions that it owns. `PROMPT` (90 ms) is enough for a
-//! few round trips, but not for a periodic check. `set_rights` grants everyone only those rights.
+//! its options is the number of partitions, and `named` stands for two partitions and an identity,
+//! the name by which the group recognizes a restarted instance. An instance's `share` is the number
+//! of partitions that it owns. `PROMPT` (90 ms) is enough for a few round trips, but not for a
+//! periodic check. `set_rights` grants everyone only those rights.
 
 use std::{future::poll_fn, task::Poll};
 
@@ -28,7 +29,8 @@ fn a_persistent_znode_in_the_place_of_a_claim_is_a_conflict() {
 #[test]
 fn a_join_a_plan_or_a_release_that_is_denied_ends_a_call() {
     // Each case restricts one path while a second instance joins. Either that newcomer ends, or the
-    // first instance, which writes the plan and releases a partition.
+    // first instance, which writes the plan and releases a partition. Without the right to delete
+    // below `owners`, that release is denied, and a failure policy does not keep the call going.
     for (path, rights, has_policy, ends_newcomer) in [
         ("/group/members", Rights::READ, false, true),
         ("/group/plan", Rights::READ, false, false),
@@ -59,7 +61,8 @@ fn a_move_is_no_failure_and_leaves_the_other_jobs_alone() {
         let starts = Log::new();
         let log = starts.clone();
         let timer = scene.fleet.client(0);
-        // The job of the partition that moves returns during its notice, without having seen it.
+        // Partition 1 is the one that moves. Its job never looks at its term, and happens to return
+        // while the notice is running, which must not count as a failure.
         let call = scene.fleet.spawn(service.partitions("/group", 2, move |partition, _| {
             log.push(partition);
             timer.sleep(if partition == 1 { SECOND } else { 60 * SECOND })

@@ -1,9 +1,10 @@
 //! The leader of a schedule: its handovers, clocks, attempts and writes (docs/design/schedules.md).
 //!
-//! The tests use the `Scene` of `outcomes`, and its times: `run_to(7)` stops at 7.5 s, and `(5, 6,
-//! Done)` is an entry for the due times 5 and 6. The *leader* is the instance that runs the
-//! schedule, and need not be the Raft leader. The other instances are *candidates*. `while_stalled`
-//! keeps the calls from being polled.
+//! The tests use the `Scene` of `outcomes`, and its times: `run_to(7)` stops at 7.5 s, between two
+//! due times, and `(5, 6, Done)` is an entry for the due times 5 and 6. The *leader* is the
+//! instance that runs the schedule, and need not be the Raft leader. The other instances are
+//! *candidates*. `while_stalled` keeps the *calls*, the running futures of `Service::schedule`,
+//! from being polled.
 //!
 //! A `Scene` is a simulated cluster with a schedule at `/job`, whose election is at `/job/leader`.
 //! `from_5_every(n)` is due at 5 s and then every `n` seconds. `call` starts an instance with a
@@ -61,7 +62,7 @@ impl Scene {
         call
     }
 
-    /// Runs an hourly job that never returns, unless it is told to stop.
+    /// Runs an hourly job that returns only when it is told to stop.
     fn call_with_policy(&mut self, policy: &FailurePolicy) -> Call {
         let service = self.service(0).with_failure_policy(policy.clone());
         self.call(&service, from_5_every(3_600), |_, term| term.stopping())
@@ -73,8 +74,8 @@ impl Scene {
         self.run_to(4);
     }
 
-    /// Runs until the write for the first due time is in flight. The scene must have slow writes,
-    /// which take 50 ms.
+    /// Runs until the write for the first due time is halfway done. The scene must have slow
+    /// writes, which take 50 ms.
     fn run_into_first_write(&mut self) {
         self.fleet.run_for(5 * SECOND + 25 * MS - self.fleet.cluster.now());
     }
@@ -95,5 +96,6 @@ impl Scene {
 
 /// Returns a policy that restarts a job after a constant delay.
 fn with_delay(delay: Duration) -> FailurePolicy {
+    // `policy` restarts failed jobs, and reports them to the log, which nothing reads here.
     Log::new().policy().delays(delay, delay)
 }
