@@ -12,8 +12,8 @@ use crate::{id::NodeId, wire::RaftMessage};
 
 use super::{Consensus, Role, command::CampaignError};
 
-/// The state of a follower that has forgotten its leader. It ends with the term, or when a leader
-/// is known again.
+/// The state of a follower that has forgotten its leader. It ends when the term changes, or when a
+/// leader is known again.
 pub(super) struct Suspicion {
     term: u64,
     /// The voters other than the leader, in the order in which they campaign.
@@ -44,7 +44,8 @@ impl Consensus {
     /// Gives each tick to one successor in turn, so that they do not split the vote.
     pub(super) fn tick_suspicion(&mut self) {
         // A pre-vote request is kept only until the next tick. All followers see the leader's
-        // connection close at nearly the same time, so an older request has another cause.
+        // connection close at nearly the same time, so an older request was not caused by the close
+        // that this node may yet see.
         self.ignored_pre_vote = None;
         let Some(suspicion) = &mut self.suspicion else {
             return;
@@ -73,6 +74,7 @@ impl Consensus {
             self.ignored_pre_vote = Some((from, message.clone()));
         }
 
+        // This is true if the candidate's log is at least as recent as this node's.
         if self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term) {
             return;
         }

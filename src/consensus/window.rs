@@ -30,7 +30,8 @@ pub(super) struct Window {
 }
 
 impl Consensus {
-    /// Sets the peers whose links have recently lost many pieces of a split frame.
+    /// Sets the *congested* peers. A frame that exceeds the size limit of the transport is split
+    /// into pieces, and the links to these peers have recently lost many pieces of one.
     pub(crate) fn set_congested(&mut self, peers: BTreeSet<NodeId>) {
         self.congested = peers;
     }
@@ -44,9 +45,8 @@ impl Consensus {
             before.replication == Replication::Replicate && after.replication == Replication::Probe;
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
-            // A link is congested if it has recently lost many pieces of a split frame. There, even
-            // two messages can overflow a short queue. Other losses, as in most reconnects, say
-            // little about the link, so the window stays larger.
+            // On a congested link, even two messages can overflow a short queue. Other losses, as
+            // in most reconnects, say little about the link, so the window stays larger.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
             self.windows.insert(peer, Window::after_loss(messages, min));
         }
@@ -59,7 +59,8 @@ impl Consensus {
         self.set_window(peer, messages);
     }
 
-    /// Restores the window of each peer that has kept up without a loss for a while.
+    /// Restores the window of each peer that has kept up without a loss for several election
+    /// timeouts (`lag_ticks_max`).
     pub(super) fn tick_windows(&mut self) {
         for window in self.windows.values_mut() {
             window.ticks_since_loss = window.ticks_since_loss.saturating_add(1);

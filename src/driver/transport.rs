@@ -89,7 +89,7 @@ pub struct MadeFor {
     pub cluster: Option<ClusterId>,
     /// The inbox to which the transport delivers.
     pub inbox: Option<Inbox>,
-    /// The transport's sockets, if a driver can serve them.
+    /// The transport's sockets, if they can move to the thread of a `Driver`, which runs the host.
     pub(crate) sockets: Option<Sockets>,
     /// Set if the transport can probe every address of a member's DNS name.
     pub(crate) name_probes: Option<NameProbes>,

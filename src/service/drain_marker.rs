@@ -120,8 +120,8 @@ impl Markers {
                 return Vec::new();
             }
             let Some(job) = next_job() else { return Vec::new() };
-            // A marker that a plain write creates inherits the ACL of this parent, so a denial here
-            // predicts a hidden marker.
+            // A marker that is created without an ACL of its own inherits that of
+            // `/quorate/drained`, so a denial here predicts a hidden marker.
             let mut paths = vec![drain_markers()];
             paths.extend(locations(&job, &name::of(client)).map(|(_, path)| path));
             // `shown_by` would name a follower to reload if its znode is gone. That is unnecessary
@@ -238,7 +238,8 @@ impl<R: Fn(bool)> JobDrain<'_, R> {
         // Both reads start now, so that they overlap with the one below.
         let job_read = acl_in_force(self.client, self.job);
         let scope_read = marker.scope.znode().map(|path| acl_in_force(self.client, path));
-        // A follower keeps its last value if the marker is hidden and then deleted.
+        // If an ACL hides the marker from this client, no event reports its deletion, and the
+        // follower keeps its last value.
         if self.client.exists(&marker.path, Consistency::Local).await?.is_none() {
             return Ok(Authority::Deleted);
         }
@@ -282,7 +283,8 @@ fn locations(job: &Path, name: &str) -> impl Iterator<Item = (DrainScope, Path)>
     })
 }
 
-/// The interval at which the authority of a marker is checked again, for as long as it exists.
+/// The interval at which the authority of a marker is checked again, for as long as it exists. A
+/// change of an ACL can take this long to affect a drain.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a failed check of a marker's authority is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -138,6 +138,7 @@ impl Service {
         let path = parse_path(path);
         Operation::new(self.client(), async move {
             let path = path?;
+            // This loads the first value. The host then checks periodically that no ACL hides it.
             let followed = Followed::checked_value(&client, path.clone()).await?;
             FollowedJson::new(client, path, followed, fallback)
         })
@@ -349,8 +350,8 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     /// # Errors
     ///
     /// Fails with [`Error::Decode`] if that value does not decode; the next call waits for another
-    /// one. While a [fallback](Service::follow_json_or) is in use, this returns it instead. Fails
-    /// with [`Error::Closed`] once the member has stopped.
+    /// one. While a [fallback](Service::follow_json_or) is in use, this returns the fallback
+    /// instead of that error. Fails with [`Error::Closed`] once the member has stopped.
     pub async fn changed(&self) -> Result<Option<T>, Error> {
         self.followed.changed().await?;
         self.read(|decoded| match &decoded.error {
@@ -457,5 +458,6 @@ fn decode_optional<T: DeserializeOwned>(
     }
 }
 
-/// The most values that are kept between two reads. Older ones are skipped.
+/// The most values that are kept between two reads. Older ones are skipped, which bounds the memory
+/// of a follower that is rarely read.
 const UNREAD_MAX: usize = 8;

@@ -7,8 +7,8 @@
 //!
 //! - A *machine* has a disk and clocks, and runs one process at a time. It is named by a `NodeId`,
 //!   or by its position in `Cluster::machines`, which is usually called `at`.
-//! - The *member* on a machine has the machine's id at first if it is a host. It gets another id
-//!   when it heals after the loss of its disk, and a `Member` always draws its own.
+//! - The *member* on a machine has an id of its own. A host starts with the machine's id, and gets
+//!   another when it heals after the loss of its disk. A `Member` never uses the machine's id.
 //! - A *life* is one start of a machine's process. Lives count from 1.
 //! - The *victims* are the minority of the founders whose data faults may destroy.
 
@@ -120,6 +120,7 @@ pub struct Cluster {
     pub(super) has_hashed_ids: bool,
     /// Whether simulated threads write the logs, instead of the hosts within their turns.
     disk_thread: bool,
+    /// The caller's changes to the configuration of each member.
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
     /// The data of the built-in checks, for each history (lineage) of the cluster.
@@ -357,8 +358,8 @@ impl Cluster {
             (Payload::ToWorker(bytes), Some(Outside::Worker(own))) => own.deliver(now, from, bytes),
             _ => {}
         }
-        // The count of turns without work detects a loop that spins. A loop that gets input has a
-        // reason for its turns.
+        // Too many turns in a row without work are reported as a loop that spins. A turn that a
+        // packet has caused is no sign of that, so the count starts again.
         process.futile_turns = 0;
         process.notice_input(now);
     }

@@ -1,7 +1,8 @@
 //! The *world* of a simulated run: its conditions that are not faults. The project's own
 //! simulations draw them from a seed (docs/design/testing.md, "The world").
 //!
-//! Each condition applies to a share of the seeds:
+//! Each condition applies to a share of the seeds. `swarm/mod.rs` adds what `World` does not have:
+//! the disk thread, the number of founders, and the adjustments to the load and the learners.
 //!
 //! - Round trips of up to 300 ms: 30% none, 30% equal on all links, 30% three unequal regions, 10%
 //!   different on each link.
@@ -11,7 +12,8 @@
 //! - Hashed ids, on plain hosts: 75%.
 //! - An even number of founders: 25%.
 //! - A load of 25 to 200 writes per second, less on more than three founders: 20%.
-//! - A new learner every 3 to 12 s, or four at once if three voters serve remote clients: 25%.
+//! - A temporary learner every 3 to 12 s: 25%. If three voters serve remote clients, four learners
+//!   arrive at once, as in a rollout.
 
 use std::{fmt, time::Duration};
 

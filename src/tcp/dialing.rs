@@ -65,8 +65,8 @@ impl OutboundHandshake {
     /// Advances the handshake: answers the peer's challenge, if it sends one, and reads its
     /// welcome. Returns `None` until the welcome has arrived in full.
     ///
-    /// If the peer refuses the hello because it has another id, that id is stored in
-    /// `other_member`.
+    /// If the peer refuses the hello because the hello is addressed to another member, the peer's
+    /// own id is stored in `other_member`.
     pub(crate) fn advance(
         &mut self,
         options: &TcpOptions,
@@ -132,6 +132,7 @@ impl OutboundHandshake {
 /// Reads until `bytes` has `length` bytes. Returns `false` if that would block.
 pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> io::Result<bool> {
     while bytes.len() < length {
+        // The size is arbitrary, because a longer message only takes more reads.
         let mut part = [0; 64];
         let room = (length - bytes.len()).min(part.len());
         match stream.read(&mut part[..room]) {

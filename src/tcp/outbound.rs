@@ -197,7 +197,8 @@ impl Peer {
         } else if matches!(self.state, State::BackingOff { .. }) {
             status.dropped_unreachable += 1;
         } else if !has_room && status.queued_frames > 0 {
-            // An empty queue takes any frame, or one above the queue's limit could never be sent.
+            // Only a queue with frames counts as full. Otherwise a frame that is larger than
+            // `queue_bytes_max` could never be sent.
             status.dropped_full += 1;
         } else {
             status.queued_frames += 1;
@@ -233,7 +234,7 @@ impl Peer {
     }
 
     /// Handles a new connection from the peer, which proves that it is running. `has_moved` is
-    /// whether the peer has left a connection from another IP address open.
+    /// whether the new connection has replaced a silent one from another IP address.
     pub(super) fn contacted(&mut self, has_moved: bool, local: &LocalContext, now: Duration) {
         match &mut self.state {
             // `backoff_level` is kept, so that a peer that connects but cannot be dialed does not
@@ -462,8 +463,8 @@ impl Peer {
         status.queued_bytes = 0;
         // Unlike `clear`, this frees the memory of a queue that has grown large.
         self.queue = VecDeque::new();
-        // A connection that has lasted longer than a full backoff and a dial is no failure in a
-        // row, so it resets the backoff, regardless of which side closed it.
+        // A connection that has lasted longer than a full backoff and a dial does not belong to a
+        // series of quick failures, so it resets the backoff, regardless of which side closed it.
         let lifetime = now.saturating_sub(self.attempt_started_at);
         if lifetime > options.backoff_max + options.connect_timeout {
             self.backoff_level = 0;
@@ -617,7 +618,7 @@ const STALE_ATTEMPT: Duration = Duration::from_millis(600);
 /// The size of the tag (1 byte) and the length (4 bytes) that precede a returned frame.
 const RETURNED_PREFIX_BYTES: usize = 5;
 /// The number of reads from a connection in one turn, which is enough for the largest discovery
-/// response.
+/// response. The limit keeps one peer from occupying the event loop.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / RETURNED_FRAME_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);

@@ -66,7 +66,8 @@ pub(super) enum Written {
     Earlier,
     /// The expected batch.
     This,
-    /// A later batch, which proves that the expected one was durable.
+    /// A later batch, which proves that the expected one was durable, because a batch is written
+    /// only after the previous one has been synced.
     Later,
     /// Unknown: the sector is corrupt.
     Damaged,

@@ -46,7 +46,8 @@ pub(super) fn upper_bounds(file: &Source) -> Vec<Finding> {
     test_tokens(file).filter_map(found).collect()
 }
 
-/// Finds `cfg!(debug_assertions)`, which would tie the length of a test to its assertions.
+/// Finds `cfg!(debug_assertions)`, with which a test would choose its length by the build profile.
+/// Its long form would then run only without debug assertions.
 pub(super) fn debug_assertions(file: &Source) -> Vec<Finding> {
     let is_use = |at: &usize| {
         follows(file, *at, &["cfg", "!", "("])

@@ -30,8 +30,8 @@ use crate::report::with_causes;
 /// | result | `Ok` | [`RunError::TaskEnded`] |
 ///
 /// With an anchor, a shutdown gives up the instance's vote and data. That is right for a pod that
-/// is being deleted. A process that has failed restarts with its directory, and if every instance
-/// shut down after the same failure, the tree would be lost.
+/// is being deleted. A process whose task has failed skips the shutdown, and restarts with its
+/// directory. Otherwise a failure that occurs on every instance would lose the tree.
 ///
 /// The servers stop at the signal, so the load balancer must have stopped using the instance by
 /// then. quorate's Helm chart delays the signal for that.
@@ -102,8 +102,8 @@ impl Lifecycle {
 
     /// Sets the time that the servers get to finish their requests. Default: 3 s.
     ///
-    /// The jobs move only afterwards, so add it to the grace period of the process. A request that
-    /// takes longer goes on during the shutdown, in which it can get no further lock.
+    /// The jobs move only afterwards, so add this time to the grace period of the process. A
+    /// request that takes longer goes on during the shutdown, in which it can get no further lock.
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.drain_timeout = timeout;
         self
@@ -288,8 +288,8 @@ fn outcome(joined: Result<TaskEnd, JoinError>) -> TaskEnd {
 }
 
 /// The default time for servers to finish: ten round trips of 300 ms. A slower request goes on
-/// during the shutdown. With the 80 s of the longest ordinary shutdown and the Helm chart's delay
-/// of 5 s, it fits a pod's grace period of 90 s.
+/// during the shutdown. With the 80 s of the longest ordinary shutdown (40 s, and another 40 s with
+/// an anchor) and the Helm chart's delay of 5 s, it fits a pod's grace period of 90 s.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time to close the service after a task has ended: the 5 s of a job's notice, and ten round

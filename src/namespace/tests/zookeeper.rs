@@ -4,8 +4,9 @@
 //! numbers are signed 32-bit numbers that wrap, whereas the tree stores 64 bits.
 //!
 //! `Fixture::plain` applies a transaction, and each that changes something takes the next zxid,
-//! from 1 on. `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`.
-//! `tree.change` edits a znode directly, to reach counters that would take billions of writes.
+//! from 1 on. `restored(ns, n)` writes a snapshot, and restores it from chunks of `n` bytes. The
+//! choice of `n` is arbitrary. `tree.change` edits a znode directly, to reach counters that would
+//! take billions of writes.
 
 use super::*;
 use crate::op::{Acl, Body, Check, Guard, OpError, Step};
@@ -93,7 +94,8 @@ fn a_number_wraps_for_zookeeper_alone() {
 #[test]
 fn a_number_that_is_taken_is_refused_to_zookeeper_alone() {
     let mut fixture = Fixture::new();
-    // This create takes the name of the next number, because it also advances the counter to 1.
+    // Every create advances the counter, here to 1, so this name is the one that the next
+    // sequential create would get.
     fixture.plain(create("/n0000000001", "", CreateMode::Persistent));
     let op = || create("/n", "", CreateMode::PersistentSequential);
     let taken = OpError::NodeExists { path: path("/n0000000001") };

@@ -61,7 +61,8 @@ pub(crate) struct PermitRequest {
     pub(crate) cluster_wait: Option<ClusterWait>,
     /// The last applied transaction.
     pub(crate) zxid: Zxid,
-    /// Whether the cluster was founded with automatic recovery, and with an empty tree.
+    /// Whether the cluster was founded with automatic recovery, and with an empty tree. The record
+    /// must then keep a rescue from returning to earlier data.
     pub(crate) started_empty: bool,
     /// The wait that the record must have. `None` is endless.
     pub(crate) record_wait: Option<Duration>,
@@ -141,6 +142,7 @@ impl Node {
             return;
         }
 
+        // A permit is input to the node: it can release what is waiting at the gate.
         self.drain.is_due = true;
         if let Some(cluster_wait) = request.cluster_wait {
             let mut until = request.until;
@@ -170,6 +172,8 @@ impl Node {
     /// Chooses the length of the next permit, and the waits that the record needs for it.
     fn plan_renewal(&self, asked: PermitNeeds) -> Option<PermitRequest> {
         let gate = &self.leadership.as_ref()?.gate;
+        // This is the time by which leases are counted, which can be later than that of the last
+        // tick.
         let now = self.clock.counted_until;
         let cluster_wait = self.namespace.recovery();
         // Longer permits need the rules of 0.8, because a deposed leader of 0.7 could replace a
@@ -213,7 +217,8 @@ impl Node {
             confirmed_at: gate.confirmed_at,
             cluster_wait,
             zxid: self.namespace.zxid(),
-            // This is the number of earlier clusters whose tree this one continues.
+            // `inherited_lineages` is the number of earlier clusters whose tree this one continues,
+            // or `None` unless it was founded with automatic recovery.
             started_empty: self.inherited_lineages() == Some(0),
             record_wait,
             listed,
@@ -228,10 +233,12 @@ impl Node {
     fn propose_cluster_wait(&mut self, wait: Option<RecoveryWait>) {
         // A member of 0.6 could not apply the entry, and would lead without a permit.
         let has_rules = self.namespace.release() >= Release::V0_7;
+        // Raft accepts no proposal while the node is blocked by its disk or holds back a write.
         if !has_rules || self.check_no_write().is_err() {
             return;
         }
-        // The entry bypasses the leader's buffer, which waits at the gate, and carries no time.
+        // The entry bypasses the leader's buffer, which waits at the gate, and advances the clock
+        // of the leases by 0.
         let entry =
             Entry::encode(0, self.clock.now.wall_ms, &[Command::SetRecovery(wait).encode()]);
         if self.consensus.propose(entry).is_err() {
@@ -259,7 +266,8 @@ impl Node {
     }
 
     /// Returns whether this node leads, also after the frames that have arrived since its last
-    /// drain.
+    /// drain. `leadership` and `following.term` date from that drain, so they are checked against
+    /// Raft.
     fn leads_now(&self) -> bool {
         self.leadership.is_some()
             && !self.is_stopped_or_quarantined()

@@ -7,8 +7,9 @@
 //! A member whose tree is recent may still be unable to write. The node therefore also checks that
 //! the commit index advances while entries are waiting, both here and on the leader.
 //!
-//! The tree is *current* if it has all entries that were committed at a recent time. Entries have
-//! *stalled* if they have waited for longer than the same limit without any commit.
+//! The tree is *current* if it has all entries that were committed at a time no longer ago than the
+//! *limit* of ten election timeouts. Entries have *stalled* if they have waited for longer than the
+//! limit without any commit.
 
 use std::{collections::VecDeque, mem, time::Duration};
 
@@ -64,10 +65,11 @@ pub enum NotReady {
         /// If writes are waiting, the size of their largest log entry.
         stalled_bytes: Option<u64>,
     },
-    /// The member takes the place of a voter, and does not vote yet, or that voter still counts. It
-    /// serves requests, but the cluster could lose its quorum if another voter stopped now. Wait
-    /// for the leader to complete the change. If that does not happen, start the voters that are
-    /// down, and give all members the same configuration.
+    /// The member replaces a voter, and the change is incomplete: the member does not vote yet, or
+    /// the old voter has not been removed. The member serves requests, but the cluster could lose
+    /// its quorum if another voter stopped now. Wait for the leader to complete the change. If that
+    /// does not happen, start the voters that are down, and give all members the same
+    /// configuration.
     #[error(
         "this member replaces a voter, and does not vote in its place yet: if this persists, \
          start the voters that are down, and check that all members can reach each other and, \
@@ -227,7 +229,8 @@ impl Node {
         }
         let applied = self.log.applied;
         let missing_entries = match &self.transfers.incoming {
-            // A member that needs a snapshot completes no call, however recent its tree is.
+            // A member that needs a snapshot completes no request of a client, however recent its
+            // tree is.
             Some(incoming) if incoming.id.index > applied => Some(incoming.id.index - applied),
             _ => self.freshness.missing_entries(self.clock.now.mono, applied),
         };
@@ -376,8 +379,10 @@ fn describe_unconfirmed(limit: Duration, stalled_bytes: Option<u64>) -> String {
     )
 }
 
-/// The time by which the tree of a ready member may be behind, in election timeouts. It covers the
-/// interval between idle rounds on both the member and the leader, two round trips and a commit.
+/// The time by which the tree of a ready member may be behind, in election timeouts. A member
+/// without reads begins a read round only every two election timeouts, and the leader defers its
+/// response to its own next round. The time covers both of these intervals, two round trips and a
+/// commit.
 const LAG_ELECTIONS: u32 = 10;
 
 #[cfg(test)]

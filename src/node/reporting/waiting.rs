@@ -16,8 +16,9 @@ pub enum Waiting {
     /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. The
     /// text gives the reason and the remedy.
     Cluster(String),
-    /// These founders have not yet confirmed every founder's store. Start them, and check the
-    /// addresses and firewalls.
+    /// The bootstrap needs all founders to agree on each other's stores (data directories), and
+    /// these founders have not confirmed that yet. Start them, and check the addresses and
+    /// firewalls.
     Founders(Vec<NodeId>),
     /// The given founder is configured with different members, intervals or limits. Use the same
     /// configuration on all founders.
@@ -140,6 +141,8 @@ impl Waiting {
                 "a damaged tail was truncated from the log: this member will vote again once it \
                  has caught up with the leader",
             ),
+            // The last clause is about a member that was allowed to stop while its disk hung. It
+            // stays blocked even if the write completes, so that no other voter counts on it.
             Self::Disk => f.write_str(
                 "a disk write has taken longer than an election timeout: check the disk and the \
                  limit of open files; this member resumes automatically when the write completes, \

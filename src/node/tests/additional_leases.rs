@@ -96,6 +96,7 @@ fn a_lease_deadline_counts_from_the_committed_keep_alive() {
 
 #[test]
 fn no_granted_lease_ends_early_and_each_ends() {
+    // The tests use 24 seeds if they run at full length.
     for seed in 1..=length::pick(6, 24) {
         check_random_faults(LeaseKind::Granted, seed);
     }
@@ -125,6 +126,7 @@ fn a_new_leader_keeps_the_remaining_time_of_a_lease() {
     assert_eq!(cluster.leader(), Some(new));
     let now = stat(&mut cluster, at, session, other).remaining;
     assert!(now <= left, "nothing is armed anew: {now:?} of {left:?}");
+    // The new leader logs the resent keep-alive within this time.
     cluster.run(25);
     assert_eq!(renewals(&cluster, at), [sent + TTL.mul_f64(0.99)]);
     // `other` gets no keep-alive, so it expires by the end of this run.
@@ -154,6 +156,7 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
         keep_alive(&mut cluster, leader, session, 5, lease);
         cluster.submit(leader, Request::KeepAlive { session, epoch: 5, acked: 0 });
     }
+    // The loop has spanned about nine renewal intervals, so this bound is loose.
     assert!(renewals(&cluster, leader).len() > 5);
     assert!(cluster.exists(at, "/mine"));
     let stat = stat(&mut cluster, leader, session, lease);
@@ -192,7 +195,8 @@ fn a_lease_that_ended_before_an_installed_snapshot_is_reported() {
         // The keep-alives of `stays` are given directly to the leader, as if its holder had another
         // route.
         cluster.run(8);
-        // The applied index serves as a keep-alive number that keeps growing.
+        // A keep-alive is stale unless its number exceeds that of the earlier ones. The applied
+        // index keeps growing, and the offset is arbitrary.
         let number = 1_000 + cluster.nodes[&leader].log.applied;
         let (lease, epoch, acked) = (Some(stays), 1, 0);
         let renewal = KeepAlive { session, lease, epoch, number, acked, short_ttl_us: None };
@@ -225,6 +229,7 @@ fn a_revoked_lease_is_reported_before_its_reply() {
     let ended = |lease| Output::LeaseEnded { session, epoch: 1, lease };
     assert_eq!(outputs[..2], [ended(lease), ended(other)]);
     assert!(matches!(outputs[2], Output::Reply { ticket: it, .. } if it == ticket));
+    // The keep-alive that was held when the lease was revoked must not yield a deadline.
     assert!(renewals(&cluster, at).is_empty(), "nothing is promised any more");
     assert_eq!(cluster.nodes[&at].status().sessions, 1);
 }
@@ -248,8 +253,8 @@ fn keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     assert_eq!(sessions.len(), tickets.len());
     let first = cluster.nodes[&at].status().last_index;
     cluster.outputs.get_mut(&at).expect("runs").clear();
-    // Like a client, each session sends a keep-alive every third of its TTL, which is every `each`
-    // ticks. The sessions are spread evenly over those ticks.
+    // Like a client, each session sends a keep-alive every third of its TTL, which is 3,333 ms, or
+    // `each` ticks of 50 ms. The sessions are spread evenly over those ticks.
     let (seconds, each) = (20, 3_333 / 50);
     for tick in 0..seconds * 20 {
         for session in sessions.iter().skip(tick % each).step_by(each) {
@@ -277,7 +282,7 @@ fn an_idle_cluster_whose_leases_have_ended_writes_nothing() {
     grant(&mut cluster, at, session, 1);
     cluster.run(80);
     assert!(!cluster.nodes[&at].namespace.has_deadlines());
-    // The last change is followed by one comparison of states.
+    // The last change is followed by one comparison of states, within 20 election timeouts.
     cluster.run(300);
     let (last, writes) = (cluster.nodes[&at].status().last_index, cluster.disks[&at].writes);
     cluster.run(200);

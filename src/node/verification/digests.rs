@@ -106,7 +106,7 @@ impl Digests {
         };
     }
 
-    /// Records the digest after an applied transaction.
+    /// Records the mark of an applied transaction.
     pub(crate) fn push_mark(&mut self, zxid: Zxid, mark: u64) {
         if self.marks.len() == MARKS_KEPT {
             self.marks.pop_front();
@@ -199,7 +199,8 @@ impl Digests {
         }
     }
 
-    /// Discards the reports of a member that has restarted or was removed.
+    /// Discards the reports of a member that was removed, or has restarted. After a restart, they
+    /// describe the state of its previous boot.
     pub(crate) fn forget(&mut self, member: NodeId) {
         self.reports.remove(&member);
         self.deferred_requests.remove(&member);
@@ -359,7 +360,8 @@ fn count(digests_by_voter: &BTreeMap<NodeId, u64>, digest: u64) -> usize {
 const ENTRIES_KEPT: usize = 8_192;
 /// The number of marks retained, which take 1 MiB.
 const MARKS_KEPT: usize = 65_536;
-/// The number of transactions that triggers a comparison. The retained marks span several of them.
+/// The number of transactions that triggers a comparison. The retained marks span four such
+/// intervals.
 const TRANSACTIONS_MAX: usize = 16_384;
 /// The maximum number of pending comparisons. The oldest is dropped, because a later one also
 /// detects a lasting difference.

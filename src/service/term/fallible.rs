@@ -8,12 +8,13 @@ impl Term {
     /// Runs `work`, and passes its error to [`fail`](Self::fail). This lets a job of any kind use
     /// the `?` operator.
     ///
-    /// Without it, an `Err` is an output like any other: `lead` and a lock return it, a partition
-    /// under a policy discards it, and a schedule does not accept it. With it, a
+    /// Without this adapter, an `Err` is an output like any other: `lead` and a lock return it, a
+    /// partition under a failure policy discards it, and a schedule does not accept a job that
+    /// returns a `Result`. With this adapter, a
     /// [failure policy](crate::Service::with_failure_policy) reports the error together with its
     /// sources, and restarts the job. Without a policy, and under a lock, the call fails with
-    /// [`Error::JobFailed`](crate::Error::JobFailed). An error that follows an interruption of the
-    /// job is only logged.
+    /// [`Error::JobFailed`](crate::Error::JobFailed). An error is only logged if the job was
+    /// interrupted before, that is, if it has seen its notice or has lost its term.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

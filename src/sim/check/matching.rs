@@ -108,6 +108,8 @@ mod tests {
         assert!(matching.has(id(3), (5, 2), content(7, None)).is_ok(), "compacted before it");
         assert!(matching.has(id(3), (5, 2), content(8, Some(1))).is_err(), "another command");
         assert!(matching.has(id(3), (5, 2), content(7, Some(2))).is_err(), "after another entry");
+        // The first log does not know the term before entry 6, so the third is compared with the
+        // second.
         assert!(matching.has(id(1), (6, 3), content(9, None)).is_ok());
         assert!(matching.has(id(2), (6, 3), content(9, Some(3))).is_ok());
         assert!(matching.has(id(3), (6, 3), content(9, Some(2))).is_err(), "the second one knew");

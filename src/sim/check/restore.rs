@@ -17,7 +17,8 @@ use crate::{
 
 /// Restores a backup of `source` twice, and then a backup of the result twice, a minute apart.
 ///
-/// `configure` must set the intervals of `source`.
+/// `configure` must set the same intervals as `source` has, because a restore requires those that
+/// are stored in the backup.
 pub(in crate::sim) fn check_restores(
     source: &Node,
     configure: impl Fn(ConfigBuilder) -> ConfigBuilder,
@@ -56,6 +57,7 @@ fn restore(config: Config, minute: u8) -> Result<Image, String> {
                 node.confirm(token).map_err(|error| error.to_string())?;
             }
         }
+        // The first entry starts the lineage, and adds the wall clock in microseconds to the zxid.
         if node.view().lineage() != Lineage::NONE {
             return Ok(node.image());
         }
@@ -65,7 +67,8 @@ fn restore(config: Config, minute: u8) -> Result<Image, String> {
     Err("a restored sole voter does not become the leader".to_owned())
 }
 
-/// The number of tokens that a cluster is assumed to issue between two restores.
+/// The number of tokens that a cluster is assumed to issue between two restores: 100,000 per
+/// second. That is a tenth of what a minute on the wall clock adds to a restored zxid.
 const TOKENS_PER_MINUTE: u64 = 6_000_000;
 /// Far more than a sole voter needs to elect itself.
 const TICKS_MAX: u32 = 1_000;

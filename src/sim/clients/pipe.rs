@@ -118,7 +118,7 @@ const BUFFER_BYTES: usize = 128 << 10;
 const CAPACITY_MAX: usize = 4 << 20;
 /// The size of the parts in which a frame arrives on a link with a limited bandwidth.
 const SEGMENT_BYTES: usize = 16 << 10;
-/// The interval at which a stalled connection is checked again.
+/// The interval at which a connection over a cut link checks whether the link is up again.
 const STALL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]

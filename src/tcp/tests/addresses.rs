@@ -1,8 +1,9 @@
 //! Peers whose addresses change or are stale.
 //!
 //! `relocate` sets the address for later attempts, and unlike `connect` keeps a working connection.
-//! A peer *makes contact* by connecting to this member. The *silence limit* never expires here. A
-//! listener that is never read stands for a frozen or dead process.
+//! A peer *makes contact* by connecting to this member. The *silence limit* (`silence_max`), after
+//! which a connection without responses is closed, never expires here. A listener that is never
+//! read stands for a frozen or dead process.
 //!
 //! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
 //! its outgoing connection. With `patient` options no timeout expires, and with `short_handshakes`
@@ -61,9 +62,11 @@ fn a_stale_address_falls_back_to_the_one_that_last_worked() {
         let (mut a, b) = (member(1, short_handshakes()), member(2, patient()));
         a.dial(&b);
         wait_for_delivery(&mut a, &b);
+        // This bypasses the handle, which checks the syntax of an address.
         a.transport.network.lock().relocate(node(2), stale).unwrap();
         let address = b.transport.local_addr();
         drop(b);
+        // The first failure is the closed connection, and the second a whole attempt.
         until("the fallback has failed too", || a.peer(2).failures >= 2);
         let b = member_at(2, address, patient());
         wait_for_delivery(&mut a, &b);
@@ -76,9 +79,11 @@ fn deliver_past_a_frozen_process(options: &TcpOptions) {
     let mut a = member(1, options.clone());
     let b = member(2, TcpOptions { handshake_timeout: NEVER, ..options.clone() });
     let addresses = [frozen.local_addr().unwrap(), b.transport.local_addr()];
+    // This is a test name that resolves to both addresses, without DNS.
     let name = test_names::name_of(&addresses.map(|address| address.to_string()));
     a.transport.connect(node(2), name).unwrap();
-    // A full backlog would make the address silent, which any dial gets past.
+    // The loop accepts the connections, and never answers them. Otherwise the listener's backlog
+    // could fill up, and a dial would pass this address without getting stuck in the handshake.
     frozen.set_nonblocking(true).unwrap();
     let mut unanswered = Vec::new();
     until("a frame arrives", || {
@@ -212,6 +217,7 @@ fn no_frame_returns_to_a_caller_once_its_id_is_dialed() {
     }
     a.transport.handle().disconnect(node(2));
     a.send(2, "no longer dialed");
+    // If the frame `queued` had been returned to the copy, it would arrive first.
     assert_eq!(copy.next(), "no longer dialed");
 }
 

@@ -1,8 +1,8 @@
-//! A client's create below the path of a lock that a release has just removed.
+//! A client's create below the path of a lock, just after releasing the lock has removed that path.
 //!
 //! A `Service` creates the parents of a lock as transient containers, which go with their last
 //! child. A ZooKeeper client creates parents step by step, and does not expect one that it has just
-//! seen to vanish. So its connection remembers such a path for a short time, and creates it again.
+//! seen to vanish. So its connection remembers such a path, and creates it again.
 //!
 //! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
 //! a client's index and its session, and `ask` returns ZooKeeper's error code, 0 for success. Six
@@ -90,6 +90,8 @@ fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
     assert_eq!(world.ask(stranger, &exists("/locks")), NO_NODE);
     assert_eq!(world.ask(stranger, &create("/locks/a/x", flag::EPHEMERAL)), NO_NODE);
 
+    // This create restores the parents. They and `own` are ordinary containers, which do not go
+    // with their last child at once.
     assert_eq!(world.ask(informed, &container("/locks/a/own")), 0);
     assert_eq!(world.ask(informed, &create("/locks/a/own/x", flag::EPHEMERAL)), 0);
     assert_eq!(world.ask(informed, &super::world::delete("/locks/a/own/x")), 0);
@@ -114,6 +116,8 @@ fn a_path_below_which_a_client_has_created_a_znode_is_no_longer_removed_at_once(
     let mut world = World::new();
     let (client, _) = world.connect();
     world.acquire();
+    // This create makes `/locks/a` an ordinary container, because kazoo uses a path again without
+    // checking that it exists.
     assert_eq!(world.ask(client, &create("/locks/a/x", flag::EPHEMERAL)), 0);
     assert_eq!(world.ask(client, &super::world::delete("/locks/a/x")), 0);
     world.release();
@@ -130,8 +134,9 @@ fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
     assert_eq!(world.ask(client, &exists("/locks/a")), 0);
     world.release();
     assert_eq!(world.ask(client, &list(false)), NO_NODE);
-    // With a watch, the listing succeeds. `response` asserts that, and that the response can be
-    // decoded.
+    // With a watch, the path is listed as empty, because Curator's `PathChildrenCache` would stop
+    // for good at an error. `response` asserts that the listing succeeds, and that the response can
+    // be decoded.
     world.response(client, &list(true), |_| ());
     world.acquire();
     let children_changed = 4;

@@ -1,11 +1,11 @@
 //! Stores and backups of earlier releases open with their full contents and accept new writes.
 //!
-//! The programs in `tests/stores` wrote them.
+//! The programs in `tests/stores`, the *writers*, have created these stores and backups.
 //!
-//! Each release has a directory there. `1` to `3` are the log directories of three founders,
-//! `records` has such a cluster in the records of a `Store`, `backup` is a backup, and `restored`
-//! is a cluster that the release restored from one. A file `expected` has what that release itself
-//! read. The tests work on copies, on virtual time.
+//! Each release has a directory in `tests/stores`. `1` to `3` are the log directories of three
+//! founders, `records` has such a cluster in the records of a `Store`, `backup` is a backup, and
+//! `restored` is a cluster that the release restored from one. A file `expected` has what that
+//! release itself read. The tests work on copies, on virtual time.
 //!
 //! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3. Each writer
 //! has added contents to those of the release before it, so some checks apply only from a certain
@@ -182,6 +182,7 @@ fn check_backup(release: Release) {
     let id = NodeId::new(1).expect("not 0");
     let backup = [fs::read(stores.join("backup")).expect("the backup").into()];
     let config = Config::restoring(ClusterId::named("restored"), id, [id], backup);
+    // The restored member need not first listen for an existing cluster.
     let config = config.found_at_once(true).build().expect("a valid backup");
     let mut cluster = open([config], |_| data.path().into());
 
@@ -241,6 +242,7 @@ fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
     let client = cluster.client(numbers()[1]);
     let write = client.create(&path("/after"), "written later", CreateMode::Persistent);
     cluster.finish(write).expect("a write");
+    // The writer created `/last` after its snapshot, so only the log has that znode.
     let read = client.get(&path("/last"), Consistency::Linearizable);
     let (data, _) = cluster.finish(read).expect("the log tail was applied");
     assert_eq!(data, "not in the snapshot");
@@ -248,12 +250,14 @@ fn check_founders(mut cluster: World, release: Release, stored: &Dir) {
         ranges::check(&cluster.finish(client.view()).expect("a view"));
     }
 
-    // The upgrade delay is 5 s, after which the leader activates the newest rules.
+    // The upgrade delay is 5 s, after which the leader activates the newest rules. The rest of the
+    // 12 s is a margin.
     cluster.run_for(Duration::from_secs(12));
     for Server { host, .. } in cluster.servers.values() {
         assert_eq!(host.node().status().release, NEWEST_RULES);
     }
     if release >= V0_5 {
+        // This outlasts the TTL of the stored znode `expires-later`.
         cluster.run_for(values_and_records::EXPIRY);
         values_and_records::check_expired(&first_host(&cluster).node().view());
     }

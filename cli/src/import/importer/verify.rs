@@ -5,8 +5,9 @@
 //! the copied ones.
 //!
 //! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
-//! (`policy`) and the counts for the summary (`tally`). A `Node` is a znode as read from either
-//! side. `given_up` has the znodes whose failure the first pass has already reported.
+//! (`policy`) and the counts for the summary (`tally`). Its `counters_max` is the most writes to
+//! spend on raising one counter, which takes one write for each step. A `Node` is a znode as read
+//! from either side. `given_up` has the znodes whose failure the first pass has already reported.
 
 use std::collections::BTreeSet;
 
@@ -53,6 +54,8 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
     } else if !rights::are_equal(&source.znode.acl, &target.znode.acl) {
         differs("its ACL differs");
     } else if ends.from.differs(source.kind, target.kind) {
+        // A ZooKeeper server reports container and TTL znodes as persistent, so unequal kinds are
+        // not always a difference. `from.differs` is true only for a certain one.
         differs("its kind differs");
     } else {
         compare_counters(ends, path, &source, &target)?;
@@ -120,6 +123,7 @@ fn compare_counters(
         losses.push((Outcome::LowerSequence, "sequence number", numbers));
     } else {
         match make_and_remove(ends.to, &join(path, PLACEHOLDER), behind) {
+            // The copy, a container or TTL znode, has expired in the meantime.
             Err(error) if source.has_expired(error) => {}
             raised => raised?,
         }

@@ -1,8 +1,9 @@
 //! The addresses that an instance announces for itself, and those that it learns and passes on.
 //!
-//! An instance *claims* a founder address if a probe of it has reached the instance itself, which
-//! is the *proof*. It learns its IP addresses from the field `seen` of responses, and from the
-//! local end of its probes, which is always 10.0.0.9 here.
+//! An instance *claims* a founder address if its probe of that address has reached the instance
+//! itself. Such a probe is the *proof* of the claim. The instance learns its IP addresses from the
+//! field `seen` of responses, which is the source address that the peer saw, and from the local end
+//! of its probes, which is always 10.0.0.9 here.
 //!
 //! `controller()` is that of the running member 1, with the founders `a:1` and `b:1` and the
 //! port 1. `empty(settings)` has no store. `hear`, `hear_itself` and `miss` end a probe of an
@@ -75,7 +76,7 @@ fn a_restarted_founder_keeps_its_claim_for_a_minute_without_proof() {
     assert_eq!(controller.location().address, "a:1", "the proof has arrived");
 
     let mut controller = restarted();
-    // The instance gives up its store.
+    // The instance gives up its store. `true` means that it has met a cluster.
     controller.store_absent(true, at(1));
     assert_eq!(claim(&mut controller, at(1)), None, "the claim was that of the old store");
 }
@@ -131,6 +132,7 @@ fn a_bare_port_is_completed_with_the_source_address_if_the_connection_has_one() 
 #[test]
 fn a_member_of_the_first_release_is_located_by_its_refusal_of_a_probe() {
     let mut controller = controller();
+    // A member of release 0.1 refuses probes, but its refusal names its id.
     let result = Err(ProbeError { member: Some(id(2)), ..ProbeError::silent("refused") });
     let outcome = ProbeOutcome { sockets: Vec::new(), socket: None, result };
     controller.probe_finished("b:1", outcome, at(0));
@@ -184,8 +186,8 @@ fn a_second_hand_address_counts_only_from_a_member_and_without_a_first_hand_one(
 #[test]
 fn a_member_passes_on_only_members_and_only_the_leader_calls_them_unreachable() {
     for leads in [false, true] {
-        // These are the addresses of the members 1 to 3, which all vote. Member 9 is a former
-        // member whose address is still known.
+        // These are the addresses of the members 1 to 3, which all vote. Member 3 is killed, and
+        // one second passes. Member 9 is a former member whose address is still known.
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1"], 3);
         if leads {
             cluster = cluster.leading();
@@ -206,6 +208,7 @@ fn an_instance_with_only_seeds_adopts_the_founders_that_a_member_lists() {
     let mut controller = empty(Settings { founders: BTreeSet::new(), seeds, ..settings() });
     let founder = Introduction { founders: founders.clone(), ..member(2, OWN) };
     hear(&mut controller, "b:1", &founder, at(0));
+    // This member lists no founders, which must not erase the adopted ones.
     call(&mut controller, &member(3, OWN), at(0));
     assert_eq!(*controller.founders(), founders);
 }

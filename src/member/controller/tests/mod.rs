@@ -318,7 +318,8 @@ fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
 fn a_learner_that_restarts_does_not_wait_for_the_probe_of_a_silent_founder() {
     let mut status = Status { leader: Some(id(2)), ..status() };
     status.members.insert(id(1), MemberEntry::new(false, None));
-    // No founder has been probed. After a restart, the saved addresses tell that member 1 is none.
+    // No founder has been probed. After a restart, the saved addresses tell that member 1 is not a
+    // founder, so it expects no promotion.
     assert!(!controller().awaits_promotion(&status));
     let mut newcomer = Controller::new(settings());
     newcomer.node_started(id(1), 1, NodeStart::Join(None), at(0));
@@ -358,6 +359,7 @@ fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
     assert!(newcomer.waiting().is_some_and(|why| why.contains("found two clusters")));
     let application = newcomer.introduction();
     assert_eq!((application.stage, application.id), (Stage::Joining, Some(id(9))));
+    // `may_share` is whether the sender can belong to that lineage.
     assert!(application.may_share(Some(OWN)));
     assert!(!application.may_share(Some(OTHER)));
 }
@@ -399,6 +401,7 @@ fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     let mut newcomer = Controller::new(settings());
     newcomer.store_absent(false, at(0));
     // This member's node has not reported its first status, so it names no lineage and no members.
+    // With the nonce 1, the newcomer would take the response for its own.
     let starting = Introduction { nonce: 2, ..controller().introduction() };
     assert_eq!(starting.stage, Stage::Member);
     hear(&mut newcomer, "a:1", &starting, at(60));
@@ -419,7 +422,8 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     let location = Location { boot: 9, ..Location::at("elsewhere:1") };
     let moved = Introduction { nonce: 7, location, ..member(2, OWN) };
     let address = |controller: &Controller| controller.directory.get(id(2)).unwrap().name().clone();
-    // Only an answer from the old address after the first call shows that both processes run.
+    // Only an answer from the old address after the first call shows that both processes run. The
+    // field `original` of the response then tells the caller where its original runs.
     for second in 0..3 {
         hear(&mut controller, "b:1", &member(2, OWN), at(second));
         let original = call(&mut controller, &moved, at(second)).original;
@@ -441,6 +445,7 @@ fn a_member_is_followed_to_a_new_address_only_once_the_old_one_is_silent() {
     assert_eq!(call(&mut controller, &moved, at(5)).original, None);
 }
 
+/// Here the successor is the process that the member has restarted as, at another address.
 #[test]
 fn a_late_answer_of_a_stopped_member_does_not_make_its_successor_a_copy() {
     let mut controller = controller();
@@ -460,6 +465,8 @@ fn a_late_answer_of_a_stopped_member_does_not_make_its_successor_a_copy() {
     assert_eq!(call(&mut controller, &moved, at(6)).original.as_deref(), Some("b:1"));
 }
 
+/// An instance that has had a leader may be the original, which a quorum of copies would report as
+/// a copy too.
 #[test]
 fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
     for has_had_leader in [false, true] {
@@ -472,7 +479,8 @@ fn a_copy_stops_when_it_is_told_of_its_original_unless_it_has_had_a_leader() {
         let actions =
             controller.turn(Some(Status { waiting, ..status() }), Links::default(), at(2));
         assert_eq!(actions.contains(&Action::RejectCopy("a:1".into())), !has_had_leader);
-        // The warning ends 15 s after the last report, and so once the other instance has stopped.
+        // The warning ends 15 s after the last report of an original, so it disappears once the
+        // other instance has stopped.
         assert_eq!(controller.copy_warnings(at(3)).len(), 1);
         assert_eq!(controller.copy_warnings(at(60)).len(), 0);
     }
@@ -502,6 +510,7 @@ fn an_empty_founder_joins_a_caller_only_if_that_calls_it_as_the_founder_that_it_
         );
         let actions = founder.turn(None, Links::default(), at(1));
         assert_eq!(actions.iter().any(|action| matches!(action, Action::Join(_))), joins);
+        // In every case, the founder records durably that a cluster exists.
         assert!(actions.contains(&Action::RememberCluster));
         if !joins {
             assert!(!bootstraps(&mut founder, at(60)));

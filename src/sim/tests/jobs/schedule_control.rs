@@ -38,6 +38,7 @@ fn a_pause_and_a_resumption_can_be_repeated_and_are_shown() {
             scene.fleet.wait(command).unwrap();
             scene.run_to(until);
             let status = scene.fleet.wait(scene.control.status()).unwrap();
+            // `next` is the first time that remains to be run, so it stays at 6 during the pause.
             let next = if is_paused { 6 } else { u64::from(until) + 1 };
             assert_eq!((status.is_paused, status.next), (is_paused, Some(at(next))));
         }
@@ -54,10 +55,12 @@ fn the_status_has_the_next_time_although_the_record_advances_between_its_reads()
     scene.run_to(6);
     drop(call);
     let later_notes = scene.get("quorate-times");
-    // This alone is an operator's edit, after which the notes no longer apply.
+    // A write of `last` without the notes is taken for an operator's edit, after which the notes no
+    // longer apply.
     scene.put("last", earlier_last);
     assert_eq!(scene.fleet.wait(scene.control.status()).unwrap().next, None);
-    // The reads now return what they would before and after one write of the leader.
+    // The status reads `last` and the notes separately. It gets the values that it would get if the
+    // leader wrote between the two reads.
     scene.put("quorate-times", later_notes);
     assert_eq!(scene.fleet.wait(scene.control.status()).unwrap().next, Some(at(7)));
 }
@@ -122,14 +125,17 @@ fn a_lost_time_is_run_again_on_request_and_keeps_its_outcome() {
     let service = scene.service(0).with_failure_policy(Log::new().policy());
     let _call = scene.call(&service, from_5_every(3_600).at_most_once(), |_, _| pending());
     scene.await_starts(1);
+    // `terms` has the term of each attempt. The run is at most once, so this failure loses it.
     scene.terms.last().fail("no database");
-    // The first request starts a run that hangs, and the second stays pending.
+    // The first request starts a run that hangs, and the second stays pending, so the number of
+    // starts stays at 2.
     for _ in 0..2 {
         scene.fleet.wait(scene.control.run(at(5))).unwrap();
         scene.await_starts(scene.starts.len().max(2));
         scene.fleet.run_for(PROMPT);
     }
-    // Repeating the pending request succeeds. A request for another time conflicts with it.
+    // Repeating the pending request succeeds. A request for another time conflicts with it, and the
+    // error names the pending time. The scene starts at midnight on 2026-01-15.
     scene.fleet.wait(scene.control.run(at(5))).unwrap();
     let error = scene.fleet.wait(scene.control.run(at(4))).unwrap_err();
     assert!(matches!(error, Error::Conflict { .. }), "{error}");
@@ -163,6 +169,7 @@ fn a_run_is_refused_for_the_future_and_beside_a_candidate_that_would_ignore_it()
     assert!(matches!(scene.fleet.wait(other_use.status()), Err(Error::Conflict { .. })));
 
     // A candidate of release 0.5, which would ignore the request, announces itself with this data.
+    // Its id, `1-2`, lacks the prefix `v6-` of later releases.
     let old = scene.service(1).lead_with("/job/leader", "quorate:scheduler 1-2", |_| ready(()));
     let old = scene.fleet.spawn(old);
     scene.fleet.run_for(PROMPT);
@@ -183,6 +190,8 @@ fn a_schedule_that_may_not_read_its_pause_warns_and_finds_its_end() {
         scene.run_to(5);
         scene.fleet.wait(scene.control.pause()).unwrap();
         scene.run_to(6);
+        // Without the right to read, the schedule gets no event for either way to end the pause:
+        // deleting its znode, or writing `RESUME` to it.
         scene.set_rights("/job/quorate-paused", Rights::WRITE | Rights::ADMIN);
         if is_deleted {
             scene.fleet.wait(scene.service(2).delete("/job/quorate-paused")).unwrap();

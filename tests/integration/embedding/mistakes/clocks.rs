@@ -32,7 +32,8 @@ fn a_fast_clock_is_reported() {
         host.turn(Now { mono: now.mono + lead, ..now });
     };
     turn(&mut host, Duration::ZERO);
-    // One jump is no mistake: it can mean that the first reading was old.
+    // One jump is no mistake: the loop may have read the time for its first turn long before that
+    // turn.
     turn(&mut host, Duration::from_secs(5));
     assert_eq!(host.node().status().mistakes, []);
 
@@ -53,6 +54,7 @@ fn a_host_follows_the_machine_if_its_time_falls_behind() {
         let log = LogCapture::default();
         let mut host = open(&log);
         let mut now = host.now();
+        // The loop's time all but stands still, so only the machine's clock can make the host tick.
         wait::until("the host leads and warns", || {
             now.mono += step;
             host.turn(now);

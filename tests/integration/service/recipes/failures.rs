@@ -54,6 +54,7 @@ fn a_run_that_hangs_times_out_and_is_given_up_after_its_attempts() {
         let _call = sim.spawn(service.schedule("/job", schedule, |_, _| pending()));
         sim.run_until(|| failures.len() >= 3);
         let causes: Vec<_> = failures.take().into_iter().map(|failure| failure.cause).collect();
+        // Each of the two attempts is reported, and then the due time is reported as given up.
         assert_eq!(causes, [FailureCause::TimedOut, FailureCause::TimedOut, FailureCause::GivenUp]);
     });
 }
@@ -84,6 +85,7 @@ fn fast_takeover_moves_the_lock_of_a_partitioned_client_within_a_second() {
         builder.config(move |config| config.fast_takeover(ttl))
     });
     let service = Service::with_fast_takeover(sim.service(sim.local).client().clone(), ttl);
+    // This holds the lock for as long as `_job` exists.
     let (term, _job) = sim.hold(&service, "/lock");
     let next = sim.spawn(sim.service(sim.peer).lock("/lock").acquire());
     sim.run_for(3 * SECOND);

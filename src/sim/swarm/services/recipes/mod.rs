@@ -9,7 +9,8 @@
 //! - `recipe uniqueness`: No id, counter value, creation, requested run or at-most-once run occurs
 //!   twice.
 //! - `recipe schedules`: An at-least-once run starts only after all earlier due times were run to
-//!   their end, unless they were given up, or the schedule leaps from a start on a wrong clock.
+//!   their end, unless they were given up, or the schedule began on a wrong clock and skips the
+//!   times before the start of the simulation.
 //! - `recipe barriers`: A barrier opens no more often than its arrivals allow.
 //! - `recipe leader`: A leader finds its own value when it follows the election.
 //! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
@@ -155,7 +156,8 @@ impl RecipeUser {
         if !self.options.recipes.contains(recipe) || running >= recipe.calls_max() {
             return;
         }
-        // Three calls in ten are cancelled early, and so is any call that may never return, later.
+        // Three calls in ten are cancelled early. Of the others, those that may never return are
+        // cancelled within 12 s.
         let longest = match self.rng.below(10) {
             0 => Some(Duration::from_millis(10)),
             1 | 2 => Some(Duration::from_millis(300)),
@@ -192,6 +194,7 @@ impl RecipeUser {
             let Err(error) = result.await else { return };
             let is_allowed = match &error {
                 Error::ServiceClosed | Error::LockLost if *is_closed.lock() => true,
+                // After an operator has tried an eviction, any call may lose its lock.
                 Error::LockLost if call.model.lock().has_evicted => true,
                 // A schedule conflicts with the time that it has stored in its znode `last` if a
                 // fault has made the wall clock jump.

@@ -5,9 +5,10 @@
 //! (docs/design/schedules.md, "Changed times").
 //!
 //! A `Scene` is a simulated cluster with a schedule at `/job`. `from_5_every(n)` is due at 5 s and
-//! then every `n` seconds, and `run_to` takes seconds from the start. `call` and
-//! `call_on(machine, ..)` start an instance. The first one is the *leader*, which runs the
-//! schedule, and the others are *candidates*. `count_lines` searches the log.
+//! then every `n` seconds, and `run_to` takes seconds from the start. `call` and `call_on(machine,
+//! ..)` start an instance. The first one is the *leader*, which runs the schedule, and the others
+//! are *candidates*. `count_lines` searches the log. `PROMPT` (90 ms) is enough for a few round
+//! trips.
 
 use super::*;
 
@@ -28,7 +29,8 @@ fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
         scene.run_to(seconds);
         assert_eq!(scene.count_lines("has other times"), warnings, "after {seconds} s");
     }
-    // The candidates take over in turn, and only the last one has other times.
+    // The candidates take over in turn, and only the last one has other times, so only its takeover
+    // logs a change.
     for (call, changes) in [(leader, 0), (same, 1)] {
         drop(call);
         scene.fleet.run_for(2 * SECOND);
@@ -41,8 +43,9 @@ fn a_change_is_logged_once_and_a_lasting_difference_is_a_warning() {
 fn schedules_with_other_times_that_take_turns_are_a_warning() {
     let mut scene = Scene::new();
     let _calls = [(0, 2), (1, 4)].map(|(at, interval)| scene.call_on(at, from_5_every(interval)));
-    // The two instances hand the schedule back and forth. A leader warns if it changes the times
-    // again, over five minutes after it first has.
+    // The two instances hand the schedule back and forth, because a leader resigns after 32 runs.
+    // Each takeover changes the times. An instance warns at a change that it makes at least five
+    // minutes after its first one, so not before 300 s.
     scene.run_to(300);
     assert_eq!(scene.count_lines("other times"), 0);
     scene.run_to(700);
