@@ -9,11 +9,13 @@
 //! | `object-store` | `BucketObject` | an object in S3, Google Cloud Storage or Azure |
 //! | `postgres` | `PostgresRow` | a row of a PostgreSQL table |
 //!
-//! [`check`] tests an anchor of your own, and needs no feature. All of them need a tokio runtime.
+//! [`check`] tests an anchor of your own, and needs no feature. It needs a tokio runtime, as do all
+//! three anchors.
 //!
 //! # The parts of a service
 //!
-//! Each of these works without the others, and all but the first with any anchor or with founders.
+//! Each of these works without the others. All except `pod_builder` work with any anchor, and also
+//! with a cluster that has a list of founders instead.
 //!
 //! | item | feature | purpose |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! `BucketObject` against the S3 server that tests/deploy/test_anchors.py starts.
 //!
-//! `check` is the conformance check, whose arguments open an anchor and delete the record. Before
-//! its first call, an anchor *tests* with several round trips that the server enforces the
+//! `check` is the conformance check, whose arguments open an anchor and delete the record. At the
+//! start of its first call, an anchor *tests* with several round trips that the server enforces the
 //! conditions of writes.
 //!
 //! `Proxy` counts and delays round trips. Its `freeze` makes connections lose their bytes for good,
@@ -76,7 +76,8 @@ async fn an_emptied_object_is_replaced_and_a_huge_one_is_left_alone() {
     assert_eq!(anchor.read().await.unwrap().unwrap(), "");
     assert!(anchor.replace(Some(""), "first").await.unwrap());
 
-    // A record has at most 16 KiB.
+    // A record has at most 16 KiB, so this object is not one. The anchor must neither read nor
+    // overwrite it.
     store(port()).put(&"edited".into(), vec![b'x'; 4 << 20].into()).await.unwrap();
     let error = anchor.read().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidData);
@@ -133,7 +134,7 @@ fn store(port: u16) -> AmazonS3 {
 
 /// Sets both keys, because the client would otherwise ask the machine's cloud for some.
 fn builder(port: u16) -> AmazonS3Builder {
-    // reqwest needs a provider even without TLS.
+    // reqwest needs a crypto provider for rustls even without TLS.
     static INSTALL: Once = Once::new();
     #[expect(deprecated, reason = "kube uses ring, and a second provider takes long to build")]
     INSTALL.call_once(|| rustls::crypto::ring::default_provider().install_default().unwrap());

@@ -134,6 +134,7 @@ impl ClientHost {
         entropy: impl FnMut() -> [u8; 16] + Send + 'static,
     ) -> Self {
         let inbox = Inbox::new();
+        // This forbids blocking waits, because a simulated host shares its thread with its handles.
         inbox.signal().simulate();
         let settings = Settings { random: RandomSource::new(entropy), ..self.settings.clone() };
         Self::assemble(settings, inbox, clock)
@@ -154,9 +155,12 @@ impl ClientHost {
         let channels = ClientChannels::new(
             &settings.members,
             settings.bytes_max,
+            // The limit for a whole frame of the link, which a channel splits into messages.
             FRAME_BYTES_MAX,
             settings.logger.clone(),
             // These numbers are only for delays and nonces, so a failure of the source is harmless.
+            // The channels need uniform numbers, which the entropy of a simulation may not supply,
+            // hence the factor.
             move || random.number().unwrap_or(0).wrapping_mul(SPREADING_FACTOR),
         );
         Self { settings, context, turn_clock: None, link_loop, channels }

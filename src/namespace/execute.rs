@@ -130,8 +130,8 @@ enum Creation {
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
-    /// The zxid after which no ACL was replaced. A watch need not check later changes against the
-    /// current ACLs.
+    /// The zxid after which no ACL was replaced. A watch checks each change against the ACLs of its
+    /// time, and only the changes up to this zxid against the current ACLs too.
     acls_replaced: &'a mut Zxid,
     actor: &'a Actor,
     /// Whether the transaction is from a ZooKeeper client, for which counters have 32 bits.
@@ -196,7 +196,8 @@ impl<'a> Run<'a> {
             let result = self.step(step);
             let result =
                 result.map_err(|cause| OpError::InTxn { index, cause: Box::new(cause) })?;
-            // Check after each operation: a page for every operation could exhaust memory.
+            // Check after each operation, because the results of many lists could exhaust memory
+            // before the last one has run.
             bytes += in_txn_bytes(&result);
             if bytes > max {
                 return Err(OpError::Limit { limit: LimitName::ResultBytes, value: bytes, max });
@@ -309,6 +310,8 @@ impl<'a> Run<'a> {
         let left = self.nodes_left.checked_sub(page.count.unwrap_or(0) + skipped);
         self.nodes_left = left.ok_or_else(|| self.too_many_nodes())?;
         self.skipped_nodes += skipped;
+        // Skips also have a fixed limit, so that raising `subtree_nodes_max` for large deletions
+        // does not permit such a stall.
         super::put::check_limit(LimitName::SubtreeNodes, self.skipped_nodes, SKIPPED_NODES_MAX)?;
         Ok(Outcome::Listed(page))
     }
@@ -503,7 +506,7 @@ impl<'a> Run<'a> {
         // The ACL and the quota are carried over, so that a move cannot lift a restriction.
         let acl = znode.acl().cloned().unwrap_or_else(Acl::open);
         let quota = tree.metered(path.as_str()).map(|metered| metered.quota);
-        // If the version started again, several puts that expect the same one could succeed.
+        // If the version started again at 0, several puts that expect the same one could succeed.
         let keeps_version =
             self.state.release >= Release::V0_5 && !Mutant::MoveResetsVersion.active();
         let creation =
@@ -579,9 +582,9 @@ impl<'a> Run<'a> {
             return Err(self.too_many_nodes());
         }
         let nodes = plan.paths.len() as u64;
-        // The plan has also visited the ancestors of its last znode, which remain. They are charged
-        // only now, so that a deletion in steps removes at least one znode however deep the tree
-        // is.
+        // The plan lists children before their parents, so it has also visited the ancestors of its
+        // last znode, which are not deleted. Those are charged only after the planning, so that a
+        // deletion in steps removes at least one znode however deep the tree is.
         self.nodes_left = self.nodes_left.saturating_sub(nodes + plan.ancestors);
         for path in plan.paths {
             let change = self.state.tree.remove_leaf(path, self.at);
@@ -677,8 +680,9 @@ fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpErr
     let value = outcome_bytes(outcome);
     let max = results_bytes_max(parameters);
     // A write has already taken effect, so the size of its outcome must not fail it. Room for that
-    // outcome was reserved among the session's cached replies before the command ran. The outcomes
-    // of the writes that are not listed here have the size 0.
+    // outcome was reserved among the session's cached replies before the command ran. `is_verbose`
+    // thus selects the outcomes of reads. It also holds for the remaining writes, but their
+    // outcomes have the size 0.
     let is_verbose = !matches!(
         outcome,
         Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted | Outcome::Closed

@@ -188,7 +188,7 @@ pub struct Txn {
     body: Body,
     /// Whether a ZooKeeper client sent it. If so, counters are 32 bits wide: versions are compared
     /// by their low 32 bits, and a sequential name uses the signed 32-bit value, even if a
-    /// wrap-around makes it that of an existing znode.
+    /// wrap-around yields the name of an existing znode.
     zookeeper: bool,
     /// Whether a member submits it for itself, and so may change reserved znodes. It is never
     /// encoded, so a remote client cannot set it.
@@ -331,8 +331,9 @@ impl Txn {
 
     /// Sets whether each create also creates its missing parents, as containers.
     ///
-    /// The cluster may ignore this, so the caller must still handle a missing parent
-    /// (docs/design/tree.md, "The parents of a lock").
+    /// The cluster ignores this flag before the rules of 0.6, below `/quorate`, and if the parents
+    /// exceed a limit, so the caller must still handle a missing parent (docs/design/tree.md, "The
+    /// parents of a lock").
     pub(crate) fn with_parents(self, creates_parents: bool) -> Self {
         Self { creates_parents, ..self }
     }
@@ -520,7 +521,8 @@ fn op_excess(op: &Op, payload_max: u64) -> Option<(LimitName, u64, u64)> {
             let value = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             if (1..=max).contains(&value) { None } else { Some((LimitName::NodeTtl, value, max)) }
         }
-        // Unlike paths, the bounds on names are not checked when they are built.
+        // A list or a range selects children by strings, such as a prefix of their names. Unlike a
+        // `Path`, those strings have had no check of their length.
         Op::List(_) | Op::DeleteRange(_) => {
             let longest = op.name_bytes().into_iter().max().unwrap_or(0);
             let value = longest as u64;

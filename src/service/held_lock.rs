@@ -21,7 +21,7 @@ use crate::{
 /// than its TTL, another one gets the lock while that code still runs. Protect each step in one of
 /// these ways:
 ///
-/// - Write through the [term](Self::term). The cluster refuses that once the lock is lost.
+/// - Write through the [term](Self::term). Such a write is refused once the lock is lost.
 /// - Send the [fencing token](Term::token) to other systems, and let them refuse an older one.
 /// - Stop the work when [`Term::stopping`] completes, or check [`Term::is_held`] before each step.
 ///
@@ -44,11 +44,11 @@ use crate::{
 ///
 /// # Shutdowns and drains
 ///
-/// A shutdown, a drain or a failure of the service never releases the lock before the last deadline
-/// that the term has reported. A [shutdown](super::Service::close) gives the guard notice, and ends
-/// its term 5 s later. If the guard is kept for another 5 s, the session is left to expire. A guard
-/// that lives as long as its process therefore delays every shutdown, so use a
-/// [`Candidate`](super::Candidate) for that.
+/// A shutdown, a drain or a failure of the service never releases the lock before the latest time
+/// until which the term has reported it as held. A [shutdown](super::Service::close) gives the
+/// guard notice, and ends its term 5 s later. If the guard is kept for another 5 s, the session is
+/// left to expire. A guard that lives as long as its process therefore delays every shutdown, so
+/// use a [`Candidate`](super::Candidate) for that.
 ///
 /// A drain does not affect a guard, unless the guard was acquired [within a
 /// job](crate::manual::jobs#locks-within-jobs) that the drain moves to another instance, such as
@@ -61,8 +61,8 @@ use crate::{
 #[doc(alias = "MutexGuard", alias = "RwLockReadGuard", alias = "SemaphorePermit")]
 #[must_use = "dropping it releases the lock"]
 pub struct HeldLock {
-    /// The service counts this as a blocking job, and so does not close its session while the guard
-    /// exists.
+    /// The service counts this as a blocking job, which is one that it cannot stop by dropping a
+    /// future. It therefore does not close its session while the guard exists.
     job: JobGuard,
     /// Decides the result of [`release`](Self::release), by the same rules as for a closure.
     call: JobCall,
@@ -78,7 +78,8 @@ impl HeldLock {
         // until the guard is dropped or has used up its notice.
         job.enter_enclosing_jobs();
         // A shutdown must not release the lock, because the holder may still rely on the lease that
-        // its term has reported. This deliberate bug releases it when the shutdown ends all terms.
+        // its term has reported. The mutant below is a deliberate bug that releases the lock when
+        // the shutdown ends all terms.
         if Mutant::ReleasesGuard.active() {
             let closing = call.request.service.inner.terms_ended.clone();
             let term = job.term().clone();

@@ -129,8 +129,8 @@ impl Registration {
         })
     }
 
-    /// Replaces the data, in this session and in later ones. Of several concurrent updates, only
-    /// the last may be written.
+    /// Replaces the data, in this session and in later ones. If several updates are pending at
+    /// once, the earlier ones may be skipped.
     ///
     /// Waits for a quorum without a timeout. Dropping the result does not cancel the update. It is
     /// not ordered with the service's other writes.
@@ -311,7 +311,7 @@ impl Observable for Arc<Entry> {
 /// The task that keeps the znode as the handle wants it.
 struct Reconciler {
     entry: Arc<Entry>,
-    /// Weak, so that dropping the last handle closes the session at once.
+    /// Weak, so that dropping the service's last handle closes the session at once.
     service: Weak<Inner>,
     /// The znode that exists, or may have been created.
     znode: Option<Znode>,
@@ -333,7 +333,8 @@ struct Znode {
 }
 
 impl Reconciler {
-    /// Maintains the znode until the handle is dropped or that fails for good, and then deletes it.
+    /// Maintains the znode until the handle is dropped or `maintain` fails, and then deletes the
+    /// znode.
     async fn run(mut self) {
         let entry = Arc::clone(&self.entry);
         let dropped = entry.wait_until(|state| state.is_dropped);
@@ -348,8 +349,8 @@ impl Reconciler {
     async fn delete(&mut self) -> Result<(), Error> {
         let Some(mut znode) = self.znode.take() else { return Ok(()) };
         if !znode.may_exist {
-            // Cancelling `maintain` has withdrawn any pending write, but that may have been sent.
-            // Its result updates `may_exist`.
+            // Cancelling `maintain` has withdrawn any pending write, which has no effect if the
+            // write was already sent. The write's result updates `may_exist`.
             let _ = znode.finish_write().await;
         }
         // The braces move the whole value, so that its follower is dropped now.
@@ -479,7 +480,8 @@ impl Reconciler {
         let Some(znode) = &mut self.znode else { return };
         let Some(followed) = &znode.followed else { return };
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
-        // The follower misses a deletion if the znode has become unreadable, or it has no watch.
+        // The follower misses a deletion if the znode has become unreadable, or if the member has
+        // no room for its watch. `found_missing` therefore also polls for the znode.
         let lost =
             or(or(deleted(client, followed), found_missing(client, &znode.path)), session_lost);
         let updated = self.entry.wait_until(EntryState::has_update);
@@ -559,8 +561,8 @@ impl Znode {
         self.finish_write().await
     }
 
-    /// Returns the znode that may remain after the service has gone on to another session. The next
-    /// one replaces it, so that the instance is not listed twice.
+    /// Returns the znode that may remain after the service has gone on to another session. The
+    /// znode of the next session replaces it, so that the instance is not listed twice.
     fn into_leftover(self) -> Option<Path> {
         match self.session.over() {
             // This znode was never created, so it has not replaced its own predecessor.

@@ -20,10 +20,10 @@ pub(super) trait Runner: Sized {
     fn cluster(&self) -> &Cluster;
 
     /// Runs the cluster for a short time, with the workload and the checks of this kind of
-    /// scenario. The script continues after `remaining` at the latest.
+    /// scenario. `remaining` is the time that is left until the limit of the current `run_until`.
     fn step(&mut self, remaining: Duration) -> Result<(), String>;
 
-    /// Returns whether `voter` is exempt from that check, and so may vote beside another member
+    /// Returns whether `voter` is exempt from `check_votes`, and so may vote beside another member
     /// that has run on the same machine.
     fn may_share_machine(&self, _voter: NodeId) -> bool {
         false

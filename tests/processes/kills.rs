@@ -29,8 +29,8 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     for round in 0..kills {
         let writes = WRITES + world.draw(200);
         world.load(writes);
-        // Every other round waits for three more holders. The lock moves on only when the sessions
-        // of killed contenders have expired.
+        // Every other round waits for three more holders. That is slow, because the lock moves on
+        // only when the sessions of killed contenders have expired.
         let holders = world.tokens.len() + if round % 2 == 0 { 3 } else { 0 };
         world.drive_until_held_by(holders);
         let leader = world.leader();
@@ -54,6 +54,7 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     let locks = world.tokens.len();
     println!("{kills} kills, {leaders} of leaders; {acked} writes acknowledged, {unknown} unknown");
     println!("{locks} holders; {:.1?}", started.elapsed());
+    // These loose bounds only check that the run has exercised failovers and the lock.
     assert!(leaders > kills / 4, "many kills hit the leader: {leaders} of {kills}");
     assert!(locks > kills, "the lock moved on: {locks} holders");
 }
@@ -134,6 +135,7 @@ impl World {
     }
 
     fn spawn(&mut self, member: usize) {
+        // `life` tells this process's output from that of the member's earlier processes.
         let life = self.next;
         self.next += 1;
         let process = Process::start(Start {
@@ -143,6 +145,7 @@ impl World {
             listen: &self.addresses[member],
             peers: &self.peers,
             data: self.data.path(),
+            // The members get no options for authenticating each other.
             trust: &[],
             said: self.sender.clone(),
         });

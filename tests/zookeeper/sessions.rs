@@ -1,8 +1,7 @@
 //! The sessions of ZooKeeper clients survive the failure of their member, move between members, and
 //! end no earlier than their timeout.
 //!
-//! `cluster.all()` and `cluster.one(at)` are connect strings. A *detached* client does not close
-//! its session when it is dropped.
+//! A *detached* client does not close its session when it is dropped.
 //!
 //! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
 //! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
@@ -136,6 +135,8 @@ impl Writes {
 fn a_session_moves_to_another_member_by_its_password() {
     let cluster = Cluster::start();
     run(async move {
+        // The session timeout is the tests' generous deadline, so that the session does not expire
+        // during the move.
         let detached =
             Client::connector().with_session_timeout(testkit::wait::DEADLINE).with_detached();
         let one = detached.connect(&cluster.one(0)).await.expect("a session");

@@ -34,8 +34,9 @@ impl Admission {
         }
 
         if !self.identity.awaits_bootstrap() {
-            // The sender is a member of this cluster, so an earlier probe that showed another
-            // lineage no longer counts as a conflict.
+            // `configured` has the results of probing the configured peers. The sender is a member
+            // of this cluster, so an earlier result that showed it in a second cluster no longer
+            // applies.
             self.configured.forget(from);
         }
         out.push(Action::RecordAnnouncement {
@@ -73,7 +74,8 @@ impl Admission {
     /// Sends a `Hello` with this member's identity and the store that its log records for `to`.
     ///
     /// `reply` asks `to` for its own `Hello`. `answers` is the boot nonce in the frame to which
-    /// this one responds.
+    /// this one responds. It proves to `to` that this `Hello` is not a delayed one from before its
+    /// boot.
     pub(in crate::node) fn send_hello(
         &self,
         cx: &Context<'_>,
@@ -84,7 +86,8 @@ impl Admission {
     ) {
         let receiver = cx.membership.store(to);
         // The process at the address of a missing member may have lost its disk and founded a
-        // second cluster. This time tells it which of the two clusters is older. 0 leaves it out.
+        // second cluster. The time since which the sender has been a member tells that process
+        // which of the two clusters is older. 0 means that no time is sent.
         let member_since_ms = if receiver.is_some() && is_missing(cx, to) {
             self.identity.member_since_ms()
         } else {

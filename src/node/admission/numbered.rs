@@ -39,8 +39,8 @@ pub(super) struct Replacements {
 }
 
 impl Admission {
-    /// Remembers whether this learner replaces a voter, because that voter is removed before the
-    /// learner is promoted.
+    /// Remembers whether this learner replaces a voter. That voter is removed before the learner is
+    /// promoted, and the membership then no longer shows the replacement.
     pub(super) fn tick_replacement(&mut self, cx: &Context<'_>) {
         self.replacements.replaces_voter = self.replaces_voter(cx, cx.config.id);
     }
@@ -71,8 +71,8 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         if cx.is_joining() && !self.strangers.has_probe_of(from) {
-            // A request also asks for the sender's lineage, which an empty member needs in order to
-            // choose its cluster.
+            // Unlike a response, this probe also asks for the sender's lineage, which an empty
+            // member needs in order to choose its cluster.
             self.send_probe(cx, from, out);
         } else {
             self.send_probe_response(cx, from, out);
@@ -204,7 +204,9 @@ impl Context<'_> {
     /// Returns `true` if an operator has added the server of `id` as an observer, although a
     /// configuration may list it as a voter.
     pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
-        // Such a server is first added under a marker id, which stays among the removed ids.
+        // Such a server is first added under a *marker*, a special id that is derived from its
+        // number. Its real id later replaces the marker, which stays among the removed ids for
+        // good.
         let marker = self.config.id_modulus.and_then(|modulus| observer_marker(id, modulus));
         marker.is_some_and(|marker| {
             self.membership.members.contains_key(&marker)
@@ -214,6 +216,6 @@ impl Context<'_> {
 }
 
 /// The number of election timeouts for which an answer counts. The leader greets an unresponsive
-/// member once in each.
+/// member once per election timeout, so an answer outlasts a few lost greetings.
 #[cfg(feature = "driver")]
 const ANSWER_ELECTIONS: u64 = 4;

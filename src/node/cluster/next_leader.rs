@@ -18,7 +18,8 @@ impl Status {
         let mut candidates = Vec::new();
         for (&id, member) in &self.members {
             // The state of a connection may be a second old, so a synced voter counts as reachable
-            // anyway. So does one on which the transport has not reported.
+            // even if it seems disconnected. So does a voter whose connection the transport has not
+            // reported.
             let is_reachable =
                 self.synced.contains(&id) || self.peers.get(&id).is_none_or(|peer| peer.connected);
             if member.voter && is_reachable && self.leader != Some(id) && !excluded.contains(&id) {

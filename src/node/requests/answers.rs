@@ -4,7 +4,8 @@
 //! znodes, such as a list. Pages are charged to the budget of the turn, and the page of a scan can
 //! pause and continue in a later turn (docs/design/flow-control.md, "The budget of a turn").
 //!
-//! The budget limits the work of one drain. Work is estimated from counts, and not measured.
+//! The budget limits the work of one drain, the collection of the node's outputs in a turn. Work is
+//! estimated from counts, and not measured.
 //!
 //! A member is *quarantined* while its state differs from that of most voters, and then neither
 //! votes nor serves.
@@ -37,6 +38,8 @@ impl Node {
         // All reads share one view, which is created only if a read is ready.
         let mut view = None;
         loop {
+            // The zero is the work that has not been charged yet. This loop charges each read at
+            // once.
             let has_budget = self.drain.budget.allows(Stage::Reads, Duration::ZERO);
             let Some(mut pending) =
                 self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
@@ -78,6 +81,7 @@ impl Node {
     ) -> Result<Option<ReadOutcome>, OpError> {
         let identities = match &pending.read.caller {
             Caller::Plain(identities) => identities,
+            // This fails if the session has ended, or was attached again after the read arrived.
             Caller::Session(id) => self.namespace.identities(*id, pending.position.epoch)?,
         };
         // The view then enforces the ACLs for these identities.
@@ -96,8 +100,9 @@ impl Node {
             }
             ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
             ReadOp::Lease(lease) => {
-                // A session sees only its own leases. A client that takes over a lease relies on
-                // this to check that the lease belongs to its session.
+                // A session sees only its own leases. A client that asks for a handle to an
+                // existing lease (`keep_lease`) relies on this to check that the lease belongs to
+                // its session.
                 let session = pending.session();
                 let stat =
                     view.lease(*lease).filter(|stat| session.is_none_or(|own| own == stat.session));

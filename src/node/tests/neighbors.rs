@@ -1,5 +1,5 @@
-//! Tests that a running cluster yields nothing to a copy of it, or to another cluster of its name
-//! (docs/design/identity.md, "Neighbors").
+//! Tests that a running cluster loses no data, member or leader to a copy of it, or to another
+//! cluster of its name (docs/design/identity.md, "Neighbors").
 //!
 //! A *copy* runs on duplicates of the disks of `production`, so it has the same member ids and
 //! stores. A *server* has a fixed number, and gets a new member id if it loses its store. Ids that
@@ -160,7 +160,8 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     assert_undisturbed(&mut production, leader, term);
 
     // If `restarted` has no address for a member, it still accepts that member's new boot, but only
-    // after a delay.
+    // once the time to dial its peers is over. That is `DIAL_ELECTIONS` (100 ticks) after its own
+    // start.
     dial(production.node(restarted), &[leader], true);
     production.restart(copied);
     production.run(150);
@@ -175,6 +176,8 @@ fn an_ignored_copy_names_the_cause_of_its_wait() {
     let mut copy = copy_of(&production, id(3));
     let others = [id(1), id(2)];
     run_beside(&mut copy, &mut production, 40);
+    // The voters send their frames for member 3 to the original. Without a connection, the copy
+    // takes them to be down. If they are connected and still silent, it suspects that it is a copy.
     dial(copy.node(id(3)), &others, false);
     assert_eq!(copy.node(id(3)).status().waiting, Some(Waiting::Voters(others.into())));
     dial(copy.node(id(3)), &others, true);
@@ -188,6 +191,7 @@ fn an_empty_server_applies_at_the_first_probe_of_its_cluster() {
     let mut cluster = servers(1);
     cluster.join(2);
     dial(cluster.node(id(2)), &[id(1)], true);
+    // The leader asks each configured server that is not a member for its state (*probes* it).
     let probe_interval = cluster.config(id(1)).election_ticks;
     cluster.run(probe_interval as usize);
     // To *apply* is to tell the leader that this member is empty and waits to be added.

@@ -6,7 +6,7 @@ pub(super) const ADMIN_STATUS: u32 = 1;
 pub(super) const ADMIN_IMAGE: u32 = 2;
 pub(super) const ADMIN_LOADS: u32 = 3;
 
-// The requests that name a member
+// The requests that name a member. `Demote` has no code, because a link refuses to send it.
 pub(super) const ADD_LEARNER: u32 = 1;
 pub(super) const PROMOTE: u32 = 2;
 pub(super) const REMOVE: u32 = 3;
@@ -18,7 +18,8 @@ pub(super) const CLAIM_PRESENT: u32 = 1;
 pub(super) const CLAIM_REMOVED: u32 = 2;
 pub(super) const CLAIM_DETACHED: u32 = 3;
 
-// `Detach`
+// `Detach`. `RolledBack` has no code, here or in `WatchEnd`, because only a client concludes that
+// there was a rollback.
 pub(super) const SESSION_CLOSED: u32 = 1;
 pub(super) const SESSION_EXPIRED: u32 = 2;
 pub(super) const SESSION_MOVED: u32 = 3;

@@ -1,9 +1,9 @@
 //! How flow control counts each message (docs/design/flow-control.md, "Windows").
 //!
 //! A member stops reading from a connection that has too many unanswered requests, and then reads
-//! no keep-alives either. A link's window keeps it below the member's limit only if both sides
-//! count the same messages, so both ask this module. Its matches have no wildcard arm: a new kind
-//! of message does not compile until it has a class.
+//! no keep-alives either. A link's window keeps its requests below the member's limit only if both
+//! sides count the same messages, so both ask this module. Its matches have no wildcard arm: a new
+//! kind of message does not compile until it has a class.
 //!
 //! The *window* is the limit on a link's requests in flight. A *claim* is the znode by which a
 //! session holds a lock, and a member checks it before a renewal may extend that lock.
@@ -51,7 +51,8 @@ impl ClientPayload {
             Self::Read(_) | Self::Watch { is_claim: false, .. } | Self::Admin(_) => {
                 Traffic::Windowed
             }
-            // If either side runs release 0.5, such a watch replaces the check of a claim.
+            // If either side runs release 0.5, the link watches the znode of a claim instead of
+            // sending a check, so a lease depends on this watch.
             Self::Watch { is_claim: true, .. } => Traffic::Urgent,
             Self::Claim(_) => Traffic::ClaimCheck,
             Self::WindowEnd(_)

@@ -1,10 +1,10 @@
 //! The paths of the operator's znodes, and the recognition of recipes by their names and data.
 //!
 //! The command line sees only the tree, and finds the jobs in it with these types. A schedule, a
-//! group, a semaphore and a barrier have a *marker* as the data of their znode. A lock or an
-//! election has none, and is known by the names of its *contenders*, the znodes in its queue. A
-//! *placeholder* stands in for a claim that an operator has evicted, until its holder's lease must
-//! have run out.
+//! group of partitions, a semaphore and a barrier have a *marker* as the data of their znode. A
+//! lock or an election has none, and is known by the names of its *contenders*, the znodes in its
+//! queue. A *placeholder* stands in for a claim that an operator has evicted, until its holder's
+//! lease must have run out.
 
 use crate::{
     op::{Stat, reserved},
@@ -26,7 +26,7 @@ pub enum Recipe {
     Barrier(u32),
 }
 
-/// A child of a recipe's znode, under which its claims are.
+/// A child of a recipe's znode that has a fixed name. All but `Last` are parents of claims.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part {
     /// The election of a schedule.
@@ -52,7 +52,7 @@ pub struct Contender {
     pub number: i128,
     /// The kind of queue that its name indicates.
     pub kind: QueueKind,
-    /// Whether it holds together with the readers before it.
+    /// Whether it asks for a read lock, which it can share with the readers before it.
     pub is_reader: bool,
 }
 
@@ -168,8 +168,8 @@ pub fn session_records() -> Path {
     Path::new(reserved::SESSIONS).expect("the path is valid")
 }
 
-/// Returns the parent of the *drain markers*, the znodes that ask an instance to give up its jobs,
-/// with the scope [`Open`](super::DrainScope::Open).
+/// Returns the parent of the *drain markers*, the znodes that ask an instance to give up its jobs.
+/// It has only the markers with the scope [`Open`](super::DrainScope::Open).
 pub fn drain_markers() -> Path {
     Path::new("/quorate/drained").expect("the path is valid")
 }
@@ -190,8 +190,8 @@ pub fn is_reserved(path: &Path) -> bool {
 
 /// Returns whether the znode stands in for a claim that was evicted.
 ///
-/// The placeholder of a partition must have the same name as the claim. It differs from a claim in
-/// having been written twice.
+/// The placeholder of a partition must have the same name as the claim. It is written once more
+/// after its creation, so its version is above 0, unlike that of a claim.
 pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
     if is_placeholder_name(path.name()) {
         return true;

@@ -33,7 +33,7 @@ pub(super) struct InnerLocks {
     notice: Notice,
     /// The time at which this job will have had [`JOB_GRACE`] of notice.
     own_notice_ends_at: Duration,
-    /// The time at which the inner lock that got its notice last will have had as much.
+    /// The time at which the inner lock that got its notice last will have had `JOB_GRACE` too.
     inner_notice_ends_at: Duration,
     /// The job within which this one runs, if this is the job of a lock.
     outer: Option<Term>,
@@ -95,12 +95,14 @@ impl Term {
 
     /// Waits for the end of the term, and returns the error for a lock that the job may not take.
     ///
-    /// An earlier error could make the job drop its other locks, or return as if it had completed.
+    /// If the error were returned before that end, it could make the job drop its other locks, or
+    /// return as if it had completed.
     pub(in crate::service) async fn lock_error_after_end(&self) -> Error {
         self.0.ended.wait().await;
-        // Yield, so that the call sees the end of the term and drops an async job. A job that
-        // retried the lock in a loop would otherwise never yield.
+        // Yield, so that the call that runs the job sees the end of the term and drops an async
+        // job. A job that retried the lock in a loop would otherwise never yield.
         yield_now().await;
+        // `shutdown_begun` holds the error of the service's shutdown, once one has begun.
         self.0.shutdown_begun.get().unwrap_or(Error::LockLost)
     }
 
@@ -112,6 +114,7 @@ impl Term {
             return;
         }
 
+        // `run_while_held` gives up each wait as soon as this job's own lease is no longer held.
         for other in self.other_locks() {
             run_while_held(self.states(), other.0.ended.wait()).await;
         }
@@ -239,9 +242,9 @@ impl InnerLock {
 }
 
 impl Drop for InnerLock {
-    /// Removes the lock from the outer job. This must happen before the lock's term ends. After
-    /// that, any check of that term's state would mark the lock's job as interrupted, which would
-    /// be passed on to the outer job below.
+    /// Removes the lock from the outer job. This must happen before the lock's term ends. Once that
+    /// term has ended, any check of its state marks the lock's job as interrupted, and this
+    /// function would pass that false mark on to the outer job.
     fn drop(&mut self) {
         let outer = &self.outer.0;
         let is_shutting_down = outer.shutdown_begun.get().is_some();

@@ -30,7 +30,7 @@ enum Seeds {
     List,
     /// One name for all machines.
     Name,
-    /// The same, with a lookup that takes longer than the listening period.
+    /// One name for all machines, with a lookup that takes longer than the listening period.
     SlowName,
 }
 
@@ -278,7 +278,8 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     })?;
     // No instance has the address of another, so each founds its own cluster.
     let is_unnamed = names == Names::Own && seeds == Seeds::None;
-    // An instance that runs alone for long enough is a correct sole founder.
+    // With a pause of `LISTENED`, the first instance has founded a cluster before the next one
+    // starts. The others then join it, even if their founders are misconfigured.
     let is_correct = matches!(names, Names::Separate(_)) || machines == 1 || pause == LISTENED;
     let cause = if names == Names::Own { "different founders" } else { "several instances" };
     match lineages.len() {
@@ -306,7 +307,8 @@ fn add_founders(run: &mut Run, case: &NewFounders) -> Outcome {
     run.expect_only(SECOND, old)
 }
 
-/// Points the founders' names at empty machines, while the old ones run.
+/// Points the founders' names at empty machines, while the old ones run. The new instances must
+/// join the old cluster, instead of founding another.
 fn move_names(run: &mut Run, case: &Phased) -> Outcome {
     let founders = case.founders;
     let old = run.bootstrap(founders)?;
@@ -369,6 +371,8 @@ fn replace(run: &mut Run, case: &Phased) -> Outcome {
             return Err("a replacement is ready before it votes".to_owned());
         }
     }
+    // `heal` ends all faults, and waits until the cluster is healthy. Its text is for a timeout's
+    // error.
     run.heal("all founders vote").map(|_| None)
 }
 
@@ -444,9 +448,13 @@ impl Run {
             last_start = pause * position;
             self.world.cluster.machines[at].start_at(now + last_start);
         }
+        // In this order, the processes that keep their disks are killed, and restart 2 s after the
+        // empty ones have started.
         if order == Order::EmptyFirst {
             with(Fate::Kept).for_each(|at| self.world.cluster.machines[at].kill(now + 2 * SECOND));
         }
+        // In this order, the empty instances first run beside the kept ones, and then restart
+        // alone. An instance that has met the old cluster must still not bootstrap.
         if order == Order::Restarted && !self.watch(LISTENED, old)? {
             (0..fates.len()).for_each(|at| self.shut_down(at));
             with(Fate::Empty).for_each(|at| self.start(at..at + 1));

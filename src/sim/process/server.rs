@@ -101,7 +101,8 @@ impl Machine {
         self.process_mut()?.server.as_deref_mut()
     }
 
-    /// Starts a member as `quorate serve` does, in a new process or after another member.
+    /// Starts a member as `quorate serve` does, in a new process or in one whose previous member
+    /// has stopped.
     pub(super) fn open_server(
         &mut self,
         now: Duration,
@@ -172,6 +173,7 @@ impl Machine {
 
     /// Gives the listener a turn, and the supervisor if that is due.
     pub(in crate::sim) fn turn_server(&mut self, connections: &[Connection], now: Duration) {
+        // `now` is the simulator's time, and `shown` is the reading of this machine's own clock.
         let shown = self.clock.show(now).mono;
         let State::Up(process) = &mut self.state else { return };
         let (Some(server), Some(running)) = (&mut process.server, &process.host) else { return };
@@ -206,7 +208,8 @@ impl Machine {
         let Some(process) = self.process_mut() else { return };
         process.close_host();
         let mut supervisor = process.server.take().expect("it runs a server").supervisor;
-        // The transport is bound anew, so the peers see what they would of a restart.
+        // A real server opens a new transport for its next member, which looks like a restart to
+        // its peers.
         self.kill(now);
         match ended.map_or(Ok(()), |ended| supervisor.member_ended(ended)) {
             Ok(()) => self.server_settings_mut().continuing = Some(supervisor),
@@ -246,7 +249,7 @@ fn configured_addresses(ensemble: &Ensemble) -> BTreeMap<NodeId, ServerAddress> 
         .collect()
 }
 
-/// The interval of the ticks of the ZooKeeper listener.
+/// The interval of the ticks of the ZooKeeper listener, as in the real one.
 const LISTENER_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval at which the supervisor is given the member's status.
+/// The interval at which the supervisor is given the member's status, as in `quorate serve`.
 const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(400);

@@ -59,11 +59,14 @@ pub(super) fn check(
         }))
     });
     let server = cluster.run_until(2 * RECOVERY_MAX, |cluster| {
+        // `outside` is the process's remote client, and `server` the member that it is connected
+        // to.
         let server = cluster.machine(own)?.process()?.outside.as_ref()?.server();
         server.filter(|_| shared.has_sent_burst.get())
     })?;
-    // The client's member restarts just after the burst. The client then repeats the burst on its
-    // next connection, and must handle the refusal itself.
+    // Just after the burst, the client's member crashes for 1 ms, without a loss of power (`None`).
+    // The client then repeats the burst on its next connection. It must retry the writes that are
+    // refused there, because `load` fails if a refusal reaches it.
     cluster.crash(server, None, Duration::from_millis(1));
     let result = cluster.run_until(2 * RECOVERY_MAX, |_| shared.outcome.take())?;
     result.map_err(|why| cluster.violation("throughput", why))

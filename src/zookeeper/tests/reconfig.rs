@@ -48,6 +48,8 @@ fn alone(switchboard: &MemoryNetwork, change_max: Duration) -> (Driver, Listener
     let config = config.found_at_once(true).build().expect("valid");
     let driver = member(switchboard, config);
     let mut options = options(change_max);
+    // Member 1 has the peer port 1 and the client port 3. It has no election port, so the
+    // configuration shows 0: `server.1=a:1:0:participant;a:3`.
     options.servers.insert(id(1), ServerAddress::new("a:1").client("a:3"));
     let listener = listener(&driver, options);
     settle(&driver);
@@ -141,6 +143,7 @@ fn a_client_adds_members_and_removes_them_also_the_one_that_leads() {
 /// The transport of member 2, which stops hearing the leader when it first asks for a change.
 struct DeafAfterRequest {
     transport: MemoryTransport,
+    /// The network, until the first request takes it, so that a healed link is not cut again.
     network_to_cut: Option<MemoryNetwork>,
 }
 
@@ -236,6 +239,7 @@ fn a_reconfig_that_cannot_be_changes_nothing() {
     let mut stranger = dial(at.local_addr());
     connect(&mut stranger);
     assert_eq!(reconfig(&mut stranger, observer, ""), Err(-102));
+    // The request is parsed before the permission is checked.
     assert_eq!(reconfig(&mut stranger, "some thing", ""), Err(-8), "it is read first");
     assert_eq!(members(&driver), [(1, true)]);
     // No member 9 runs, so it never catches up, and stays a learner.
@@ -272,7 +276,8 @@ fn only_a_server_that_does_not_run_gets_another_address() {
         assert_eq!(reconfig(&mut socket, line, ""), Err(-8), "{line}");
     }
     assert_eq!(read(&mut socket), before);
-    // Only the election port changes, on which a member does not listen.
+    // The peer and client ports stay the same. Only the election port changes, which is allowed
+    // because a member does not listen on it.
     reconfig(&mut socket, "server.1=a:1:7;3", "").expect("it listens there");
     for line in ["server.2=typo:1:2:observer;b:3", "server.2=b:5:2:observer;b:6"] {
         assert!(reconfig(&mut socket, line, "").expect("it has never run").contains(line));

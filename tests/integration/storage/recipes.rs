@@ -2,7 +2,8 @@
 //!
 //! That writer has added 41 to the counter, reserved the ids 1 to 100, raised the semaphore's limit
 //! to 3, completed the barrier's rounds 0 and 1, and grown the group to 4 partitions. A *claim* is
-//! the znode of a holder or a waiter. `releases` and `member_directories` call these checks.
+//! the znode of a holder or a waiter. The tests in the sibling modules `releases` and
+//! `member_directories` call these checks.
 
 use std::{
     future::pending,
@@ -33,7 +34,7 @@ pub(crate) async fn check_persistent_state(service: &Service) -> Result<(), Erro
     let innermost = |_| permit().run(|_| async {});
     permit().run(|_| permit().run(innermost)).await???;
 
-    // A barrier returns the number of its round.
+    // A barrier returns the number of its round. Its stored size is 2, and another size is refused.
     let arrive = || service.barrier("/recipes/barrier", 2);
     assert_eq!(try_join!(arrive(), arrive())?, (2, 2));
     let resized = service.barrier("/recipes/barrier", 3).await;

@@ -1,7 +1,8 @@
 //! Writes znodes in transactions, repeating writes until their counters match the source.
 //!
 //! No request can set a version or a sequence number, but each write raises such a counter by 1. To
-//! save space, only the last repetition carries the data. A `Node` is a znode of the source.
+//! save space, only the last repetition carries the data. A `Node` is a znode of the source. `take`
+//! waits for a response, and `take(|_| Some(()))` checks only that it is not an error.
 
 use quorate::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,
@@ -16,7 +17,8 @@ use super::{
 };
 
 /// Creates a copy of `source`, and sets its data `data_writes` times to raise its version. The same
-/// transaction first creates the `ancestors`, so that none of them can expire in between.
+/// transaction first creates the `ancestors`, so that the target cannot delete one of them, as an
+/// empty container or TTL znode, before it has this child.
 pub(crate) fn make(
     client: &Client,
     ancestors: &[(&str, Node)],

@@ -17,6 +17,7 @@ fn the_http_port_serves_metrics_and_probes() {
     let get = |path: &str| exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
     wait::until("the reason", || get("/ready").contains("to bootstrap the cluster"));
     assert!(get("/ready").starts_with("HTTP/1.1 503") && get("/alive").starts_with("HTTP/1.1 200"));
+    // The metrics are served without a leader. Until the bootstrap, the only znode is the root.
     assert!(get("/metrics").contains("\nznode_count 1\n"), "it needs no leader");
     servers.start(2, &lines, &[]);
     wait::until("readiness", || get("/ready?verbose").starts_with("HTTP/1.1 200"));
@@ -84,7 +85,7 @@ fn idle_connections_give_way_to_a_probe() {
     assert!(is_alive(port));
 }
 
-/// The tests of `privileged` check IPv6, which some systems lack.
+/// IPv6, which some systems lack, is checked in `cli/tests/privileged.rs`.
 #[test]
 fn wildcards_serve_ipv4() {
     let mut servers = Servers::new();

@@ -71,9 +71,11 @@ impl Model {
         // Sessions and leases take their ids from one sequence.
         let lease = LeaseId::new(self.next_session).unwrap();
         self.next_session += 1;
-        // Every deadline has a margin of one tick.
+        // Every deadline has a margin of one tick, because the replicated clock may lag by that
+        // much.
         let deadline_us = self.clock_us + self.parameters.tick_us + ttl_us;
-        // This is the epoch and the number of the lease's latest keep-alive. There has been none.
+        // This is the epoch and the number of the lease's latest keep-alive. A new lease has had
+        // none, so it starts at the number 0 of its session's current epoch.
         let heard = (self.sessions[&session].epoch, 0);
         self.granted.insert(lease, Granted { session, ttl_us, deadline_us, heard });
         Ok(Outcome::Granted { lease, ttl: Duration::from_micros(ttl_us) })

@@ -1,9 +1,10 @@
 //! The model's creation of missing parents, and its removal of transient containers.
 //!
 //! A *transient* container is one that a create with parents has made, under the rules of 0.8. The
-//! command that deletes its last child removes it too, without a grace period. One with data is a
-//! semaphore, whose one or two children, its *parts*, are removed only together.
-//! `namespace::transient` has the reasons.
+//! command that deletes its last child removes it too, without a grace period. A transient
+//! container with data is the znode of a semaphore. Its *parts* are its children, the parents of
+//! its waiters and of its permits, and are removed only together. `namespace::transient` has the
+//! reasons.
 //!
 //! The model is a naive second implementation of the state machine. `before(path)` is the parent of
 //! a path, `who` the caller's identities, and `done` collects the changes of the transaction.
@@ -39,7 +40,8 @@ impl Model {
         }
         for parent in missing {
             self.nodes_left -= 1;
-            // A ZooKeeper client may use the parent again without checking that it exists.
+            // The parents of a ZooKeeper client keep their grace period, because that client may
+            // use them again without checking that they exist.
             let is_transient = self.release >= Release::V0_8 && !self.zookeeper;
             let stat = Stat { is_transient, ..Stat::default() };
             self.create((parent, CreateMode::Container, &[]), stat, None, who, done)?;
@@ -49,8 +51,9 @@ impl Model {
 
     /// Appends the removals of the containers that `changes` have left unused.
     pub(super) fn remove_unused_containers(&mut self, changes: &mut Vec<Change>) {
-        // A command removes about `subtree_nodes_max` containers at most. Each removal appends a
-        // change, so the loop also visits the parent of that container.
+        // A command removes at most `subtree_nodes_max` containers, or one more to keep the parts
+        // of a semaphore together. Each removal appends a change, so the loop also visits the
+        // parent of that container.
         let limit = changes.len() + self.parameters.subtree_nodes_max as usize;
         let mut next = 0;
         while next < changes.len() {

@@ -65,12 +65,13 @@ impl Schedule {
     /// times that end, use [`from_fn`](Self::from_fn).
     ///
     /// The function is called several times for each run, also for earlier and later times. If its
-    /// answers change, the time that is being waited for remains, and the new ones follow it.
+    /// answers change, the due time that the schedule is waiting for stays in force, and the new
+    /// answers apply after that time.
     ///
     /// Some calendar libraries return a past time during the hour that occurs twice in autumn. If
     /// an answer is not after its argument, the function is therefore asked again, with arguments
-    /// up to two hours later. If none of those answers is after its argument either, the call fails
-    /// with [`Error::InvalidArgument`].
+    /// up to two hours later. If none of those answers is after its argument either,
+    /// `Service::schedule` fails with [`Error::InvalidArgument`].
     pub fn new(next: impl Fn(SystemTime) -> SystemTime + Send + Sync + 'static) -> Self {
         Self::from_fn(move |after| Some(next(after)))
     }
@@ -115,7 +116,8 @@ impl Schedule {
     /// to test a calendar.
     ///
     /// Returns `None` if the times have ended, which they do at the latest with the year 9999. It
-    /// also does so for a schedule with which a call would fail, such as an interval of zero.
+    /// also does so for a schedule with which `Service::schedule` would fail, such as an interval
+    /// of zero.
     pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
         self.next(unix_ms(time)).ok().flatten().map(system_time)
     }
@@ -129,9 +131,9 @@ impl Schedule {
         Self { is_at_most_once: false, ..self }
     }
 
-    /// Records each run before it starts, so that an interrupted run is not repeated. If the leader
-    /// fails between the two, that time is not run at all. Either is reported as a
-    /// [loss](Self::on_loss).
+    /// Records each run before it starts, so that an interrupted run is not repeated. If the
+    /// instance that leads the schedule fails after the record and before the start, that time is
+    /// not run at all. Both cases are reported as a [loss](Self::on_loss).
     ///
     /// A restore or a rescue may lose records. The first instance that leads the schedule
     /// afterwards skips all times up to that moment, and reports their outcome as unknown. Later
@@ -141,8 +143,9 @@ impl Schedule {
     }
 
     /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
-    /// them after a long outage. They are reported as a [loss](Self::on_loss). A run can start
-    /// later than `delay` by a second, plus the time of two writes.
+    /// them after a long outage. They are reported as a [loss](Self::on_loss). A run may have to be
+    /// recorded before it starts, so its lateness can exceed `delay` by a second, plus the time of
+    /// two writes.
     ///
     /// The limit also applies to further attempts at a time that has failed.
     pub fn max_delay(self, delay: Duration) -> Self {
@@ -172,10 +175,10 @@ impl Schedule {
     /// Sets the time that a run gets to finish when its instance shuts down, is drained or cannot
     /// write. Default: 5 s. It is limited to a year.
     ///
-    /// The locks that the run takes from the same service last as long. All other jobs still get 5
-    /// s, and a member that stops closes its other services without waiting for the run. A run that
-    /// wants to finish must not look at its [notice](crate::service::Term::is_stopping), because it
-    /// would then count as interrupted.
+    /// The locks that the run takes from the same service get the same time. All other jobs still
+    /// get 5 s. When a member stops, only the service of the schedule waits for the run, and the
+    /// member's other services close. A run that wants to finish must not look at its
+    /// [notice](crate::service::Term::is_stopping), because it would then count as interrupted.
     ///
     /// A [shutdown](crate::manual::schedules#time-to-finish) can take this much longer, so raise
     /// the grace period of the process too.
@@ -285,7 +288,8 @@ fn ask_for_later_time(
     for distance in distances {
         let argument = after + distance;
         let Some(answer) = next(system_time(argument)) else { return Ok(None) };
-        // Rounded down, a time would be before itself, and the function would return it again.
+        // If the answer were rounded down, the next call would pass an argument just before that
+        // answer, and get the same due time again.
         let since_epoch = answer.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let due = millis_rounded_up(since_epoch);
         if due > argument {

@@ -4,10 +4,10 @@
 //! with the session's key or with the secret that opened it, must replace the first handle, which
 //! then ends with `Detach::Moved`. That must also hold if responses are lost.
 //!
-//! `out` has three members, in `testbed`, and a remote `client`, in steps of 10 ms. `loses` selects
-//! the messages from the member that are dropped. After `disconnect`, the client connects to the
-//! next member. `testbed.leader()` waits for the first election, and `over` returns the reason why
-//! a session's handle has ended.
+//! `out` has three members, in `testbed`, and a remote `client`. Its `step` runs them for 10 ms.
+//! `loses` selects the messages from the member that are dropped. After `disconnect`, the client
+//! connects to the next member. `testbed.leader()` waits for the first election, and `over` returns
+//! the reason why a session's handle has ended.
 
 use super::*;
 use crate::{client::Completion, id::Secret};
@@ -28,9 +28,9 @@ fn open_again(client: &Client, _: &Session) -> Completion<Session> {
     client.open_session_with(SECRET, TTL)
 }
 
-/// Returns a client and its session. The client's random numbers descend. They also name the
-/// holders of an attachment, so a later holder cannot supersede an earlier one just by having a
-/// higher number.
+/// Returns a client and its session. A link draws a random number for the epoch with which it takes
+/// a session over. This client's random numbers descend, so that a later takeover cannot supersede
+/// an earlier one by the luck of a higher number.
 fn holding_client() -> (RemoteClient, Session) {
     let mut out = RemoteClient::new();
     out.testbed.leader();
@@ -185,6 +185,8 @@ fn an_open_of_an_idle_session_can_be_repeated_any_number_of_times_on_its_member(
     let mut handles = Vec::new();
     for _ in 0..3 {
         let session = testbed.wait(testbed.client(1).open_session_with(SECRET, TTL)).unwrap();
+        // On the same member, and with no write in flight, a repeated open keeps the first
+        // attachment.
         assert_eq!(session.key().epoch, 1);
         testbed.wait(session.set(&Path::root(), "", None)).unwrap();
         handles.push(session);

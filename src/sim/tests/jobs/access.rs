@@ -1,8 +1,9 @@
 //! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's record.
 //!
-//! A drain marker counts for a job only if those who can place it may also change that job
-//! (docs/design/operating.md, "The authority for a drain"). The *record* of a session is a znode
-//! that names its instance, and only that session may write it.
+//! A *drain marker* is a znode that asks an instance to give up its jobs. It counts for a job only
+//! if those who can place the marker may also change that job (docs/design/operating.md, "The
+//! authority for a drain"). The *record* of a session is a znode that names its instance, and only
+//! that session may write it.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
@@ -43,6 +44,7 @@ impl Tenants {
         let fleet = Fleet::new();
         let log = LogCapture::default();
         fleet.client(0).shared().set_logger(log.logger());
+        // The name applies to all services of this member, including later ones.
         fleet.service(0).set_name(NAME).unwrap();
         Self { fleet, log }
     }
@@ -159,10 +161,12 @@ fn a_marker_that_anyone_can_place_drains_only_jobs_that_anyone_may_change() {
     test.put("anonymous", OPEN_MARKER).unwrap();
     test.put("a", &marker("/")).unwrap();
     assert!(test.put("a", &marker("/b")).is_err() && test.put("a", &marker("/b/leader")).is_err());
-    // The ACLs now look as if an administrator had granted drains to the other tenant.
+    // `/quorate` is open to all, so `a` can forge ACLs that look as if an administrator had let it
+    // drain instances. The jobs of `b` must not trust those ACLs.
     for at in ["/quorate/drained", "/quorate"] {
         test.set_acl("a", at, &[("a", Rights::ALL), ("world", Rights::READ)]);
     }
+    // This covers two of the checks, 5 s apart, of whether a marker counts.
     test.fleet.run_for(12 * SECOND);
     assert!(protected.was_never_disturbed());
     assert_eq!(open.held(), 0);
@@ -194,6 +198,7 @@ fn a_tenant_drains_its_own_jobs_and_a_superuser_all_including_later_ones() {
     assert_eq!(of_a.held() + later.held(), 0);
     test.fleet.wait(test.service("admin").delete(marker("/"))).unwrap();
     test.fleet.until(|| of_a.held() + of_b.held() + later.held() == 9);
+    // No job has warned of an ignored marker, or of one that it may not read.
     assert_eq!(test.count("ignores a drain marker") + test.count("may not"), 0);
 }
 
@@ -208,7 +213,7 @@ fn securing_a_job_ends_a_drain_that_anyone_can_have_begun() {
     for at in ["/a", "/a/schedule"] {
         test.set_acl("admin", at, &[("a", Rights::ALL)]);
     }
-    // A drained job checks its marker every 5 s.
+    // While a marker exists, each job checks every 5 s whether that marker counts.
     test.fleet.expect(Duration::ZERO..=7 * SECOND, || work.held() == 3);
 }
 
@@ -222,7 +227,7 @@ fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
     test.put("admin", "/quorate/drained").unwrap();
     test.set_acl("admin", "/quorate/drained", &[("b", Rights::ALL)]);
     test.put("b", OPEN_MARKER).unwrap();
-    // The markers are checked every 10 s, so this covers two checks.
+    // The instance checks every 10 s whether it may read its markers, so this covers two checks.
     test.fleet.run_for(22 * SECOND);
     assert!(work.was_never_disturbed());
     assert_eq!(test.count("may not read its drain marker"), 1, "{}", test.log.text());
@@ -288,7 +293,8 @@ fn a_record_that_was_refused_or_deleted_is_written_again() {
     let _call = test.fleet.lead(&test.service("a"), "/job", &terms);
     test.fleet.run_for(7 * SECOND);
     assert!(test.records().is_empty());
-    // Without the permission to read, no watch would report the deletion.
+    // `a` may write its record but not read it, so the repair must notice the deletions below
+    // without a watch.
     test.set_acl("admin", "/quorate/sessions", &[("a", Rights::CREATE | Rights::WRITE)]);
     let record = test.await_record();
     test.fleet.wait(test.service("admin").delete(&record)).unwrap();

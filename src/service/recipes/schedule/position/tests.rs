@@ -56,6 +56,7 @@ fn troubled_position() -> Position {
     let record = &mut position.record;
     let due = record.next_due(&daily(), 0, NOW).unwrap().unwrap();
     record.complete(&daily(), due, ScheduleOutcome::GivenUp);
+    // The time is that of the restore, up to which the records of runs may have been lost.
     record.note_restore(&daily(), due - DAY);
     position.attempts = AttemptCount { due: due + DAY, started: 3 };
     record.inherit_attempts(position.attempts);
@@ -81,6 +82,7 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
     let mut read = Position::decode(&position.encode()).unwrap();
     assert_eq!((read.attempts, read.attempted_at), (position.attempts, position.attempted_at));
     assert_eq!(read.commands.rerun, position.commands.rerun);
+    // A pause is *open* while it has no end.
     assert!(read.commands.pauses.is_open());
     assert_eq!(read.record.notes(), position.record.notes());
     assert_eq!(read.record.failing_time(), Some(position.attempts.due));
@@ -122,6 +124,7 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
     });
     let mut record = Position::decode(&position_of(&uneven).encode()).unwrap().record;
     let last = record.last();
+    // Losing the later times must not make the same schedule look like a changed one.
     assert!(!record.is_changed_by(&uneven));
 
     // The times change after 25 s. The position has kept the first two of the overdue times, and
@@ -147,6 +150,7 @@ fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
         let record = Record::new(50, &Stat::default(), notes.as_bytes(), None);
         let position = Position { record, ..position_of(&daily()) };
         let read = Position::decode(&position.encode()).unwrap().record;
+        // `has_unlisted_times` would mean that overdue times of the old schedule were cut.
         assert_eq!((read.notes(), read.outcomes.has_unlisted_times), (notes.into(), false));
     }
 }
@@ -166,6 +170,7 @@ fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
         // and `quorate-rerun` the request to repeat a due time.
         let mut get = |name: &str| testbed.wait(service.get(format!("/job/{name}"))).unwrap();
         assert_eq!(get("quorate-paused"), Some(Bytes::new()));
+        // The latest attempt is stored as a child, and is not included in the count in the data.
         let has_latest = get("quorate-attempts/latest").is_some();
         assert_eq!(
             AttemptCount::parse(&get(AttemptCount::NAME).unwrap(), has_latest),
@@ -251,6 +256,7 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
     assert_eq!(survey_with_candidates(&[], &paths[..128]), (keys(&paths[..128]), 0));
     // The schedule that has just been in use displaces the oldest of the unused ones.
     assert_eq!(survey_with_candidates(&paths[128..129], &paths[..128]), (keys(&paths[1..129]), 0));
+    // If all schedules run, those that have a place keep it, and the other two get none.
     assert_eq!(survey_with_candidates(&paths, &paths[..128]), (keys(&paths[..128]), 2));
 }
 

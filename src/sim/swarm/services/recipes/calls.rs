@@ -1,8 +1,8 @@
 //! One call of each recipe. They use only the public API of [`Service`].
 //!
 //! Each call reports its jobs and results to the shared `Model`, which makes the checks that the
-//! parent module lists. Its `take_once` fails if it gets the same text twice. A *layout* is a way
-//! to name the znodes of a recipe, after the ZooKeeper libraries Curator and kazoo.
+//! parent module lists. `Model::take_once` fails if it gets the same text twice. A *layout* is a
+//! way to name the znodes of a recipe, after the ZooKeeper libraries Curator and kazoo.
 
 use std::{
     panic::resume_unwind,
@@ -109,7 +109,8 @@ impl Call {
         let value = self.below(u64::MAX).to_string();
         let (service, may_fail) = self.with_any_policy(|_| {});
         let may_fail = &may_fail;
-        // Only a call with a policy outlasts a failure of its job, so only its job may fail.
+        // Without a failure policy, a failed job would end the call, so the job fails on purpose
+        // only if the service has a policy.
         let job = |term: Term| async {
             let holder = self.begin(Resource::Leader, 1, term);
             if *may_fail && self.fails(&holder.term) {
@@ -128,6 +129,8 @@ impl Call {
     }
 
     async fn barrier(&self) -> Result<(), Error> {
+        // `arrive` counts the arrival, and returns the number of the barrier to use. `pass` checks
+        // that this barrier has had enough arrivals for all its rounds.
         let barrier = self.model.lock().arrive();
         let round =
             self.service.barrier(format!("/recipes/barrier/{barrier}"), BARRIER_SIZE).await?;
@@ -167,8 +170,8 @@ impl Call {
         let is_at_most_once = self.below(2) == 0;
         let every = Schedule::every(INTERVAL);
         let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
-        // This refers to the current run. If that times out, it may work until its deadline, so the
-        // policy's report keeps it as a holder in `timed_out`.
+        // `running` refers to the holder of the current run. A run that times out may work until
+        // its deadline, so the policy's report keeps it as a holder in `timed_out`.
         let running = Arc::new(Mutex::new(Weak::new()));
         let reported = Arc::clone(&running);
         let model = Arc::clone(&self.model);
@@ -178,8 +181,9 @@ impl Call {
                 *kept.lock() = reported.lock().upgrade();
             }
         });
-        // A time that is given up counts as ended. This uses `on_loss` and not the policy, because
-        // after a crash the report falls to a leader that may have no policy.
+        // A time that is given up counts as ended. `end_run` takes the next due time, which may
+        // then begin. This uses `on_loss` and not the policy, because after a crash the report
+        // falls to a leader that may have no policy.
         let schedule = schedule.on_loss(move |entry| {
             if entry.outcome == ScheduleOutcome::GivenUp && !is_at_most_once {
                 model.lock().end_run(*entry.times.end() + INTERVAL);

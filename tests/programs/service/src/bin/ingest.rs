@@ -111,6 +111,7 @@ async fn bind(variable: &str) -> std::io::Result<TcpListener> {
 
 async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
     let policy = FailurePolicy::restart(|failure| eprintln!("{failure}"));
+    // The timeout applies only to the runs of the schedule, and not to the jobs of partitions.
     let service = app.member.with_failure_policy(policy.run_timeout(Duration::from_secs(60)));
     service.ready().await?;
     let _ = app.routes.set(service.follow_partitions(GROUP).await?);
@@ -173,12 +174,14 @@ async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Respo
 async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> Response {
     match probe.as_str() {
         "alive" => respond(app.member.health_async().await.alive),
-        // Once ready, the instance stays so without a quorum, and keeps getting requests.
+        // `has_been_ready` still succeeds after the loss of the quorum, so that an outage of the
+        // cluster does not take every instance out of the load balancer.
         "ready" => respond(app.member.health_async().await.has_been_ready),
         _ => StatusCode::NOT_FOUND.into_response(),
     }
 }
 
+/// Answers a pre-stop probe: succeeds if the cluster keeps its quorum without this instance.
 async fn may_stop(State(app): State<Arc<App>>) -> Response {
     respond(app.member.may_stop_async().await)
 }
