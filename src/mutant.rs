@@ -49,6 +49,8 @@ macro_rules! mutants {
 // peer. An anchor's record is *idle* while its cluster has stopped serving. A *promise* in "outage"
 // is a voter's assurance that it will not begin a recovery for a while. An *offer* is the entry in
 // the record that one of two voters may claim in a tie-break, and the *partner* is the other voter.
+//
+// "In the order of their rules" means the order in which the source states those rules.
 mutants! {
     // Storage.
     AckBeforeSync, "ack-before-sync", "run-loop", "entries are acknowledged before their fsync";

@@ -27,7 +27,7 @@ async fn a_member_without_a_quorum_stays_alive_and_ready() {
 
     cluster.stop(1).await.unwrap();
     cluster.stop(2).await.unwrap();
-    // The body must have more than its line break.
+    // The body must give a reason, and not consist only of the final line break.
     until(&routes, "/quorum", |status, reason| status == 503 && reason.len() > 1).await;
     assert_eq!(request(&routes, "GET", "/alive").await.0, 200);
     assert_eq!(request(&routes, "GET", "/ready").await.0, 200);
@@ -53,7 +53,8 @@ async fn the_exporter_has_the_buckets_of_the_alerts_and_is_installed_once() {
     let routes = prometheus().unwrap();
     let member = Member::standalone().start().unwrap();
     member.put("/price", "3").await.unwrap();
-    // The alerts need histograms with buckets, such as this one of 0.1 s, and not summaries.
+    // quorate's alert rules (examples/monitoring/alerts.yaml) need histograms with buckets, such as
+    // this one of 0.1 s, and not summaries.
     let is_bucket =
         |line: &str| line.starts_with("quorate_apply_seconds_bucket") && line.contains("\"0.1\"");
     until(&routes, "/metrics", |_, text| text.lines().any(is_bucket)).await;

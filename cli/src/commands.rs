@@ -1,5 +1,5 @@
-//! All subcommands but `serve` and `import`, which `main.rs` adds. Those two differ in taking
-//! `--config` for a `zoo.cfg`.
+//! All subcommands but `serve` and `import`, which `main.rs` adds. For those two, `--config` names
+//! a `zoo.cfg`. For the commands here, it names a file with defaults for their options.
 
 use std::process::ExitCode;
 
@@ -84,7 +84,8 @@ impl Command {
             Self::Rm(command) => command.run(cluster)?,
             Self::Acl(command) => command.run(cluster)?,
             Self::Watch(command) => command.run(cluster)?,
-            // `lock` passes on the exit code of the program that it runs.
+            // These are `lock` and `lead`, which pass on the exit code of the program that they
+            // run.
             Self::Job(command) => return command.run(cluster),
             Self::Inspect(command) => command.run(cluster)?,
             Self::Backup(command) => command.run(cluster)?,

@@ -22,7 +22,8 @@ impl Failure {
         Self { code: USAGE, why: why.to_string() }
     }
 
-    /// Creates the error for an invalid file of options or credentials. `why` may quote from it.
+    /// Creates the error for an invalid file of options or credentials. `why` may quote from the
+    /// file, so its control characters and line breaks are escaped.
     pub(crate) fn in_file(path: &Path, why: impl fmt::Display) -> Self {
         Self::usage(crate::print::line(&format!("{}: {why}", path.display())))
     }
@@ -86,7 +87,8 @@ impl Failure {
         Self { code: NOT_HELD, why: why.to_string() }
     }
 
-    /// Creates the error for a command that cannot be executed. `code` follows shell conventions.
+    /// Creates the error for a command that cannot be executed. The caller chooses `code`, such as
+    /// a shell's 127 for a command that is not found.
     pub(crate) fn not_run(code: u8, why: impl fmt::Display) -> Self {
         Self { code, why: why.to_string() }
     }
@@ -116,6 +118,7 @@ impl From<Error> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The message may contain untrusted text, which `plain` makes safe for a terminal.
         f.write_str(&crate::print::plain(&self.why))
     }
 }

@@ -13,10 +13,11 @@ pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     parse(&decode(&bytes)).map_err(|why| Failure::in_file(file, why))
 }
 
-/// Decodes text with a byte order mark, UTF-8, or else Latin-1, which is Java's default.
+/// Decodes text in the encoding that its byte order mark names, or as UTF-8 if it has none. If that
+/// fails, decodes it as Latin-1, which is Java's default.
 pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    // The flag is set if the bytes are malformed. `encoding_rs` offers Latin-1 as Windows-1252,
-    // which differs only in control characters.
+    // The last value of the tuple is `true` if the bytes are malformed. `encoding_rs` offers
+    // Latin-1 as Windows-1252, which differs only in control characters.
     match UTF_8.decode(bytes) {
         (text, _, false) => text,
         (_, _, true) => WINDOWS_1252.decode_without_bom_handling(bytes).0,

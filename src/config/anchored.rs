@@ -39,7 +39,8 @@ impl super::ConfigBuilder {
         self
     }
 
-    /// Lowers the configured limit of a TTL to the one that a cluster with an anchor enforces.
+    /// Lowers the longest TTL that a session may have to the one that a cluster with an anchor
+    /// enforces.
     pub(crate) fn anchored_ttls(mut self) -> Self {
         let limits = &mut self.config.limits;
         limits.session_ttl_max = limits.session_ttl_max.min(ANCHORED_TTL_MAX);
@@ -48,5 +49,5 @@ impl super::ConfigBuilder {
 }
 
 /// The longest TTL of a session or lease in a cluster with an anchor. A successor that knows
-/// nothing of that cluster waits this long for its leases to expire.
+/// nothing of the previous cluster waits this long for that cluster's leases to expire.
 pub(crate) const ANCHORED_TTL_MAX: Duration = Duration::from_secs(30);

@@ -80,7 +80,8 @@ pub struct Config {
     pub(crate) seed: u64,
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
-    /// The usual amounts of log in memory and between snapshots, which are below the limits.
+    /// The amounts of log that a member normally keeps in memory, and writes between two snapshots.
+    /// They are below the maximums in `limits`.
     pub(crate) retention: Retention,
     /// Whether the application has set the limits. If not, a new cluster lowers `history_bytes_max`
     /// to [`NEW_HISTORY_BYTES`].
@@ -382,19 +383,19 @@ impl ConfigBuilder {
         self
     }
 
-    /// Makes the jobs of this member move to another instance `ttl` after a crash. It must be at
+    /// Makes the jobs of this member move to another instance `ttl` after a crash. `ttl` must be at
     /// least ten ticks, which is 500 ms by default, and at most 1 h.
     ///
-    /// It is the TTL of every `Service::new` on this member, even below the cluster's
+    /// `ttl` is the TTL of every `Service::new` on this member, even below the cluster's
     /// [minimum](Limits::session_ttl_min). No other session is affected. While a session is that
     /// short, the leader renews and expires all sessions ten times per TTL, and every member syncs
     /// its disk up to as often. A short stall then interrupts a healthy job; docs/jobs.md has the
     /// details.
     ///
-    /// It also allows short sessions in the cluster for good, so that remote clients can use
-    /// `Service::with_fast_takeover`. That needs the rules of 0.5. Until the cluster's upgrade is
-    /// finished, a session has the minimum TTL, and a warning is logged. It is then shortened
-    /// without an interruption.
+    /// This option also allows short sessions in the cluster permanently, so that remote clients
+    /// can use `Service::with_fast_takeover`. That needs the rules of 0.5. Until the cluster's
+    /// upgrade is finished, a session has the minimum TTL, and a warning is logged. After the
+    /// upgrade, the TTL is shortened without interrupting the session.
     #[doc(alias = "short_ttl", alias = "failover_time")]
     pub fn fast_takeover(mut self, ttl: Duration) -> Self {
         self.config.fast_takeover = Some(ttl);
@@ -564,9 +565,10 @@ impl ConfigBuilder {
     /// Declares that ids which are equal modulo `modulus` belong to the same server, which takes a
     /// new id whenever it loses its store. Default: all ids are unrelated.
     ///
-    /// A member then stands for the [configured member](Self::configured_members) with such an id.
-    /// The leader also probes every other peer of its transport, and reports the empty ones in
-    /// [`Status::applicants`](crate::node::Status::applicants). It does not change the membership.
+    /// A member then counts as the [configured member](Self::configured_members) whose id is equal
+    /// to its own modulo `modulus`. The leader also probes every other peer of its transport, and
+    /// reports the empty ones in [`Status::applicants`](crate::node::Status::applicants). It does
+    /// not change the membership.
     pub fn id_modulus(mut self, modulus: NonZeroU64) -> Self {
         self.config.id_modulus = Some(modulus);
         self

@@ -4,11 +4,12 @@
 //! link between the turns.
 //!
 //! The [`Link`] talks to one member at a time, and fails over. The [`Dispatcher`] is the same as in
-//! a member: it turns the calls of handles into requests, and routes the responses back. Each step
-//! of `HandleLoop` returns whether it has left work for another turn.
+//! a member: it turns the calls of handles into requests, and routes the responses back. The trait
+//! `HandleLoop` runs the steps of a turn, and each step returns whether it has left work for
+//! another turn.
 //!
-//! The loop is never blocked by a disk, so it passes `false` to `has_work`, which then counts every
-//! kind of work.
+//! The loop is never blocked by a disk, so it passes `false` as `is_blocked` to `signal.has_work`,
+//! which then counts every kind of work.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -36,8 +37,8 @@ pub(crate) struct LinkLoop {
     calls: Calls,
     /// The pending administrative requests, by ticket.
     admin_requests: BTreeMap<Ticket, LocalCall>,
-    /// The promises for which an exiting process waits. They complete when its sessions have no
-    /// request in flight.
+    /// The promises for which an exiting process waits. They complete when the client's sessions
+    /// have no request in flight.
     flushes: Vec<Promise<()>>,
     next_tick: Duration,
     last_tick: Duration,
@@ -175,7 +176,8 @@ impl LinkLoop {
             LinkEvent::Armed { watch, zxid, lineage } => {
                 self.dispatcher.armed(watch, zxid, lineage)
             }
-            // These are the znodes that the watch covers, which precede its first event.
+            // These are the existing znodes that the watch covers. They are delivered before its
+            // first event.
             LinkEvent::Content { watch, zxid, nodes } => {
                 self.dispatcher.content(watch, zxid, nodes)
             }

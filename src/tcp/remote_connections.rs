@@ -52,7 +52,8 @@ pub(super) struct RemoteConnections {
     touched: Vec<usize>,
     /// The queue to the current node.
     remote_queue: Option<Arc<RemoteQueue>>,
-    /// The id of the latest queue. Each node gets a new one.
+    /// The id of the latest queue. Each node gets a new queue, whose id distinguishes its
+    /// connections from those of other queues.
     last_queue_id: u64,
     /// The buffer into which the queue's messages are taken, each with the number of its
     /// connection. It is kept for its allocation.
@@ -128,6 +129,7 @@ impl RemoteConnections {
             connection.touch(number, &mut self.touched);
         }
         if let Some(remote_queue) = &self.remote_queue {
+            // A response of the node must schedule a turn on the new event loop.
             let service_waker = registration.service_waker().clone();
             remote_queue.outgoing.set_waker(move || service_waker.wake());
         }
@@ -197,7 +199,7 @@ impl RemoteConnections {
 
     /// Writes to and reads from the connections that may have work, within the budget of a turn.
     fn serve_touched(&mut self, local: &LocalContext, now: Duration) {
-        // The budget counts work instead of time, which keeps a turn short enough for heartbeats.
+        // The budget keeps a turn short enough for heartbeats. `Spent` counts work, not time.
         let began = Spent::now();
         let mut touched = mem::take(&mut self.touched).into_iter();
         while began.elapsed() < TURN_WORK_MAX {
@@ -387,7 +389,7 @@ impl RemoteConnection {
             if let Ok(id) = DigestId::of_password(user, password.expose()) {
                 self.identities.push(Identity::Digest(id));
             }
-            // Leave room for the superuser identity.
+            // Leave room for the superuser identity. A login beyond the limit has no effect.
             self.identities.truncate(Identities::MAX - 1);
             return ConnectionEvent::Authenticated(with_superuser(self.identities.clone(), local));
         }
@@ -471,6 +473,7 @@ fn with_superuser(mut identities: Vec<Identity>, local: &LocalContext) -> Identi
     if identities.iter().any(|identity| local.options.superusers.contains(identity)) {
         identities.push(Identity::Super);
     }
+    // This fails only for more than `Identities::MAX`, which the callers prevent.
     Identities::new(identities).unwrap_or_default()
 }
 

@@ -16,7 +16,7 @@ pub struct Traffic {
     pub sent: u64,
     /// The latency of all requests.
     pub latency: Latency,
-    /// The latency of reads.
+    /// The latency of reads, and of all other requests that are not writes, such as pings.
     pub reads: Latency,
     /// The latency of writes.
     pub updates: Latency,

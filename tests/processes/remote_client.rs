@@ -4,6 +4,7 @@
 //! hold back or cut its traffic. Only one member has a fault at a time, so a quorum always remains.
 //!
 //! `length::pick` takes the value for a short run, which is the default, and that for a full one.
+//! `wait::NEVER` is a TTL that cannot expire during a test.
 
 use std::{
     path::PathBuf,
@@ -42,7 +43,7 @@ struct Cluster {
     listen: Vec<String>,
     /// The addresses at which members and clients reach each member.
     peers: String,
-    /// The number of processes that have been started.
+    /// The number of processes that have been started. Each labels its output with its number.
     lives: u64,
     /// The channel for the members' output, which these tests do not read.
     said: (Sender<Output>, Receiver<Output>),
@@ -70,6 +71,7 @@ impl Cluster {
             listen: &self.listen[member],
             peers: &self.peers,
             data: self.data.path(),
+            // The members get no options for authentication.
             trust: &[],
             said: self.said.0.clone(),
         }));
@@ -178,7 +180,9 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     }
     let sizes = [0, 1, 2].map(resident);
     println!("resident, MiB: {sizes:?}");
-    // The other members have the same data, so the difference is what the stalled client costs.
+    // The other members have the same data, so the difference is what the stalled client costs. A
+    // member queues at most 32 MiB of events for a client, and the bound is twice that. Only a full
+    // run writes more than the bound.
     assert!(sizes[0] < sizes[1].max(sizes[2]) + 64, "MiB: {sizes:?}");
     assert!(matches!(session.state(), LeaseState::Held { .. }));
     stalled.set(Wire::Open);

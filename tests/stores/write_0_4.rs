@@ -14,6 +14,7 @@ fn main() -> Result<()> {
     common::write(Contents {
         release: Release { major: 0, minor: 4 },
         configure: |config| config,
+        // These are the operations that release 0.3 lacks.
         use_later_operations: ranges::use_operations,
     })
 }

@@ -29,7 +29,8 @@ use crate::{
 fn kazoo_shares_a_semaphore_and_a_read_write_lock() {
     let contenders = Contenders::start(Layout::Kazoo, &kazoo());
     contenders.check_all();
-    // Unlike Curator, kazoo gives its plain lock and its write lock the same name.
+    // Unlike Curator, kazoo names the znodes of its plain lock and of its write lock alike, so our
+    // plain lock and kazoo's read-write lock exclude each other.
     contenders.check_exclusive(Claim::Plain, Claim::Write, "/mixed/write");
     contenders.check_exclusive(Claim::Plain, Claim::Read, "/mixed/read");
 }
@@ -94,7 +95,7 @@ impl Contenders {
     }
 
     /// Each recipe of docs/sharing.md works after a quiet period, whichever library has created its
-    /// znodes, and whichever is the first to return.
+    /// znodes, and whichever is the first to use it again.
     fn check_quiet_period(&self) {
         // `creator` and `returner` are indexes into this array.
         let sides: [&dyn Contender; 2] = [&self.own[0], &self.foreign[0]];
@@ -108,7 +109,8 @@ impl Contenders {
             }
         }
 
-        // This container is the last to become unused, and so the last to be deleted.
+        // This container is the last to become unused, and so the last to be deleted. It needs
+        // Curator's layout, because a service creates a persistent path for a lock in kazoo's.
         let control = self.own[0].with_layout(Layout::Curator);
         control.hold(Claim::Plain, "/control/a/b/c", &|| {});
         let mut limits = Limits::default();
@@ -182,6 +184,7 @@ impl Contenders {
         let mutex =
             if self.layout == Layout::Kazoo { "/respected-__lock__" } else { "/respected/locks" };
         let order = Mutex::new(Vec::new());
+        // `own[0]` takes both permits, and releases one when all three waiters have queued.
         let waiters: [&dyn Contender; 3] = [&self.own[1], &self.foreign[0], &self.own[2]];
         self.own[0].hold(Claim::Permit, at, &|| {
             thread::scope(|scope| {

@@ -23,7 +23,7 @@ use crate::{KubernetesLease, report::with_causes};
 /// | `POD_IP` | the pod's IPv4 or IPv6 address | required |
 /// | `SECRET_FILE` | see [`secrets_from_env`](crate::secrets_from_env) | required |
 /// | `PORT_MEMBERS` | the port for other members and for remote clients | 7001 |
-/// | `CLUSTER_NAME` | the name of the cluster, which must never change | `cluster` |
+/// | `CLUSTER_NAME` | the name of the cluster, which must never change | the argument `cluster` |
 /// | `RECOVER_AFTER_SECONDS` | [`Builder::recover_after`]: 20 to 3600, or `off` | 20 |
 /// | `OUTLAST_OUTAGE_SECONDS` | [`Builder::outlast_anchor_outage`]: 0 to 3600 | 300 |
 ///

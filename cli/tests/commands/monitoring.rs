@@ -4,9 +4,10 @@
 //! member has responded; `health` exits with 1 if one responds but has no quorum.
 //!
 //! `assert_exit` takes the exit code and a part of standard error. A `Background` is a running
-//! command, whose `wait_for` waits for text in its output. `exchange` sends raw text to a port, and
-//! returns the response. The *page* is the web page of `quorate ui`, whose URLs begin with a secret
-//! token. Nothing listens at the addresses from `ports`.
+//! command that writes its output to the given file, and its `wait_for` waits for text there.
+//! `exchange` sends raw text to a port, and returns the response. The *page* is the web page of
+//! `quorate ui`, whose URLs begin with a secret token. Nothing listens at the addresses from
+//! `ports`.
 
 use testkit::{ports, wait};
 
@@ -37,6 +38,7 @@ fn health_and_watch_report_the_loss_of_the_quorum() {
     assert!(String::from_utf8_lossy(&health.stdout).contains(r#""healthy":false"#));
 
     servers.start_server(2);
+    // `-1` is the value, which must not be taken for an option.
     wait::until("a write", || servers.run(&["set", "/a", "-1"]).status.success());
     watch.wait_for("reconnected");
     watch.wait_for("created  /a -1");
@@ -64,6 +66,7 @@ fn the_metrics_port_of_the_page_serves_nothing_else() {
     // The gauge is 1 once `ui` has completed a *survey*, one scan of all jobs. The metrics need no
     // token, and accept any host name.
     wait::until("a survey", || get("/metrics", "ops.test").contains("\nquorate_jobs_fresh 1\n"));
+    // The page accepts the host name `localhost`, so the name is not the reason for the refusal.
     for path in ["/", "/tree", &format!("/{token}/"), &format!("/{token}/tree")] {
         assert!(get(path, "localhost").starts_with("HTTP/1.1 404"), "{path}");
     }

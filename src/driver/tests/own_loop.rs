@@ -2,7 +2,7 @@
 //!
 //! A *worker* is a `ClientHost`: a remote client on the application's transport, here with frames
 //! of at most 1,200 bytes. With *disk jobs*, the application runs the host's disk operations
-//! itself. The time of a loop may have any origin, for which 2^30 s stands.
+//! itself. The clock of a loop may have any origin, so some tests start it at an arbitrary 2^30 s.
 //!
 //! `Testbed::sole_voter` is one host with the id 1 in virtual time, whose `step` is a tick of 10
 //! ms. `end_with_violation` ends a node as if an invariant were violated. `arm` sets the faults of
@@ -49,6 +49,7 @@ fn a_worker_with_an_id_is_answered_in_the_messages_of_a_turn() {
     let mut sole = Testbed::sole_voter(|config| config);
     let time = Arc::clone(&sole.now);
     let worker = ClientHost::new(ClusterId::named("testbed"), [id(1)], 1_200).expect("valid");
+    // The worker shares the virtual clock, and its random bytes are constant.
     let mut worker = worker.simulated(Clock::new(move || *time.lock().unwrap()), || [7; 16]);
     let mut write = worker.client().set(&Path::root(), "new", None);
     // Time stands still, so no step may depend on a retransmission. The application's transport
@@ -89,7 +90,7 @@ fn disk_threads_take_the_log_only_from_a_host_without_a_transport() {
         }
         let host = builder.open(MemoryStore::new()).expect("it opens");
         let host = host.with_disk_threads().expect("threads start");
-        // The host has this flag only while its log has stayed on its own thread.
+        // The flag stops the jobs of the log. It is `None` once the log has moved to other threads.
         assert_eq!(host.closed_flag().is_some(), has_transport);
     }
 }
@@ -118,10 +119,11 @@ fn a_request_before_the_first_turn_is_dated_on_the_clock_of_the_loop() {
         let turn = host.turn(Now { mono, wall_ms: 7 });
         mono += turn.timeout;
     }
+    // A lease that was dated on another clock would seem to have ended long before `mono`.
     assert!(opening.wait().expect("opened").until() > mono);
 }
 
-/// Opens the log of member 1 on `fs`.
+/// Opens the log of member 1 on `fs`, with 1 as an arbitrary seed of its random bytes.
 fn wal(fs: &MemoryFs) -> (Wal, Restored) {
     match failures::open(fs, 1, 1) {
         (Log::Wal(wal), restored) => (*wal, restored),
@@ -187,7 +189,7 @@ fn the_end_of_a_host_is_reported_as_soon_as_its_last_write_has_run() {
         host.turn(host.now());
     }
     let turn = host.turn(host.now());
-    // `told` means that the handles may have been notified.
+    // `told` means that the handles may have been notified, so that a loop polls its completions.
     assert!(turn.ended.is_some() && turn.told, "{turn:?}");
 }
 
@@ -233,7 +235,8 @@ fn the_handles_read_no_older_tree_from_the_next_host() {
     first.wait(context.client().set(&Path::root(), "new", None)).expect("written");
     drop(first);
 
-    // The second host has the same lineage, and lacks the write.
+    // The second host has the same lineage, and lacks the write. A read must not succeed there,
+    // because it would return an older value than the handles have seen.
     let mut second = start();
     second.run(Duration::from_millis(200));
     let mut read = context.client().get(&Path::root(), Consistency::Local);

@@ -1,7 +1,9 @@
-//! Tests of range deletions and of puts under a lease. The model covers their other cases.
+//! Tests of range deletions and of puts under a lease. The comparison with the reference model in
+//! `model` covers their other cases.
 //!
 //! A put under a lease *moves* a znode that has another owner: it deletes the znode and creates it
-//! again, with a new `czxid`. Sessions last 5 s or less here, but the clock never advances.
+//! again, with a new `czxid`. The clock never advances here, so no session expires, whatever its
+//! TTL.
 //!
 //! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
 //! session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence number
@@ -21,6 +23,7 @@ fn put_leased(at: &str, data: &'static str, session: SessionId) -> Op {
     Op::PutLeased { path: path(at), data: data.into(), lease: Some(session.lease()) }
 }
 
+/// Takes the changes that a watch would report. A change of a quota has no kind, and is left out.
 fn events(fixture: &mut Fixture) -> Vec<(EventKind, String)> {
     let changes = fixture.ns.drain_changes().into_iter();
     changes.filter_map(|change| Some((change.kind?, change.path.to_string()))).collect()
@@ -118,6 +121,7 @@ fn a_range_that_is_too_large_is_refused_before_it_is_walked() {
 #[test]
 fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
+    // The path takes two puts, because the limit also applies to the parents that one put creates.
     fixture.plain(put("/a/b/c/d", "")).result.unwrap();
     fixture.plain(put("/a/b/c/d/e/f", "")).result.unwrap();
     // The first step descends through five ancestors, which uses up the transaction's allowance of
@@ -125,6 +129,7 @@ fn the_descent_of_a_range_is_charged_but_does_not_stop_the_first_deletion() {
     let step = Op::DeleteRange(ChildRange::of(Path::root()).limit(1));
     let results = [1, 0].map(|nodes| Outcome::DeletedRange { nodes, more: true }).to_vec();
     let reply = fixture.plain(Txn::all([step.clone(), step]));
+    // `held` says that no guard has failed.
     assert_eq!(reply.result, Ok(Outcome::Txn { held: true, results }));
 }
 
@@ -142,7 +147,8 @@ fn a_move_that_adds_nothing_succeeds_above_the_quota() {
 
 #[test]
 fn one_of_several_claims_of_a_version_wins_under_the_rules_of_0_5() {
-    // Under the rules of 0.4, a move resets the version to 0, so all three claims win.
+    // Each claim is a put that requires the version 0. Under the rules of 0.4, a move resets the
+    // version to 0, so all three claims win.
     for (release, expected) in [(Release::V0_4, 3), (Release::V0_5, 1)] {
         let mut fixture = Fixture::new();
         fixture.ns.apply(Command::RaiseRelease { origin: None, release });

@@ -39,6 +39,7 @@ pub(crate) struct SnapshotId {
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) id: SnapshotId,
+    /// The schedule by which the chunks are spread over ticks.
     pub(crate) pace: Pace,
     stream: Stream,
     /// Whether the write that creates the snapshot's file has been issued.
@@ -265,6 +266,7 @@ pub(super) struct Stream {
 impl Source {
     /// Returns an encoder at the start of the snapshot, for chunks of about `chunk_bytes`.
     pub(super) fn stream(&self, chunk_bytes: usize) -> Stream {
+        // `removed` has the ids of the former members.
         let (members, removed) = self.membership.encode();
         let mut encoder = Encoder::new(self.frozen.clone(), self.cluster, members, removed);
         let next = encoder.next_chunk(chunk_bytes);
@@ -357,11 +359,14 @@ impl Transfers {
 
     /// Returns the index after which the log must be retained for transfers in progress.
     pub(crate) fn retained_after(&self) -> Option<u64> {
+        // Raft waits for a transfer only up to a deadline, so a slow one cannot hold the log
+        // forever.
         let awaited = self.outgoing.values().filter(|outgoing| outgoing.is_awaited_by_raft);
         awaited.map(|outgoing| outgoing.id.index).min()
     }
 
-    /// Returns the chunks to send for a pull, if this member holds that snapshot for `to`.
+    /// Returns the chunks to send for a pull, if this member holds that snapshot for `to`. `tick`
+    /// is the current tick, by which a transfer measures its progress.
     pub(crate) fn pull(
         &mut self,
         to: NodeId,
@@ -378,7 +383,8 @@ impl Transfers {
     }
 }
 
-/// Removes and returns the transfers that match `is_over`, or `None` if there are none.
+/// Removes and returns the transfers that match `is_over`, or `None` if there are none, which is
+/// the form that `garbage.add` takes.
 pub(crate) fn remove_matching(
     from: &mut SmallMap<NodeId, Outgoing>,
     is_over: impl Fn(&Outgoing) -> bool,

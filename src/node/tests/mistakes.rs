@@ -6,9 +6,9 @@
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
 //! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The number
-//! passed to `Watch::of` is the credit.
+//! session. `open_session` takes a member, a byte that is repeated to form the session's secret,
+//! and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the write's sequence
+//! number. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::{
@@ -119,6 +119,7 @@ fn replies_that_are_never_acknowledged_are_not_reported_as_overload() {
     let answered = cluster.submit_seq(id(1), session, 3, create("/b")).expect_err("full");
     assert_eq!(answered, Misuse::NotAcknowledged.into());
     assert!(!answered.is_retryable());
+    // With both replies acknowledged, the third write is accepted. `submit` panics otherwise.
     let seq = Seq { session, epoch: 1, seq: 3, acked: 2 };
     cluster.submit(id(1), Request::SessionTxn { seq, txn: create("/b") });
 }
@@ -152,6 +153,7 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
                 Some(Action::List { path, .. }) => {
                     let children = view.list(&List::of(path)).expect("it exists").children;
                     let names = children.into_iter().map(|it| it.name).collect();
+                    // `false` says that no further page follows.
                     lock.handle(Input::Listed { zxid, result: Ok((names, false)) });
                 }
                 Some(Action::Get { path, .. }) => {
@@ -167,7 +169,7 @@ fn a_recipe_removes_a_znode_whose_creation_had_timed_out() {
     lock.acquire([1; 16], Bytes::new());
     run(&mut cluster, &mut lock, 2);
     lock.release();
-    // This is more than two request timeouts.
+    // This is more than two request timeouts of 200 ticks.
     run(&mut cluster, &mut lock, 450);
     cluster.lose = Box::new(|_| false);
     run(&mut cluster, &mut lock, 100);

@@ -3,8 +3,8 @@
 //!
 //! After a refusal, the pipeline sends nothing until no write is in flight, and then starts again
 //! from the oldest unresolved write. A retried write is therefore never overtaken. A remote client
-//! learns of a refusal late, and its link then takes back the writes that were sent behind the
-//! refused one.
+//! learns of a refusal late, and its link then fails the writes that were sent behind the refused
+//! one with `Error::Withheld`. They have had no effect, and stay in the queue.
 //!
 //! The words of this file:
 //!
@@ -123,6 +123,7 @@ impl Pipeline {
                 // The write arrived before its withdrawal, so its position is set.
                 Arrival::Withdrawal(position) => self.withdrawn.extend(position.get()),
                 Arrival::Write(write) => {
+                    // The caller shares this cell, so that it can name the write in a withdrawal.
                     if let Some(shared) = &write.position {
                         shared.get_or_init(|| position);
                     }
@@ -148,7 +149,8 @@ impl Pipeline {
         }
     }
 
-    /// Makes all progress that is possible now. Returns the number of writes that have failed.
+    /// Makes all progress that is possible now. Returns the number of writes that this call has
+    /// resolved. All of them have failed, because a success arrives only through `respond`.
     pub(super) fn advance(
         &mut self,
         service: &Arc<Inner>,
@@ -316,7 +318,8 @@ impl Pipeline {
         // The write has already been resolved if it has timed out, or its term was lost.
         let Some(write) = self.writes.get_mut(&position) else { return };
         write.is_in_flight = false;
-        // A withdrawn write gets neither a further step nor a retry.
+        // A withdrawn write gets neither a further step nor a retry. For any other, `advance`
+        // returns whether its plan has a further step, for which the write stays queued.
         if write.is_withdrawn {
             self.resolve(position, result, wakers);
         } else if !write.plan.advance(&result) {
@@ -349,7 +352,8 @@ impl Pipeline {
                 break;
             }
             // A write in flight may still be applied. Any other has had no effect, and reports the
-            // cause of its wait.
+            // cause of its wait. `timeout_error` replaces that cause with `NotStarted` while the
+            // member is still starting.
             let error = if self.writes[&position].is_in_flight {
                 Error::timed_out()
             } else {
@@ -370,6 +374,7 @@ impl Pipeline {
             if matches!(term.session().state(client), LeaseState::Held { .. }) {
                 return;
             }
+            // `None` says that no refusal by the tree has revealed the loss.
             let error = term.lost(write.is_in_flight, None);
             self.resolve(position, Err(error), wakers);
         }
@@ -519,7 +524,8 @@ fn is_refusal(result: &Result<Written, Error>) -> bool {
 }
 
 /// Converts the failure to open a session to the error of a write that has waited for it. Whatever
-/// became of that request, the write was not sent.
+/// became of the request to open it, the write was not sent, so the error must not report an
+/// unknown outcome.
 fn unsent_error(error: Error) -> Error {
     match error {
         Error::Closed { why, .. } => Error::Closed { why, submitted: false },

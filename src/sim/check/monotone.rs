@@ -15,7 +15,8 @@ use crate::{
 pub(super) struct Monotone {
     /// Each status is paired with the member's start count.
     last: BTreeMap<NodeId, (u64, BasicStatus)>,
-    /// The members whose state was replaced by a peer's, and may be ahead of their log.
+    /// The members whose state was replaced by a peer's at the end of a quarantine. That state may
+    /// be ahead of their own log.
     ahead: BTreeSet<NodeId>,
 }
 
@@ -62,8 +63,8 @@ impl Monotone {
         Ok(())
     }
 
-    /// Returns `seen` with the last recorded term and vote, if its own term is newer. That is for a
-    /// member whose new term is neither durable nor sent, and so does not bind it.
+    /// Returns `seen` with the last recorded term and vote, if its own term is newer. This is for a
+    /// member that has neither stored nor sent its new term, and so may forget that term.
     pub(super) fn at_last_term(&self, id: NodeId, seen: &BasicStatus) -> BasicStatus {
         match self.last.get(&id) {
             Some((_, last)) if last.term < seen.term => {

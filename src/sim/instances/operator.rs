@@ -2,8 +2,8 @@
 //!
 //! Each begins with a healthy cluster. The caller then ends all faults, starts the machines that
 //! are down, and checks that the cluster recovers with its data. A scenario raises
-//! `histories_allowed` for each new history (lineage) that it may start, and sets `voters` to 0
-//! where it lets the number of voters drop.
+//! `histories_allowed` for each new history (lineage) that it may start, and sets `voters` to 0,
+//! which turns off the check of the number of voters, where it lets that number drop.
 //!
 //! Machines are given by their positions: first the founders, then the learners, up to `size`.
 //! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
@@ -133,6 +133,7 @@ impl Run {
     /// A learner is rescued while every founder is down. One founder then returns with its store,
     /// and must neither be rescued too, nor bootstrap a cluster with the empty ones.
     pub(super) fn return_after_a_rescue(&mut self) -> Result<(), String> {
+        // This is the position of the first learner.
         let rescuer = self.world.founders();
         let returning = self.any_founder();
         self.world.settle()?;
@@ -207,6 +208,7 @@ impl Run {
         let file = self.world.cluster.machines[0].disk.create(&FilePath::new(DIR).join("RESCUE"));
         file.and_then(|file| file.write_at(request.as_bytes(), 0))
             .map_err(|error| error.to_string())?;
+        // Machine 0 stops, and later starts alone, so no other member can respond to its probes.
         self.shut_down(0);
         self.world.run_for(Duration::from_secs(3))?;
         (0..machines).for_each(|at| self.shut_down(at));
@@ -252,7 +254,8 @@ impl Run {
         self.damage_manifest(other)?;
         self.world.run_for(Duration::from_secs(10))?;
         if self.world.cluster.machines[other].node().is_none() && self.world.founders() == 3 {
-            // Two of three founders are now out of the cluster, so it needs this store back.
+            // The member has not repaired itself. Two of three founders are thus out of the
+            // cluster, which needs the undamaged store back.
             self.shut_down(other);
             self.world.cluster.machines[other].replace_disk(copy);
         }

@@ -1,5 +1,5 @@
-//! The TCP transport of simulated servers: dials by address, whose handshake checks the member id,
-//! and probes of names.
+//! The TCP transport of simulated servers. A server dials its peers by address, and the handshake
+//! checks their member ids. It also probes their *names*, the addresses at which it expects them.
 //!
 //! Machines are given by their positions. In a probe of a name, two processes exchange their
 //! *presences*, in which each describes itself and its cluster.
@@ -69,8 +69,8 @@ impl Cluster {
         Some((to, Route::Returned(Duration::from_secs(self.now.as_secs() + 1))))
     }
 
-    /// Returns the machine of the running server that `address` leads to for `from`, whose `view`
-    /// may override DNS.
+    /// Returns the machine of the running server that `from` reaches at `address`. The `view` of
+    /// `from` stands for its own DNS records, which may lead to another address.
     pub(super) fn listener_at(&self, from: usize, address: &String) -> Option<usize> {
         let address = self.machines[from].server_settings()?.view.get(address).unwrap_or(address);
         self.machines.iter().position(|machine| {

@@ -41,7 +41,8 @@ impl Connection {
             Err(JuteError::Operation(op)) if op == header.op && !is_multi(op) => {
                 self.push_slot(header, Awaited::Local(LocalRequest::Unknown));
             }
-            // The exception is a malformed `auth`, which closes the connection without a response.
+            // Unlike other malformed requests, a malformed `auth` closes the connection without a
+            // response.
             Err(_) if header.op == OpCode::Auth.number() => self.abort(),
             Err(error) => {
                 let code = match error {
@@ -75,8 +76,9 @@ impl Connection {
             request if request.op().is_write() && self.needs_own_acl_check(request) => {
                 Err(ErrorCode::NoAuth)
             }
-            // Only a listener can carry out a `reconfig`, a change of the membership. The request
-            // gets here only on a connection that has no listener.
+            // A `reconfig` changes the membership, which the connection's owner must carry out. The
+            // listener offers that with `with_reconfig`, so the request gets here only under
+            // another owner.
             Request::Reconfig(_) => Err(ErrorCode::Unimplemented),
             Request::CloseSession => {
                 self.member_requests.push(GatewayRequest::Close);
@@ -108,6 +110,7 @@ impl Connection {
     ) -> Result<Awaited, ErrorCode> {
         let mut txn = txn_of(request, (packet, &self.identities))?;
         if let Body::One(Step { op: Op::Delete { path, .. }, .. }) = txn.body() {
+            // A later create must not restore a parent that the client itself has deleted.
             self.seen_paths.forget(path.as_str());
         }
         if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {

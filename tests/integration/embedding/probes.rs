@@ -59,9 +59,11 @@ fn a_voter_whose_disk_hangs_may_stop_and_is_then_not_counted() {
         let (hung, healthy) = (roles[hung], roles[2]);
         world.server(hung).is_disk_hung = true;
         let refusal = world.may_stop(hung).unwrap_err();
+        // The refusal must blame the disk, and must not advise the operator to start a voter.
         assert!(refusal.contains("disk") && !refusal.contains("start"), "{refusal}");
         world.may_stop(hung).unwrap();
         world.server(hung).is_disk_hung = false;
+        // The first voter takes no part although its disk has recovered, so no other may stop.
         world.run_for(5 * SECOND);
         world.may_stop(healthy).unwrap_err();
         // The voter has not stopped after all, and takes part again after the minute.
@@ -79,6 +81,8 @@ fn a_voter_whose_disk_hangs_does_not_count_on_one_that_may_stop() {
         let roles = world.roles();
         world.may_stop(roles[holder]).unwrap();
         world.server(roles[2]).is_disk_hung = true;
+        // The first request makes the disk hang. The second is refused because the holder of the
+        // permission does not count towards the remaining quorum.
         for _ in 0..2 {
             world.may_stop(roles[2]).unwrap_err();
         }

@@ -5,7 +5,8 @@
 //! process that is paused in the middle of its job.
 //!
 //! `sim.wait` runs a simulated cluster until a call completes. `concurrently` runs each case on its
-//! own thread.
+//! own thread. `patient_limits` has a request timeout of 60 s. A turn's `housework` is the
+//! background tasks that the loop must run for the host.
 
 use std::{
     future::poll_fn,
@@ -100,7 +101,7 @@ fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
         let session = cluster.open_session(0, 3 * SECOND);
         let mut acquiring = session.lock(&path("/lock"));
         let guard = cluster.turn_until(0, || acquiring.try_take()).unwrap();
-        // Wait for a renewal, so that the deadline comes from a time that the loop has passed in.
+        // Wait for a renewal, so that the deadline comes from the loop's clock, as given to `turn`.
         let first_deadline = session.until();
         cluster.turn_until(0, || {
             let is_held = matches!(guard.state(), State::Held { .. });
@@ -241,6 +242,7 @@ impl Process {
         let clock = host.client();
         while !self.ends.load(Ordering::SeqCst) {
             self.stand_still();
+            // The wall-clock time is arbitrary.
             let turn = host.turn(Now { mono: clock.now(), wall_ms: 1_700_000_000_000 });
             for task in turn.housework {
                 task.run().into_iter().for_each(|done| host.background_task_done(done));
@@ -295,7 +297,7 @@ fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
             scope.spawn(|| process.lead(client));
         }
         let _ending = Ending(&processes);
-        // Only the leader's job is polled.
+        // Only the leader's job is polled. The threshold of 10 polls is arbitrary.
         let leads = |it: &&Process| it.polls.load(Ordering::SeqCst) > 10;
         wait_until(|| processes.iter().any(|it| leads(&it)));
         let old = processes.iter().find(leads).unwrap();

@@ -18,8 +18,8 @@ pub(crate) fn options(given: &BTreeMap<&str, &str>) -> Result<TcpOptions, Failur
             [None, None, None] => None,
             [Some(certificate), Some(key), Some(authorities)] => {
                 let own = quorate::tls::Certificates::from_files(certificate, key, authorities)?;
-                // `member` is the name of the cluster, so members need the DNS name
-                // `member.member`.
+                // A member's certificate needs the DNS name `member.CLUSTER`. This cluster is named
+                // `member`, so that name is `member.member`.
                 Some(quorate::tls::MemberCertificates::new(own, "member")?)
             }
             _ => return Err("--certificate, --key and --authorities must be given together".into()),

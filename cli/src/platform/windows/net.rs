@@ -61,4 +61,5 @@ impl Connection {
     }
 }
 
+/// The longest time for which a waiting read does not notice that data has arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

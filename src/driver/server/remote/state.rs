@@ -1,7 +1,8 @@
 //! The state that a member reports to its clients: when they connect, and when it changes.
 //!
-//! A client stays only with a member whose state has a leader and no refusal. Sending any other
-//! state therefore makes it move to another member.
+//! A client stays only with a member whose state has a leader and no *refusal*, a reason why the
+//! member does not serve clients. Sending any other state therefore makes it move to another
+//! member.
 
 use std::{mem, time::Duration};
 
@@ -82,10 +83,10 @@ impl RemoteServer {
             return false;
         }
 
-        // A client resumes each watch on the next member from its last reported position. For a
-        // quiet watch, that may have left the history, so all watches report a new one first. The
-        // node needs a turn for that, so the state that makes clients leave waits for the next
-        // call.
+        // A client resumes each watch on the next member from its last reported position. The
+        // position of a quiet watch may be older than the history, so all watches report a new one
+        // first. The node needs a turn for that, so the state that makes clients leave waits for
+        // the next call.
         if !self.announcer.has_requested_progress {
             self.announcer.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
@@ -126,7 +127,8 @@ impl RemoteServer {
         self.send(id, 0, self.state(current, node));
     }
 
-    /// Sends the state to the clients. Each queue has its own list of addresses.
+    /// Sends the state to the clients. A queue links the node to one source of connections, such as
+    /// the TCP transport, and has its own list of addresses.
     fn announce(&mut self, node: &Node, when: Announce) {
         let mut clients: Vec<ConnectionId> = self.clients.keys().copied().collect();
         // This groups the clients by queue, and makes the order independent of the hash map.
@@ -154,8 +156,8 @@ impl RemoteServer {
             node.refusal()
         };
         // `predecessors` are the earlier lineages that this cluster continues, newest first.
-        // `inherited` below counts those whose tree it has kept, if it was founded with automatic
-        // recovery enabled.
+        // `inherited` below counts those whose tree the cluster has kept. It is `None` unless the
+        // cluster was founded with automatic recovery.
         let (lineage, predecessors) = node.lineages();
         ServerPayload::State(MemberState {
             zxid: node.zxid(),
@@ -174,7 +176,8 @@ impl RemoteServer {
 }
 
 impl AddressList {
-    /// Lists the peers that are members. The transport keeps dialing a removed one for a while.
+    /// Lists the addresses of the peers that are members. The queue's own list may have more,
+    /// because the transport keeps dialing a removed member for a while.
     fn new(remote_queue: &RemoteQueue, node: &Node) -> Self {
         let known = remote_queue.addresses.lock();
         let members = Vec::from_iter(node.member_roles());

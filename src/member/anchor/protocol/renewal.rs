@@ -5,7 +5,7 @@
 //! the return of that request as granted.
 //!
 //! The *record* is the content of the external anchor, and a *call* is one read or write of it. A
-//! *permit* lets the leader serve for a limited time after a renewal. It follows from the
+//! *permit* lets the leader serve for a limited time after a renewal. That time is derived from the
 //! replicated *cluster wait*, after which other instances may replace a cluster that does not
 //! renew. A leader sets the cluster wait to its *own wait*. During an outage of the anchor, the
 //! voters that the record *lists* can *extend* a permit (docs/design/outage.md).
@@ -38,7 +38,8 @@ pub(super) struct Renewals {
     tenure: Option<Tenure>,
     /// The request that the node has issued since the last turn.
     request: Option<PermitRequest>,
-    /// The number of the latest write for a request, with that request.
+    /// The call number of the latest write for a request, by which its reply is recognized, and
+    /// that request.
     written: Option<(u64, PermitRequest)>,
     /// The request whose write has succeeded since the last turn.
     granted: Option<PermitRequest>,
@@ -58,9 +59,10 @@ struct Tenure {
     reported_until: Option<Duration>,
     /// Whether the record lists the voters, and another member has got a vote since.
     has_unlisted_voter: bool,
-    /// The last time at which the record had no commit. A leader normally learns that it has been
-    /// deposed from the higher term of the commit in the record. A later leader on release 0.7
-    /// writes no commit, so a record without one leaves that in doubt.
+    /// The last time at which the record had no *commit*, the position of the latest committed
+    /// entry that its writers have known of. A leader normally learns that it has been deposed from
+    /// the higher term of the commit in the record. A later leader on release 0.7 writes no commit,
+    /// so a record without one leaves that in doubt.
     doubted_at: Option<Duration>,
 }
 
@@ -72,7 +74,8 @@ impl Tenure {
 }
 
 impl Renewals {
-    /// Notes whether a reply confirms the write for a request.
+    /// Notes whether a reply confirms the write for a request. `Replaced(true)` means that the
+    /// compare-and-set has succeeded.
     pub(super) fn receive(&mut self, number: u64, reply: &Reply, now: Duration) {
         let Some((written, request)) = &self.written else { return };
         if *written != number || *reply != Reply::Replaced(true) {
@@ -134,9 +137,9 @@ impl Protocol {
         // extend that permit. If the anchor turns out to fail for it too, an earlier handover would
         // have stopped the cluster early.
         let mut permit_until = tenure.permit_until().unwrap_or_default();
-        // A voter that the record does not list would have to wait long for a recovery, and this
-        // leader cannot even read the record. Another leader could probably list that voter, so the
-        // handover does not wait for the extensions of the permit.
+        // A voter that the record does not list must obey the record's longer wait before it begins
+        // a recovery, and this leader cannot even read the record. Another leader could probably
+        // list that voter, so the handover does not wait for the extensions of the permit.
         if tenure.has_unlisted_voter && self.register.cannot_read() {
             permit_until = tenure.renewed_until.unwrap_or(permit_until);
         }
@@ -247,7 +250,7 @@ impl Protocol {
         // This leader may have been deposed although the term does not show it: the record has a
         // higher zxid, or was seen without a commit after a quorum last confirmed this leadership
         // (`confirmed_at`). A later leader may then hold a longer permit, so the wait must not
-        // become shorter for any instance.
+        // become shorter for any instance. Listed voters have a shorter wait, so none are listed.
         let doubted_at = self.renewals.tenure.and_then(|tenure| tenure.doubted_at);
         let is_in_doubt = doubted_at.is_some() && request.confirmed_at <= doubted_at;
         if (is_in_doubt || own.zxid < record.zxid) && !Mutant::StaleLeaderLowersWait.active() {
@@ -322,8 +325,8 @@ impl Protocol {
 }
 
 /// The interval at which a leader with a cluster wait renews the record, and the other members read
-/// it. With it, even the shortest permit outlasts one call that hangs. With the 5 s of a cluster
-/// without recovery, it would not.
+/// it. At this interval, even the shortest permit outlasts one call that hangs. It would not at the
+/// interval of 5 s that a cluster without recovery uses.
 pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time before the end of its permit at which a leader hands over. If the handover takes
 /// longer, requests wait, and there are 5 s more until a recovery begins.

@@ -50,6 +50,7 @@ fn a_boot_is_rejected_with_the_latest_one_that_any_member_knows() {
 #[test]
 fn the_store_in_the_log_replaces_one_that_was_pinned_earlier() {
     let mut fixture = Fixture::follower();
+    // The learner is first known with the store 9. The log then records its original store.
     fixture.receive_all(&[plain(4, 9, 5), report(4, boot(9, 6))]);
     fixture.node.membership.pin(id(4), boot(4, 1).store);
     // The first frame replaces the pin, and so counts as a restart.
@@ -68,7 +69,8 @@ fn peers_can_introduce_only_a_bounded_number_of_unknown_members() {
 
     let identity = &fixture.admission.identity;
     let known = unknown.filter(|member| identity.knows_of(id(*member), boot(8, 1).store)).count();
-    // The limit is 64, of the 1,000 that were reported.
+    // Of the 1,000 that were reported, at most `INTRODUCED_MAX` (64) are kept. The range only
+    // requires some small bound.
     assert!((1..=100).contains(&known), "{known}");
 }
 
@@ -92,7 +94,8 @@ fn the_promises_of_the_latest_term_add_up() {
     }
 }
 
-/// A promise may have been made after the start of the boot that receives the rejection.
+/// A promise may have been made after the start of the boot that receives the rejection. That boot
+/// would then wrongly conclude that it has opened a rolled-back store.
 #[test]
 fn the_rejection_of_a_boot_that_is_not_new_has_no_promise() {
     // A twin has the counter of the pinned boot, but another nonce.
@@ -109,7 +112,8 @@ fn the_rejection_of_a_boot_that_is_not_new_has_no_promise() {
 fn a_peer_that_has_reported_a_cut_tail_is_released_from_its_promises() {
     let mut fixture = Fixture::follower();
     fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
-    // Boot 3 reports that the tail of its log was cut. Neither boot has the promised term.
+    // Boot 3 reports that the tail of its log was cut. Neither boot has the promised term, so boot
+    // 4, which reports no cut, is accepted only if the promise was dropped.
     for (counter, recovering) in [(3, true), (4, false)] {
         let mut hello = answer_after(boot(2, counter - 1));
         hello.opening.recovering = recovering;
@@ -120,7 +124,8 @@ fn a_peer_that_has_reported_a_cut_tail_is_released_from_its_promises() {
 
 #[test]
 fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail_was_cut() {
-    // This is the second boot. `known` is the boot that the peer has pinned.
+    // The fixture reopens the store of member 1, and so is its second boot. `known` is the boot of
+    // member 1 that the rejecting peer has pinned.
     for (known, is_recovering, stops) in [(1, false, true), (2, false, false), (1, true, false)] {
         let mut fixture = Fixture::open(joining(), Fixture::joiner().record);
         fixture.admission.set_recovering(is_recovering);

@@ -29,8 +29,9 @@ fn a_tenant_that_may_not_read_the_root_is_ready_when_the_cluster_has_a_quorum() 
         fleet.wait(service.client().set_acl(&Path::root(), acl, None)).unwrap();
         assert_eq!(fleet.wait(service.ready()), Ok(()));
 
-        // `ready` must wait for a quorum, although the session is still open and the member could
-        // deny the read of the root by itself.
+        // `ready` checks for a quorum with a linearizable read of the root. It must wait for one,
+        // although the session is still open and the member could deny the read of the root by
+        // itself.
         (0..3).for_each(|index| fleet.isolate(index));
         let ready = fleet.spawn(service.ready());
         // This is longer than the request timeout.
@@ -66,8 +67,8 @@ fn the_slowest_shutdown_ends_within_the_documented_bound() {
         // Without a quorum, stages 4 and 5 must time out.
         (0..3).for_each(|index| fleet.isolate(index));
         fleet.run_for(5 * SECOND - PROMPT);
-        // This write is made just before the term ends. It has no timeout of its own, so it holds
-        // up stage 4.
+        // This write is made just before the term ends. A write of a term has no timeout of its
+        // own, so it holds up stage 4.
         drop(terms.last().put("/progress", "1"));
         fleet.expect(Duration::ZERO..=SECOND / 2, || !terms.last().is_held());
         // Stage 3 waits up to 5 s for the blocked calls.

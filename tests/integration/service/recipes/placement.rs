@@ -62,6 +62,7 @@ fn a_restarted_instance_inherits_its_share_and_takes_none_from_others() {
     let healthy = Instance::start(&mut sim, peer, "a");
     let mut sick = Instance::start(&mut sim, local, "b");
     let shares = [healthy.share(), sick.share()];
+    // The machine is down for a tenth of a second, so the old session outlives the restart.
     let restart = |sim: &mut Sim| {
         sim.crash(local, SECOND / 10);
         sim.await_start(local);
@@ -74,7 +75,8 @@ fn a_restarted_instance_inherits_its_share_and_takes_none_from_others() {
     sim.run_for(TTL + SECOND);
     assert_eq!([healthy.share(), sick.share()], shares);
 
-    // After a second crash, the instance gets no partitions until it has run for four TTLs.
+    // After a repeated crash, the instance gets no partitions until it has run for four TTLs, so
+    // that a crash loop does not keep interrupting the jobs of healthy instances.
     sick = restart(&mut sim);
     sim.run_for(3 * TTL);
     assert_eq!([healthy.share().len(), sick.share().len()], [6, 0]);
@@ -109,8 +111,8 @@ fn remote_clients_on_one_machine_share_an_identity_that_is_not_that_of_their_mem
         let call = service.partitions("/ingest", 1, async |_, term| term.fail("no database"));
         call.wait().unwrap_err();
     }
-    // A failure leaves one znode for each identity. The two remote clients have one in common, and
-    // the member has its own.
+    // A failed call leaves the znode `<identity>-instance`, by which the group recognizes a
+    // restart. The two remote clients have one identity in common, and the member has its own.
     let members = member.follow_tree("/ingest/members").wait().unwrap().latest();
     assert_eq!(members.keys().filter(|path| path.name().ends_with("-instance")).count(), 2);
 }
@@ -136,6 +138,7 @@ fn small_groups_leave_no_instance_idle_and_then_stay_put() {
             sim.run_for(SETTLE);
         }
         sim.run_for(2 * SECOND);
+        // The shares have settled. No job may start after this point, since that would be a move.
         starts.take();
         sim.run_for(2 * SECOND);
         assert_eq!(starts.take(), [0_u32; 0]);
@@ -220,7 +223,7 @@ fn a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller() {
     }
 }
 
-/// This is the way to run partitions until a signal that docs/service.md teaches.
+/// docs/service.md teaches this way to run partitions until a signal arrives.
 #[tokio::test]
 async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down() {
     let member = Member::standalone().start().unwrap();

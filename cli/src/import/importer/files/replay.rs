@@ -41,7 +41,8 @@ impl<'a> Txn<'a> {
 
     /// Applies the transaction. Returns the digest of the resulting tree, if the server logged one.
     pub(super) fn apply(self, tree: &mut Tree, acls: &mut AclTable) -> io::Result<Option<u64>> {
-        // Some session ids look like the marker of a TTL znode, so the tree must know them.
+        // In a znode's owner field, some session ids look like the marker of a TTL znode. The tree
+        // must know the sessions to recognize their znodes as ephemeral.
         tree.note_session(self.session);
         let from = &mut Records(self.body);
         match self.kind {
@@ -67,8 +68,8 @@ impl<'a> Txn<'a> {
             }
             MULTI => self.apply_parts(from, tree, acls)?,
             CLOSE_SESSION => self.close_session(from, tree)?,
-            // The body of the first is an error code, and that of the second a timeout. It is
-            // skipped to reach the digest.
+            // The body of `FAILED` is an error code, and that of `CREATE_SESSION` a timeout. Either
+            // is skipped to reach the digest.
             FAILED | CREATE_SESSION => drop(from.int()?),
             // A check changes nothing, and as a part of a multi it has no digest.
             CHECK => return Ok(None),
@@ -143,11 +144,12 @@ impl<'a> Txn<'a> {
     }
 
     /// Deletes the znodes that the session owned. Servers log their paths since 3.6, because a
-    /// snapshot, which is written while transactions go on, may show a later znode at such a path.
+    /// snapshot, which is written while transactions go on, may show a later znode with another
+    /// owner at such a path. A search by owner would miss that path.
     fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
         // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
-        // and a list with its length. If the size is that of a digest, a first number of 2 or more
-        // is a version, because a list of that many paths would not fit.
+        // and a list with its length. If the size is that of a digest, a first number of at least
+        // `digest::VERSION` (2) is a version, because a list of that many paths would not fit.
         let is_digest = from.0.len() == DIGEST_BYTES && Records(from.0).int()? >= digest::VERSION;
         if !from.0.is_empty() && !is_digest {
             for _ in 0..from.int()? {

@@ -27,8 +27,8 @@ use super::{
 
 pub(super) struct Snapshot {
     pub(super) tree: Tree,
-    /// The zxid and the digest (ZooKeeper's checksum) of the server's tree when it had written the
-    /// last znode.
+    /// The zxid and the digest (ZooKeeper's checksum) of the server's tree when the server had
+    /// written the last znode.
     pub(super) digest: Option<(i64, u64)>,
 }
 
@@ -83,7 +83,8 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
     }
     check_seal(from)?;
     let mut tree = Tree::from_znodes(znodes).map_err(io::Error::other)?;
-    // Some session ids look like the marker of a TTL znode, so the tree must know them.
+    // In a znode's owner field, some session ids look like the marker of a TTL znode. The tree must
+    // know the sessions to recognize their znodes as ephemeral.
     for session in sessions {
         tree.note_session(session);
     }
@@ -97,6 +98,7 @@ fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
         ctime: from.long()?,
         mtime: from.long()?,
         version: from.int()?,
+        // ZooKeeper stores this counter in the field `cversion`.
         children_made: from.int()?,
         aversion: from.int()?,
         owner: from.long()?,
@@ -105,6 +107,7 @@ fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
 }
 
 fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option<(i64, u64)>> {
+    // `check_seal` has read only the checksum of the seal after the znodes, and has left its `/`.
     let _end_of_seal = from.array::<SEAL_END_BYTES>()?;
     let zxid = from.long()?;
     let version = from.int()?;
