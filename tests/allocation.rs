@@ -1,10 +1,10 @@
 //! Bounds on the allocations of decoders of untrusted input.
 //!
 //! A decoder may allocate four times the size of its input plus 1 MiB, whatever lengths the input
-//! claims, or plus 16 MiB for a transaction of many operations. Readers of a whole state or log
-//! return the state itself, and have their own bounds. A ZooKeeper connection may allocate five
-//! times its input: it is tested with a node that never responds, so it also keeps a slot for each
-//! pending response.
+//! claims. For a transaction of many operations, the 1 MiB becomes 16 MiB. Readers of a whole state
+//! or log return the state itself, and have their own bounds. A ZooKeeper connection may allocate
+//! five times its input: it is tested with a node that never responds, so it also keeps a slot for
+//! each pending response.
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
 //!
@@ -25,7 +25,7 @@ static ALLOCATED: PeakAlloc = PeakAlloc;
 fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
     for reader in READERS {
         let seeds = (reader.seeds)();
-        // The seed is arbitrary, but must not be 0.
+        // The random generator's initial state is arbitrary, but must not be 0.
         let mut draw = XorShift(0x9e37_79b9_7f4a_7c15_u64 ^ reader.name.len() as u64);
         let mut below = |n: usize| draw.index(n);
         for _ in 0..input_count() {

@@ -5,8 +5,8 @@
 //!
 //! A *contender* is one position in such a queue, and has one znode. A job usually holds one such
 //! znode, its *claim*. If it takes several permits of a semaphore, their znodes count as one claim
-//! here, with a record for each znode. The *fence* is the guard that makes a write fail once the
-//! holder's znode is gone, and the *token* is the czxid of that znode.
+//! here, with a record for each znode. The *fence* is the condition (`op::Guard`) that makes a
+//! transaction fail once the holder's znode is gone, and the *token* is the czxid of that znode.
 
 use std::{
     fmt, mem,
@@ -200,8 +200,8 @@ impl Ownership {
         States::new(&self.client, Arc::clone(self))
     }
 
-    /// Returns the guard that holds while the holder's znode exists. Comparing the czxid excludes a
-    /// later znode with the same path.
+    /// Returns the condition that a transaction meets while the holder's znode exists. Comparing
+    /// the czxid excludes a later znode with the same path.
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path().clone(), check: Check::Czxid(self.token()) }
     }

@@ -114,8 +114,9 @@ impl OwnAddress {
             return Location { founder, ..Location::at(address) };
         }
 
-        // A leader of release 0.2 takes the address as the claim, so no address is announced until
-        // this instance has found its founder address, or has probed them all.
+        // A leader of release 0.2 treats the announced `address` as the claim to a founder address,
+        // so no address is announced until this instance has found its founder address, or has
+        // probed them all.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
@@ -159,7 +160,9 @@ impl OwnAddress {
     }
 }
 
-/// Returns whether probes of `address` reach this instance, or have been failing only briefly.
+/// Returns whether probes of `address` reach this instance, or have been failing only briefly. A
+/// claim is thus kept while the name also leads to other instances, whereas a new claim needs a
+/// name that leads only here (`is_itself`).
 fn may_still_lead_here(address: &str, peers: &Peers, now: Duration) -> bool {
     let has_failed_briefly = peers.result(address).is_some_and(|result| {
         matches!(result.responder, Responder::None(_))

@@ -1,6 +1,8 @@
 //! Naming of new znodes. Sequential znodes are numbered from a counter in their parent.
 //!
-//! Invariant: the counter only increases, so no number repeats until its low 32 bits wrap.
+//! Invariant: the counter only increases, so no number repeats. The exception is
+//! `Numbering::Signed`, which uses only the low 32 bits of the counter, and repeats once those
+//! wrap.
 
 use std::fmt::{self, Write as _};
 
@@ -56,6 +58,8 @@ impl Tree {
                 return Ok((path, sequence));
             }
         }
+        // The loop tries one name more than there are children, so this is reached only if that
+        // count is wrong.
         Err(OpError::NodeExists { path: numbered(prefix, sequence)? })
     }
 }

@@ -76,7 +76,7 @@ impl Learners {
                 Stage::Staying(now + self.rng.between(interval, 3 * interval))
             }
             (Stage::Staying(until), Some(_)) if until <= now => {
-                // Half of the machines disappear without notice.
+                // Half of the machines disappear without notice. `chance` takes parts per million.
                 if self.rng.chance(500_000) { Stage::Departed } else { Stage::Leaving }
             }
             (Stage::Leaving, _) if !is_member => Stage::Departed,
@@ -95,6 +95,7 @@ impl Cluster {
         learners.next_at = now + LOOK_INTERVAL;
         if learners.take_arrival(now) {
             for _ in 0..learners.group {
+                // `join` adds a machine, whose member waits to be added to the cluster.
                 learners.stages.insert(self.join(), Stage::Joining);
             }
         }

@@ -48,6 +48,7 @@ impl Cluster {
         if self.machines[at].disk.is_dark() {
             self.power_off(at);
         }
+        // This polls the machine's application, if that is due.
         self.machines[at].poll(now, self.poll_interval);
         Ok(())
     }
@@ -58,10 +59,13 @@ impl Cluster {
         let id = machine.id;
         if mem::take(&mut machine.has_lost_data) || machine.destroyed {
             // Members that have lost data may go back to an earlier term, vote or index.
+            // `has_lost_data` allows that for this start only. `homes` has the machine of every
+            // member that has run, so this includes the former ids of this machine.
             let members = self.homes.iter().filter(|(_, home)| **home == id);
             let members = members.map(|(member, _)| *member).chain(machine.member);
             members.for_each(|member| self.histories.forget(member));
         }
+        // The disk's busy time is counted anew for the opening, as for a turn.
         machine.disk.begin_turn();
         let opened = machine.open(self.now, (self.application)(id));
         self.record(&[id.as_u64(), self.machines[at].lives]);
@@ -112,6 +116,7 @@ impl Cluster {
         }
         #[cfg(feature = "tcp")]
         if self.machines[at].server().is_some() {
+            // The server's supervisor decides whether another member starts in this process.
             self.machines[at].replace_member(Some(ended), self.now);
             return Ok(());
         }
@@ -148,7 +153,8 @@ impl Cluster {
             self.network.send(departure, link, Route::Datagram, Payload::ToWorker(message.bytes));
             return Ok(());
         }
-        // A healing host must address a machine by its number, whatever id its member has.
+        // A healing host must address a machine by its number, whatever id its member has. A
+        // transport that dials member ids at their addresses (`dials_members`) is exempt.
         let is_known = self.machine(message.to).is_some() || machine.dials_members();
         if message.to == sender || (machine.heals() && !is_known) {
             return Err(self.violation("addresses", format!("{from} has sent {message:?}")));
@@ -237,7 +243,8 @@ impl Cluster {
             _ if self.machines[at].disk.is_dark() => {}
             Ok(probes) => probes.iter().for_each(|(name, probe)| self.send_probe(at, name, probe)),
             // The instance has found that its store is a copy. Its process goes on without a node,
-            // and reports the reason.
+            // and reports the reason. That is accepted only in runs that allow several histories of
+            // the cluster (`may_be_several`), and is a failure in all others.
             Err(MemberError::Copy { .. }) if self.histories.may_be_several => {
                 if let Some(process) = self.machines[at].process_mut() {
                     process.close_host();

@@ -146,7 +146,8 @@ impl Connecting {
         now: Duration,
     ) -> Result<Progress, DialFault> {
         if let Some(lookup) = &mut self.lookup {
-            // The lookup wakes the service when it completes.
+            // When the lookup completes, it makes the event loop give this dial's owner a turn, so
+            // no timer is needed.
             let Some(found) = lookup.poll(registration.service_waker()) else {
                 return Ok(Progress::Waiting(Duration::MAX));
             };
@@ -175,8 +176,8 @@ impl Connecting {
         self.open_attempts().next().is_some()
     }
 
-    /// Returns the longest time by which the last attempt starts after the first, in a dial that
-    /// avoids no address.
+    /// Returns the longest delay between the starts of the first and the last attempt, assuming
+    /// that no address has failed before.
     pub(super) fn stagger(&self) -> Duration {
         let later = (self.attempts.len() + self.untried.len()).saturating_sub(1);
         STAGGER * u32::try_from(later).expect("a dial has few addresses")
@@ -303,7 +304,7 @@ const ADDRESSES_MAX: usize = 8;
 /// The number of failed addresses that are remembered.
 const FAILED_ADDRESSES_MAX: usize = 128;
 /// The time for which an attempt runs alone if the next address has failed before: twice the
-/// longest supported round trip.
+/// longest supported round trip of 300 ms (docs/deploying.md, "Several regions").
 const STAGGER_BEFORE_FAILED: Duration = Duration::from_millis(600);
 
 #[cfg(test)]

@@ -159,8 +159,9 @@ impl Backlog {
             self.charge_writer(id, *zxid, connection, now);
         }
         // `Renewed` confirms a keep-alive. If it waited, the connection would be closed as if the
-        // member were partitioned. `Replaceable` only says whether an automatic recovery limits how
-        // far the client may trust a renewal, so it passes the queue too.
+        // member were partitioned. `Replaceable` says that, with automatic recovery, the client
+        // must not trust its session beyond the last renewal. It qualifies the renewals, so it
+        // bypasses the queue with them.
         let is_renewal =
             matches!(answer, GatewayAnswer::Renewed(_) | GatewayAnswer::Replaceable(_));
         if connection.lags() && !is_renewal {
@@ -333,7 +334,7 @@ pub(super) fn reads_view(answer: &GatewayAnswer) -> bool {
 }
 
 /// The default of `busy_threshold`: half of the notifications that the listener can pass to
-/// connections within one turn's time for responses.
+/// connections within `STAGE_TIME_MAX`, the time that a turn has for the member's responses.
 const BUSY_NOTIFICATIONS: usize = 1 << 16;
 /// The number of notifications in a busy turn at which a connection begins to lag. A client that
 /// only waits for a lock or a setting gets fewer.

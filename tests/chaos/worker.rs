@@ -13,7 +13,8 @@
 //! | `LEAVE` | if set, a member leaves the cluster when it stops |
 //! | `SECRET_FILE`, `PROBES` | for a member, as in `tests/programs/service` |
 //!
-//! SIGTERM stops the worker, SIGUSR1 prints the appended values, and SIGUSR2 stops the counters.
+//! SIGTERM stops the worker, SIGUSR1 prints the values that the workload `append` has stored below
+//! `/list`, and SIGUSR2 stops the counters.
 //!
 //! The *counters* are znodes that only the holder of a leadership, a lock or a partition
 //! increments, so a lost or repeated value shows a second holder. An operation is printed after its

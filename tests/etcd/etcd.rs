@@ -44,6 +44,7 @@ impl Etcd {
                 .arg(format!("--listen-peer-urls=http://{peer}"))
                 .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
                 .arg(format!("--initial-cluster={}", urls.join(",")))
+                // etcd's default is 128, and the tests fill it with larger transactions.
                 .arg("--max-txn-ops=1000")
                 .stderr(Stdio::null())
                 .spawn()
@@ -120,7 +121,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Sends a request of less than 64 KiB to a method such as `KV/Range`, and returns the first
-    /// response.
+    /// response. The limit is HTTP/2's initial window of a stream, which this client does not
+    /// track.
     pub(crate) fn call(&mut self, method: &str, request: &Message) -> io::Result<Fields> {
         // The streams of a client have odd numbers.
         self.stream = (self.stream + 1) | 1;

@@ -12,7 +12,8 @@ use quorate::Member;
 
 /// Returns the routes that answer the probes of `member`.
 ///
-/// Each responds with 200, or with 503 and the reason.
+/// Each responds with 200, or with 503 and the reason. With `/ready`, a disruption budget counts a
+/// voter that has fallen behind as available, so founders that rely on such a budget use `/quorum`.
 ///
 /// | route | answers with | use it as |
 /// |---|---|---|

@@ -75,9 +75,9 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         "data": claim.data,
         // 0 stands for a cluster without a wall clock.
         "since_ms": Some(claim.since_ms).filter(|since| *since > 0),
-        // Otherwise `since_ms` is the time at which the holder began to wait.
+        // If this is false, `since_ms` is the time at which the holder began to wait.
         "since_is_exact": claim.is_exact,
-        // It was granted so recently that its holder has not published the time yet.
+        // Whether the claim was granted so recently that its holder has not published the time yet.
         "new": claim.is_new,
         "partition": claim.partition,
         // The age of a schedule's current run, and the time for which a job has not yielded.

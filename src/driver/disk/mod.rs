@@ -424,13 +424,13 @@ impl JobRunner {
 
 /// The interval between retries of a write that failed transiently.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of scrubs that read data after the store is opened. After that, only one in
-/// [`SCRUBS_PER_READ`] does: bit rot is slow, and constant reading would dominate an idle member's
-/// cost.
+/// The number of scrubs that read data after the store is opened. The host requests a scrub about
+/// once a second. After the first ones, only one in [`SCRUBS_PER_READ`] does: bit rot is slow, and
+/// constant reading would dominate an idle member's cost.
 const EAGER_SCRUBS: u64 = 10;
 const SCRUBS_PER_READ: u64 = 120;
 /// The most frames and requests between two writes of an otherwise idle member: one request and the
-/// acknowledgements of six peers.
+/// acknowledgements of six peers, as in a cluster of seven voters.
 const LONE_INPUTS_MAX: usize = 7;
 /// The size up to which entries take no longer to write than a single byte.
 const SMALL_BYTES_MAX: usize = 2 << 10;

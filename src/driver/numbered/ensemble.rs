@@ -44,9 +44,9 @@ impl Ensemble {
         role: Role,
         has_state: bool,
     ) -> ConfigBuilder {
-        // The founders matter only until the bootstrap is complete. A founder must be among them,
-        // so a member that has data and is not listed as a voter is named as the only founder. So
-        // is a server for which no voters are listed.
+        // The founders matter only until the bootstrap is complete. But `Config::founding` requires
+        // that they include `id`, so a member that has data and is not listed as a voter is named
+        // as the only founder. So is a server for which no voters are listed.
         let is_sole_founder = self.voters.is_empty() || (has_state && !self.voters.contains(&id));
         let config = match role {
             Role::Joiner => Config::joining(cluster, id),

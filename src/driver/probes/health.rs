@@ -21,7 +21,8 @@ pub struct Health {
     /// For a liveness probe. If this fails, restart the process.
     pub alive: Result<(), String>,
     /// For a readiness probe: the instance can read and write now, and its tree is at most 5 s
-    /// behind the leader's. One that replaces a voter also votes. See [`Status::check_ready`].
+    /// behind the leader's. An instance that replaces a voter is ready only once it votes. See
+    /// [`Status::check_ready`].
     pub ready: Result<(), String>,
     /// For the readiness probe of a service that has work to do without a quorum. This fails as
     /// `ready` does until a probe has found the instance ready, which paces a rolling update. From
@@ -29,7 +30,7 @@ pub struct Health {
     pub has_been_ready: Result<(), String>,
     /// Problems that need an operator but do not affect the probes, such as another cluster with
     /// the same name, voters that differ from the founders, or a certificate that expires soon.
-    /// Each is also logged, if it lasts.
+    /// Each is also logged, unless it is a brief effect of an ordinary update.
     pub warnings: Vec<String>,
     /// The reason why the instance is not ready, which may also mean that it is not alive.
     cause: Option<Unhealthy>,

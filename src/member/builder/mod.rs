@@ -258,8 +258,8 @@ impl Builder {
             self.patience.get_or_insert(Patience::DEFAULT);
         }
         let joining = joining.build()?;
-        // A host would pass the TTL and the logger to the handles, but those may be used before
-        // there is a host.
+        // A host would pass the TTL of `fast_takeover` and the logger to the handles, but the
+        // handles may be used before there is a host.
         *host_context.shared.fast_takeover.lock() = joining.fast_takeover;
         host_context.shared.set_logger(self.logger.clone());
         let service = match joining.fast_takeover {
@@ -350,8 +350,8 @@ impl Builder {
     /// [second cluster](crate::manual::split_brain). It has no effect on an instance that has data,
     /// on one that is not a founder, or on a restore or a rescue.
     ///
-    /// With an [anchor](Self::anchor) it is not needed. It then makes every start with an empty
-    /// tree wait for [`Member::rescue_allowing_empty`].
+    /// With an [anchor](Self::anchor) this option is not needed. If it is set anyway, every start
+    /// with an empty tree waits for [`Member::rescue_allowing_empty`].
     #[doc(alias("initial_cluster_state", "no_bootstrap", "join_only"))]
     pub fn never_found(mut self, never: bool) -> Self {
         self.never_found = never;
@@ -381,8 +381,8 @@ impl Builder {
         self
     }
 
-    /// Makes the jobs of this instance move to another one `ttl` after a crash, from 500 ms on.
-    /// This replaces [`session_ttl`](Self::session_ttl).
+    /// Makes the jobs of this instance move to another one `ttl` after a crash. `ttl` must be at
+    /// least 500 ms. This replaces [`session_ttl`](Self::session_ttl).
     ///
     /// A short stall of the instance, the network or the disks then interrupts a healthy job, and
     /// every member syncs its disk more often. Read [the manual](crate::manual::jobs#fast-takeover)
@@ -400,8 +400,8 @@ impl Builder {
     /// This happens as soon as the cluster has a leader, but only if the predecessor is provably
     /// dead: it also used this option, and ran on the same boot of the same Linux kernel with the
     /// same data directory, not a copy. Otherwise its session expires as usual. So do sessions
-    /// other than that of [`Member::service`], and so may one whose successor crashes before
-    /// closing it.
+    /// other than that of [`Member::service`], and so may a session if the restarted instance
+    /// crashes before closing it.
     ///
     /// The session's key is kept in the file `SESSION`. To restart a member within one process,
     /// first drop the old one with its services and jobs, which hold a lock on that file.
@@ -734,8 +734,8 @@ fn anchor_handler(
         // This moves the guard into the closure, which the anchor's future owns. If a panic ends
         // that future, the drop of the guard reports it.
         let _owned = &guard;
-        // The member remembers this thread, so that a drop on it does not block: the member's stop
-        // needs further calls to the anchor.
+        // The member remembers this thread, so that dropping the `Member` on it does not block: the
+        // member's stop needs further calls to the anchor, which this thread runs.
         *anchor_thread.lock() = Some(thread::current().id());
         controller.lock().anchor_replied(number, reply, clock.now().mono);
         // A full channel already has a signal.

@@ -8,7 +8,8 @@
 //! `into_restored` prepares a survivor's state (`Rescue`) or a backup for a new cluster. The
 //! `ancestry` of a state says how its cluster began. `Fixture::plain` applies a transaction outside
 //! any session, and `open(secret(n), ttl_us)` opens a session. `restored(ns, 64)` takes a state
-//! through a snapshot in chunks of any size. The zxids of the foundings are arbitrary.
+//! through a snapshot in chunks of 64 bytes, a size that does not matter here. The zxids of the
+//! foundings are arbitrary.
 
 use std::time::Duration;
 
@@ -26,9 +27,9 @@ fn anchored(ns: Namespace, zxid: u64) -> Fixture {
     Fixture { ns: ns.into_anchored(&start_at(zxid)).unwrap(), ..Fixture::new() }
 }
 
-/// Returns the terms of a founding at `zxid`. The *downtime* is the period before the founding in
-/// which no job could run. It lasts from 1,000 ms to `zxid` ms here, so that a test can tell which
-/// founding has recorded it.
+/// Returns the parameters of a founding at `zxid`. The *downtime* is the period before the founding
+/// in which no job could run. It lasts from 1,000 ms to `zxid` ms here, so that a test can tell
+/// which founding has recorded it.
 fn start_at(zxid: u64) -> AnchoredStart {
     let predecessors = [Lineage::from_bytes([6; 16])].into();
     AnchoredStart {
@@ -57,7 +58,8 @@ fn a_successor_repeats_no_zxid_and_no_session_id() {
     assert!(second.ns.zxid() > Zxid::new(1 << 30));
     assert!(second.open(secret(1), SHORTEST_TTL) > first.open(secret(1), SHORTEST_TTL));
 
-    // The state of a survivor may be ahead of the anchor's record.
+    // The state of a survivor may be ahead of the anchor's record. A rescue adds 2^40 to the zxid,
+    // which is then above the 2^31 that the anchor gives.
     let rescued = second.ns.into_restored(RestoreKind::Rescue).unwrap();
     let zxid = rescued.zxid();
     assert!(anchored(rescued, 1 << 31).ns.zxid() > zxid);
@@ -129,7 +131,7 @@ fn the_setting_for_recovery_limits_new_ttls_while_it_lasts_and_is_part_of_a_snap
     let limits = Parameters { ttl_us_min: longest_us, ttl_us_max: longest_us, ..parameters() };
     let mut fixture = anchored(Namespace::new(limits), 1 << 20);
     let waits = [RecoveryWait::new(RecoveryWait::MIN), Some(RecoveryWait::ENDLESS), None];
-    // A TTL is at most half of the wait, which is at least 20 s, and never above 30 s.
+    // A TTL is at most half of the wait, and never above 30 s. The shortest wait is 20 s.
     for (number, (wait, seconds)) in (1..).zip(waits.into_iter().zip([10, 30, 30])) {
         let zxid = fixture.ns.zxid().next();
         fixture.ns.apply(Command::SetRecovery(wait));
@@ -147,6 +149,7 @@ fn the_setting_for_recovery_needs_an_anchor_and_the_rules_of_0_7() {
     unanchored.state.release = Release::V0_7;
     let survivor = Namespace::new(parameters()).into_restored(RestoreKind::Backup).unwrap();
     let rescued = anchored(survivor, 1 << 20).ns;
+    // A founding raises a survivor's rules only to 0.6, the oldest that support an anchor.
     assert_eq!(rescued.release(), Release::V0_6, "a rescue finishes no upgrade");
     for mut ns in [unanchored, rescued] {
         let before = ns.digest();

@@ -3,9 +3,9 @@
 //!
 //! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
 //! session, and `txn` applies a transaction under its sequence number `Seq`. `restored(ns, n)`
-//! takes a state through a snapshot in chunks of any size `n`. A *fingerprint* is the hash of a
-//! transaction. It is cached with the reply, and tells a retry from another transaction with the
-//! same sequence number.
+//! takes a state through a snapshot in chunks of `n` bytes, a size that does not matter here. A
+//! *fingerprint* is the hash of a transaction. It is cached with the reply, and tells a retry from
+//! another transaction with the same sequence number.
 
 use super::{tree::created, *};
 use crate::op::{Check, Children, Guard, List, Quota};
@@ -51,8 +51,9 @@ fn only_the_reserved_znodes_of_a_superuser_are_exempt_from_quotas_from_0_3_on() 
     }
 }
 
-/// Every other child advances the sequence number of its parent. In ZooKeeper, `/zookeeper` exists
-/// from the start, and the root's first number is 0. A sequential create makes another name.
+/// Creating a child advances the sequence number of its parent. `/zookeeper` is exempt, because in
+/// ZooKeeper it exists from the start, and the root's first number is still 0. A sequential create
+/// appends a number to that name, and so is not exempt.
 #[test]
 fn the_znode_of_zookeeper_takes_no_sequence_number_from_0_5_on() {
     for (release, mode, next) in [
@@ -129,8 +130,8 @@ fn writes_that_differ_in_one_field_have_different_fingerprints() {
             let fingerprint = Fingerprint::of(&txn);
             assert!(!seen.contains(&fingerprint), "{txn:?}");
             seen.push(fingerprint);
-            // This option does not count. A member removes it until the upgrade to 0.6, so a retry
-            // may have it although its original did not.
+            // `with_parents` is not part of the fingerprint. A member removes that option until the
+            // upgrade to 0.6, so a retry may have it although its original did not.
             assert_eq!(Fingerprint::of(&txn.with_parents(true)), fingerprint);
         }
     }

@@ -1,8 +1,9 @@
 //! The facts about the rest of the node on which the admission of peers depends.
 //!
-//! A *probe* is a frame with the lineage of its sender, which identifies the history of its
-//! cluster. With `Config::id_modulus`, each process is a numbered *server*, and all member ids that
-//! are equal modulo that number belong to one server (see `numbered`).
+//! Here, a *probe* is a `PeerProbe`, and not the probe of a `Member`: a frame with the lineage of
+//! its sender, which identifies the history of its cluster. With `Config::id_modulus`, each process
+//! is a numbered *server*, and all member ids that are equal modulo that number belong to one
+//! server (see `numbered`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +45,8 @@ pub(in crate::node) struct Context<'a> {
     pub(in crate::node) rules: Release,
     /// The leader that Raft knows now.
     pub(in crate::node) leader: Option<NodeId>,
-    /// The leader to which the node sends requests. It is updated when the node is drained.
+    /// The leader to which the node sends requests. It is updated only when the run loop collects
+    /// the node's outputs, and so can lag behind `leader`.
     pub(in crate::node) followed_leader: Option<NodeId>,
     /// The last tick at which the node had a leader.
     pub(in crate::node) leader_known_tick: u64,

@@ -123,7 +123,8 @@ impl Node {
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
         let recipient = self
             .run_admission(|admission, cx, out| admission.check_address(cx, peer, &frame, out))?;
-        // This ends a series of rejections that would be reported as a mistake of the transport.
+        // If a sender's frames are rejected without a valid one in between, the status reports a
+        // mistake of the application's transport. This valid frame ends such a series.
         self.note_delivered(peer);
         // The frame is for another member id of this numbered server. The admission has answered
         // it.
@@ -163,8 +164,9 @@ impl Node {
             // store. This member must not form a quorum with that process before a tie-break (see
             // `ties`).
             Body::Raft(message) if self.ignores_for_tie(from, &message) => Ok(()),
-            // A voter that has stopped serving until it has a successor must not let another member
-            // lead (see `replication::suspension`).
+            // A sole voter is *suspended* while it waits for an instance to take over, and its
+            // cluster must not serve meanwhile. Another leader would serve, so this member gives no
+            // vote (see `replication::suspension`).
             Body::Raft(message) if self.withholds_vote(&message) => Ok(()),
             Body::Raft(message) => self.handle_raft_message(from, message),
             body => self.handle_body(from, body),
@@ -352,7 +354,8 @@ impl Node {
         if self.leadership.is_none() || term != self.consensus.term() {
             return Ok(());
         }
-        // The sender's responses to heartbeats may be queued behind its commands.
+        // The sender's responses to heartbeats may be queued behind its commands, so this frame
+        // counts as a sign of life in their place.
         self.consensus.note_alive(from);
         // A restored cluster accepts no commands until it has enough voters.
         if self.waits_after_restore().is_some() {

@@ -7,8 +7,9 @@
 //! same cluster name, on the machines that follow.
 //!
 //! Each struct describes the cases of one family of tests, and `families` pairs it with the
-//! procedure that plays a case. `run` takes the number of founders and the number of all machines,
-//! which are given by their positions. A procedure returns `Ok(None)` if its checks hold.
+//! procedure that plays a case. `run` takes the number of founders and the number of all machines.
+//! A machine is identified by its position (`at`). A procedure returns `Ok(None)` if its checks
+//! hold.
 //!
 //! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
 //! `is_duplicate` exempts a copy from the simulator's checks of votes and logs.
@@ -109,6 +110,7 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
     // Production has its founders and one learner. Staging has the same number of founders.
     let learner = founders;
     let staging = learner + 1..learner + 1 + founders;
+    // This starts production's machines, and returns the lineage of their cluster.
     let production = run.bootstrap(learner + 1)?;
     let owner = if case.former_owner == Owner::FounderThatMoved { 0 } else { learner };
     if case.former_owner == Owner::LearnerThatLeft {
@@ -145,8 +147,9 @@ fn reuse(run: &mut Run, case: &Reuse) -> Outcome {
         if run.world.status(at).is_some_and(|status| status.lineage == production) {
             return Err(format!("machine {at} of staging has joined production"));
         }
-        // Only the machine with the reused address hears from production. The other founders of
-        // staging learn from it that a cluster exists.
+        // Only the machine with the reused address hears from production, and names that contact as
+        // the reason for its wait. The other founders of staging learn from that machine that a
+        // cluster exists.
         let is_called = at == staging.start;
         run.world
             .check_wait(at, if is_called { "has contacted this" } else { "existing cluster" })?;

@@ -107,7 +107,8 @@ impl Queue {
             match answer {
                 Ok(written) => {
                     records.queued.acknowledged(&self.name, number);
-                    // The check of moves compares the writes and events of a session's attachments.
+                    // A session *moves* when it is attached again. `moves` checks that no write of
+                    // an earlier attachment follows one of a later attachment.
                     let zxid = written.stat().map_or(written.zxid, |stat| stat.czxid);
                     records.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);

@@ -94,8 +94,9 @@ fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
     })
 }
 
-/// Restarts a follower immediately, if a quorum remains. Its disk must be up to date, because
-/// entries that it applied but did not write would have to be resent, possibly as a snapshot.
+/// Restarts a follower immediately, if a quorum remains. Only a follower whose disk is up to date
+/// is chosen. Entries that it has applied but not written would have to be resent, possibly as a
+/// snapshot, which could delay its responses.
 fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<NodeId> {
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
@@ -195,7 +196,8 @@ fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     late.map_or(Ok(()), |why| Err(cluster.violation("calm", why)))
 }
 
-/// The highest sum of a round trip and a commit for which the limits below hold.
+/// The highest sum of a round trip and a commit for which the limits below hold. Slower runs skip
+/// this check.
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(10);
 /// The TTL of the sessions, which are closed at once.
 const TTL: Duration = Duration::from_secs(2);

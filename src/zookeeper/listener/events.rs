@@ -26,7 +26,8 @@ struct Sockets<'a> {
 
 impl Server {
     /// Dispatches gateway events to the connections, and works on the backlog. If responses that
-    /// are built from a view of the tree have used up the time, the rest waits for the next turn.
+    /// are built from a view of the tree have used up `STAGE_TIME_MAX`, the turn's time for
+    /// responses, the remaining events wait for the next turn.
     pub(super) fn take_events(&mut self, now: Duration) {
         // New events are taken only when those that an earlier turn has left are dispatched.
         if self.gateway_events.is_empty() {

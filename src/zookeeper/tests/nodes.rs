@@ -11,9 +11,9 @@
 //!
 //! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
 //! a client's index and its session, and six turns of `run` are enough for a write. `open` is the
-//! ACL for everyone. `set` takes a version, of which -1 matches any, and `get` whether it sets a
-//! watch. The scheme `auth` stands for the identities with which the setter of an ACL has
-//! authenticated.
+//! ACL for everyone. The last argument of `set` is a version, of which -1 matches any. That of
+//! `get` is whether it sets a watch. The scheme `auth` stands for the identities with which the
+//! setter of an ACL has authenticated.
 
 use std::time::Duration;
 
@@ -118,6 +118,7 @@ fn a_number_that_is_taken_is_refused() {
     // This child advances the counter to 1, which is the number in its own name.
     assert_eq!(world.ask(id, &create("/n0000000001", 0)), 0);
     assert_eq!(world.ask(id, &create("/n", 2)), -110);
+    // A multi reports the same error in the response to its part, and has 0 in its header.
     assert_eq!(
         world.ask(id, &Request::Multi(vec![create("/n", 2)])),
         0,
@@ -203,6 +204,7 @@ fn a_quota_is_set_told_and_taken_away_by_its_nodes() {
     assert_eq!(world.ask(id, &create("/a/d", 0)), -125);
     assert_eq!(world.ask(id, &delete(LIMITS)), 0);
     assert_eq!(world.ask(id, &create("/a/d", 0)), 0);
+    // Without a quota, `STATS` returns the data with which it was created.
     assert_eq!(world.data(id, STATS), Some("count=0,bytes=0".into()), "what it was made with");
 }
 
@@ -233,6 +235,7 @@ fn a_quota_ends_with_its_node_and_is_set_by_who_administers_the_one_above() {
     for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/quota/a"] {
         assert_eq!(world.ask(id, &create(path, 0)), 0);
     }
+    // This quota allows no children, because `/a` itself counts towards the limit.
     let none = || made(LIMITS, Some(b"count=-1,bytes=-1;countHardLimit=1"));
     assert_eq!(world.ask(id, &none()), -101, "there is no node to bound");
     assert_eq!(world.ask(id, &create("/a", 0)), 0);
@@ -240,6 +243,7 @@ fn a_quota_ends_with_its_node_and_is_set_by_who_administers_the_one_above() {
     assert_eq!(world.ask(id, &create("/a/b", 0)), -125);
     assert_eq!(world.ask(id, &delete("/a")), 0);
     assert_eq!(world.ask(id, &create("/a", 0)), 0);
+    // The quota has ended with the old `/a`, and does not apply to the new one.
     assert_eq!(world.ask(id, &create("/a/b", 0)), 0, "another node");
     assert_eq!(world.ask(id, &delete("/a/b")), 0);
     assert_eq!(world.ask(id, &delete("/a")), 0);

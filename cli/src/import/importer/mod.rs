@@ -134,6 +134,7 @@ impl Options {
             tally: Tally::default(),
             given_up: Mutex::default(),
         };
+        // After this, the reads on both sides see all writes that were acknowledged before it.
         ends.sync()?;
         self.check_source(&ends.from)?;
         // The ancestors are not copied, but must exist.

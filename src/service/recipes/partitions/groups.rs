@@ -36,7 +36,8 @@ struct Loads {
 }
 
 /// The registration of a running job in [`Groups`]. Dropping it removes the entry and ends the
-/// term, even if the job's thread still has its guard.
+/// term, even if the thread of a blocking job still has the `JobGuard`, whose drop would end it
+/// otherwise.
 pub(super) struct Owned<'a> {
     groups: &'a Groups,
     group: &'a Path,
@@ -213,7 +214,8 @@ mod tests {
             assert_eq!(groups.load_elsewhere(&third, member), load, "{group}: {plan}");
         }
 
-        // Groups and sessions come and go for as long as the service runs.
+        // Groups and sessions come and go for as long as the service runs, so an entry that
+        // remained after its group would be a leak.
         groups.set_plan(&third, &[]);
         let loads = groups.loads.lock();
         assert!(loads.by_group.is_empty() && loads.total.is_empty());

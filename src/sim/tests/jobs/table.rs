@@ -112,6 +112,7 @@ struct Cell {
     kind: Kind,
     holder: Call,
     rival: Call,
+    /// The failures that the policies of the holder and the rival have reported.
     failures: Log<JobFailure>,
 }
 
@@ -508,6 +509,7 @@ fn a_job_panics_or_fails_under_a_policy() {
             row.expect_outcomes(|kind| if restarts(kind) { Outcome::Running } else { outcome });
             row.until("it is reported once", |cell| {
                 let causes = cell.failures.entries().into_iter();
+                // `failure.failures` counts the consecutive failures, including this one.
                 let causes = causes.map(|failure| (failure.cause.to_string(), failure.failures));
                 causes.eq(restarts(cell.kind).then(|| (cause.to_owned(), 1)))
             });
@@ -515,7 +517,8 @@ fn a_job_panics_or_fails_under_a_policy() {
     }
 }
 
-/// Only a scheduled run has a time at which it should be over.
+/// Only a scheduled run has a time at which it should be over. A run that has timed out may still
+/// be working, so the next one waits until the lease that the job was told has run out.
 #[test]
 fn a_job_hangs() {
     Row::each(Order::Hang, true, |row| {
@@ -632,7 +635,7 @@ fn the_future_of_a_job_is_dropped() {
 fn the_instance_of_a_job_cannot_write() {
     Row::each(Order::Heed, false, |row| {
         row.fleet.set_full(0, true);
-        // A member notices a full disk only when it writes.
+        // A member notices a full disk only when a write needs new space, so the value is large.
         drop(row.fleet.service(2).put("/fills-the-disk", vec![0; 100_000]));
         let is_remote = row.way == Way::Remote;
         let moves = |cell: &Cell| cell.kind.repeats() && !is_remote;

@@ -43,8 +43,8 @@ fn count_departures(fleet: &mut Fleet, service: &Service, lock: &Lock) -> usize 
 fn waiters_give_up_in_batches_unless_their_timeout_is_zero() {
     let (mut fleet, service, _guard) = held_on_a_slow_disk();
     let reader = service.read_lock("/lock");
-    // The ten calls begin within 200 ms. A period lasts at least four writes, which is as long, so
-    // the timeouts fall into at most two batches.
+    // The ten calls begin within 200 ms. A period lasts at least four writes, which also take 200
+    // ms, so the timeouts fall into at most two batches.
     assert!(count_departures(&mut fleet, &service, &reader.clone().timeout(SECOND)) <= 2);
     assert!(count_departures(&mut fleet, &service, &reader.timeout(Duration::ZERO)) > 2);
 }
@@ -54,8 +54,9 @@ fn a_write_that_a_cut_has_delayed_does_not_set_the_period_of_the_batches() {
     let mut fleet = Fleet::of(Cluster::builder());
     let service = fleet.service(0);
     let _guard = fleet.wait(service.lock("/lock").acquire()).unwrap();
-    // If the write that waits for the cut to heal set the period, that would be several seconds. A
-    // round could then still end just before a batch by chance, so there are three.
+    // If the write that waits for the cut to heal set the period, the period would be several
+    // seconds. One round could still pass by chance, if its timeout ended just before a batch, so
+    // the test makes three rounds.
     for _ in 0..3 {
         fleet.wait(service.put("/value", "")).unwrap();
         fleet.isolate(0);
@@ -70,6 +71,8 @@ fn a_write_that_a_cut_has_delayed_does_not_set_the_period_of_the_batches() {
 #[test]
 fn a_timeout_that_is_shorter_than_two_writes_is_still_awaited() {
     let (mut fleet, service, _guard) = held_on_a_slow_disk();
+    // Two writes take 100 ms. A shorter timeout is a special case (`Timeout::is_brief`), because it
+    // may be over before the call has joined the queue.
     let call = fleet.spawn(service.write_lock("/lock").timeout(80 * MS).acquire());
     fleet.expect(80 * MS..=SECOND, || call.is_finished());
 }
@@ -95,7 +98,8 @@ fn without_a_quorum_a_write_that_waits_for_a_session_is_not_applied_and_no_close
     fleet.wait(open.put("/value", "")).unwrap();
     fleet.isolate(0);
     let closes = [(); 2].map(|()| fleet.spawn(open.close()));
-    // This call begins to open the session, so that request times out before the write does.
+    // This call begins to open the session a second before the write below. The opening therefore
+    // times out first, while the write is still waiting for a session.
     let _opening = fleet.spawn(new.lock("/lock").acquire());
     fleet.run_for(SECOND);
     assert!(!closes.iter().any(Task::is_finished));

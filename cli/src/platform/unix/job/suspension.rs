@@ -68,7 +68,8 @@ impl Suspension {
         let _ = only.thread_unblock().and_then(|()| raise(signal));
         let _ = only.thread_block();
         if !continued.load(Ordering::Acquire) {
-            // The handler may be running on another thread.
+            // The handler of SIGCONT may be running on another thread, and not have set the flag
+            // yet. If the flag stays unset, the kernel has discarded the stop.
             thread::sleep(POLL_INTERVAL);
         }
         self.send(Message::Resume { has_stopped: continued.load(Ordering::Acquire) });
