@@ -66,7 +66,7 @@ impl Options {
             max_size_per_msg: (self.message_bytes_max as u64).min(uncommitted),
             max_inflight_msgs: self.inflight_max,
             // Without `check_quorum` and `pre_vote`, an isolated leader would never step down, and
-            // a member that returns from a partition would depose a healthy one (L3).
+            // a member that returns from a partition would depose a healthy leader (hazard L3).
             check_quorum: true,
             pre_vote: true,
             // Lease reads depend on bounded clock drift and pauses. A heartbeat round does not.
@@ -289,9 +289,10 @@ fn position(entry: &LogEntry) -> Position {
 
 /// Returns the index of the last membership entry but one, or 0.
 ///
-/// That entry is committed, because a leader proposes the next one only after it has applied it. A
-/// crash can separate the entries of a write from its commit index. The member would then campaign
-/// with voters that are two changes old, whose quorum need not overlap with the present one.
+/// That entry is committed, because a leader proposes a membership change only after it has applied
+/// the previous one. A crash can separate the entries of a write from its commit index. The member
+/// would then campaign with voters that are two changes old, whose quorum need not overlap with the
+/// present one.
 fn last_but_one_membership_index(entries: &[LogEntry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Membership);
     changes.nth(1).map_or(0, |entry| entry.index)

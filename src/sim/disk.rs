@@ -186,8 +186,8 @@ impl Disk {
         control.sync_time = sync_time;
     }
 
-    /// Sets the time for each byte that is written. Zero bytes take no time, because the log writes
-    /// them to reserve space.
+    /// Sets the time for each byte that is written. Bytes with the value 0 take no time, because
+    /// the log writes them to reserve space.
     pub(super) fn limit_throughput(&self, time_per_byte: Duration) {
         self.control.lock().time_per_byte = time_per_byte;
     }
@@ -470,7 +470,8 @@ impl FsFile for File {
 }
 
 const SECTOR: u64 = 512;
-/// The random stream that chooses the sector of a misdirected write.
+/// The random stream that chooses the sector of a misdirected write, from the fault's random value
+/// `draw`. The number is arbitrary.
 const PLACE: u64 = 7 << 32;
 /// The minimum duration of any operation.
 const OPERATION: Duration = Duration::from_micros(1);

@@ -333,6 +333,7 @@ impl Server {
         let allows_reconfig = options.allows_reconfig;
         let connection_options = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
+        // `of_port` makes the reloader report the certificate's expiry in the member's status.
         #[cfg(feature = "tls-no-provider")]
         let certificate_renewal = options.secure.as_ref().map(|secure| {
             CertificateReloader::new(secure.certificates.clone(), secure.logger.clone())

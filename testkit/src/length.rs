@@ -1,7 +1,8 @@
 //! The length of long tests.
 //!
 //! They are short by default, because an unoptimized build is slow. `QUORATE_TEST_LENGTH=full`
-//! selects their full length in any build, so that long runs can keep their assertions.
+//! selects their full length. The length does not depend on the build, so a long run can use one
+//! that is optimized and still has debug assertions (`--profile checked`).
 
 use std::env::{self, VarError};
 

@@ -59,8 +59,8 @@ impl Controller {
         Self { client, change: None }
     }
 
-    /// Chooses the next change and [carries it out](Self::carry_out), for earlier releases of the
-    /// command line, which can be built with this library.
+    /// Chooses the next change and [carries it out](Self::carry_out). This method exists for
+    /// earlier releases of the command line, which can be built with this library.
     pub fn update(&mut self, status: &Status, peers: &Peers) -> Option<Change> {
         self.carry_out(next_change(status, peers))
     }
@@ -172,7 +172,7 @@ fn next_configured_step(status: &Status, peers: &Peers) -> Option<Change> {
 
     // `configured` has the ids of the servers that should vote. It names a learner only once the
     // voter that it replaces is gone, so this never lets a server vote twice. `promotable` leaves
-    // out the learners that an operator has added, and so must also promote.
+    // out the learners that an operator has added, because promoting those is up to the operator.
     let mut caught_up = status.configured.intersection(&status.synced);
     caught_up.find(|id| status.promotable.contains(id)).map(|id| Change::Promote(*id))
 }

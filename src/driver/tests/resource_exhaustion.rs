@@ -18,7 +18,8 @@ use crate::{
     wal::{Fault, Fs, MemoryFs},
 };
 
-/// Fills the disk, except for the space that the log has reserved.
+/// Shrinks the disk to its present files and 4 KiB, which is too little for another segment. The
+/// log can still write into the segments that it has already allocated.
 fn fill(disk: &MemoryFs) {
     let dir = std::path::Path::new(DIR);
     let names = disk.list(dir).expect("it is there");
@@ -98,12 +99,14 @@ fn a_write_waits_for_an_exhausted_resource_and_the_member_survives() {
         let client = testbed.client(leader);
         let disk = &disks[leader as usize - 1];
         disk.arm(&[fault]);
+        // These writes fill more than two segments, so the log must also open a file.
         let writes: Vec<_> = (0..40).map(|n| make(&client, &format!("/n{n}"), 4000)).collect();
         testbed.run(Duration::from_secs(4));
         assert_eq!(ended(&testbed, leader), None, "{fault:?}");
         disk.arm(&[]);
         testbed.until("it goes on", |it| it.wait(make(&client, "/new", 1)).ok());
         assert_eq!(ended(&testbed, leader), None, "{fault:?}");
+        // A write may have timed out during the fault, but none may have been refused.
         for write in writes {
             if let Err(error) = testbed.wait(write) {
                 assert!(error.outcome_unknown(), "{fault:?}: {error:?}");
@@ -137,6 +140,7 @@ fn a_sole_voter_whose_disk_is_filled_at_once_reports_a_full_disk_and_not_a_slow_
     assert!(no_room(&refusal), "{refusal:?}");
     assert!(solo.wait(in_flight).expect_err("it is not durable").outcome_unknown());
     let log = lines.text();
+    // The warning about a slow disk says that a write has taken an election timeout.
     assert!(log.contains("the disk is full") && !log.contains("election timeout"), "{log}");
 
     disk.set_capacity(1 << 30);

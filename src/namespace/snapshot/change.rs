@@ -34,7 +34,8 @@ use crate::{
     proto,
 };
 
-/// Decodes a change and undoes it in `past`, where it must be the latest change.
+/// Decodes a change and undoes it in `past`, where it must be the latest change. `clock_us` is the
+/// replicated clock of the snapshot, which no `since_us` may exceed.
 pub(super) fn decode_and_undo(
     record: &proto::ChangeRecord,
     past: &mut Tree,
@@ -139,6 +140,7 @@ fn decode_deletion(
     )?;
     let counters = [stat.version, stat.cversion, stat.aversion, before.next_sequence];
     check(
+        // The bound keeps a later increment from overflowing.
         counters.into_iter().all(|counter| counter < COUNTER_MAX)
             // An ephemeral znode is neither a container nor a TTL znode.
             && (stat.lifetime == Lifetime::Unlimited || stat.owner.is_none()),
@@ -147,6 +149,7 @@ fn decode_deletion(
     let acl = stored_acl_from_bytes(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
     let acl = acl.and_then(StoredAcl::new);
     let special = Special::of_stat(acl, &stat, before.since_us);
+    // Attributes that equal those of the parent share its allocation.
     let special = special.map(|special| shared(special, above));
     change.before = Some(value_of(&change.path, &stat, &before.data, special));
     change.listing = listing_of(&stat, before.next_sequence);
@@ -235,8 +238,8 @@ fn decode_parent(
     Ok(Parent { listing, since_us: record.parent_since_us })
 }
 
-/// Sets a change's part of the state digest, which covers the znode and the data that it has
-/// replaced. The change must already be undone in `past`, which then has both.
+/// Sets a change's part of the state digest, which covers the znode and its data as they were
+/// before the change. The change must already be undone in `past`, which then has both.
 fn with_undone_hash(change: Change, past: &Tree) -> Change {
     let hash = digest::of_path(change.path.as_str());
     let before = match past.get(change.path.as_str()) {

@@ -77,6 +77,7 @@ pub(crate) enum SnapshotError {
 
 /// Returns the maximum size of a record after the head: a znode, a change or a cached reply.
 fn record_bytes_max(parameters: &Parameters) -> u64 {
+    // `payload_bytes_max` bounds a znode's data, and `window_bytes_max` a session's cached replies.
     let longest = parameters.payload_bytes_max.max(parameters.window_bytes_max);
     // A record may also have paths and ACLs. The last term covers its fields of fixed size.
     longest + 2 * (Path::BYTES_MAX + Acl::BYTES_MAX) as u64 + 1024
@@ -87,8 +88,8 @@ fn check(holds: bool, what: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(what) }
 }
 
-/// Returns the format version for a state that needs at least `release`. As long as that is the
-/// first release, the snapshot must have the version that its members can read.
+/// Returns the format version for a state that needs at least `release`. While that is the first
+/// release, the cluster may still have members of that release, which read only version 1.
 fn version_under(release: Release) -> u32 {
     match release {
         Release::FIRST => 1,

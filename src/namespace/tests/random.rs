@@ -18,7 +18,7 @@ use super::{
 use crate::op::{Lifetime, LimitName, OpError};
 
 /// Replies, changes, tree, sessions and history must match the model, also after a snapshot is
-/// restored. A million commands are split over four tests, which run in parallel.
+/// restored. At full length, a million commands are split over four tests, which run in parallel.
 #[test]
 fn random_commands_match_the_model_1() {
     check_against_model(1);
@@ -60,8 +60,8 @@ fn check_against_model(seed: u64) {
     }
     for step in 0..step_count() {
         if random.below(4) == 0 {
-            // An advance of 120 exceeds `advance_us_max`. The wall clock drifts up, but also jumps
-            // back.
+            // An advance of 120 exceeds the `advance_us_max` of `tight`, and must be cut to 100.
+            // The wall clock drifts up, but also jumps back.
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000) + step / 100);
             model.begin_entry(advance_us, wall_ms);
             ns.begin_entry(advance_us, wall_ms);

@@ -13,6 +13,9 @@
 //! rounds*, the requests of followers for its commit index. Each promise travels with the voter's
 //! next round. Members begin rounds regularly even without reads, so this needs no frame of its
 //! own.
+//!
+//! The leader's present time is `clock.counted_until`, which a host keeps within one tick of the
+//! arrival of any input. `latest_input_time` adds that tick, and so is never too early.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -86,9 +89,9 @@ impl Node {
         else {
             return;
         };
-        // Each leader's renewals cover its own permit. Only the leader of the next term inherits
-        // it: a leader in between may not have known of the permit, and may have written a shorter
-        // wait.
+        // Inheriting is safe because every wait that the previous leader has written into the
+        // record outlasts its permit. That holds only in the very next term: a leader in between
+        // may not have known of the permit, and may have written a shorter wait.
         let is_successor = known.term.checked_add(1) == Some(self.consensus.term());
         if !is_successor || known.cluster_wait_zxid != cluster_wait.zxid {
             return;

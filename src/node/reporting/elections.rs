@@ -143,7 +143,8 @@ impl Node {
     pub(in crate::node) fn note_delays(&mut self, missed_ticks: u64) {
         let tick = self.clock.tick;
         let threshold = self.ticks_to_duration(u64::from(self.config.election_ticks) / 2);
-        // The ticks stop while a write blocks the node, so the caller's time is used too.
+        // `waited` counts ticks, which stop while a write blocks the node. `blocked_for` covers
+        // that period, because it is measured on the clock that the caller passes to the node.
         let write_time =
             self.disk.blocked_for().max(self.ticks_to_duration(self.disk.waited(tick)));
         // The gap before the first tick is the age of the clock, and not a pause of this node.
@@ -269,5 +270,6 @@ impl Node {
 pub(crate) const ELECTION_TAG: &str = "election";
 /// The number of losses that are kept for the status.
 const RECENT_MAX: usize = 8;
-/// The election timeouts for which an event can explain a loss. This covers the longest transfer.
+/// The election timeouts for which an event can explain a loss. This covers the longest transfer,
+/// which takes one timeout and up to four more for a target that lags.
 const RECENT_ELECTIONS: u64 = 5;

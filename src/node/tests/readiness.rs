@@ -106,6 +106,7 @@ fn a_remote_client_sees_the_same_readiness() {
     cluster.lose = Box::new(move |frame| frame.from == at);
     for is_ready in [true, false] {
         let chunks = cluster.node(at).admin_request(crate::request::AdminRequest::Status);
+        // This small status fits into the first chunk of the response.
         let (piece, _) = chunks.expect("a status").take();
         let status = Status::from_pieces(vec![piece]).expect("valid");
         assert_eq!(status.check_ready(), readiness(&cluster, at));

@@ -47,6 +47,7 @@ fn the_responses_since_an_abandoned_change_do_not_confirm_the_quorum_of_the_next
     // The leader has asked the member to repeat its request once the quorum is confirmed, which the
     // restart prevents.
     cluster.restart(followers[1]);
+    // The check counts as abandoned after 20 ticks without a retry, but is not yet 30 ticks old.
     cluster.run(25);
     assert_removal_is_refused(&mut cluster, followers[0], followers[1]);
 }
@@ -110,8 +111,8 @@ fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
     let mut node = cluster.nodes.remove(&leader).expect("it runs");
     // Returns a request for the first tick of a run.
     let write = |path: &str| (0, plain(create(path)));
-    // The leader learns that its disk is always slow. It then allows one write several election
-    // timeouts without blocking.
+    // The leader learns from its last eight commits that its disk is always slow. A write may then
+    // take several election timeouts before it counts as stalled and blocks the node.
     for number in 0..8 {
         run_with_slow_disk(&mut cluster, &mut node, 7, [write(&format!("/{number}"))].into());
     }
@@ -152,7 +153,7 @@ fn a_follower_keeps_its_leader_while_the_pieces_of_a_frame_arrive() {
     cluster.nodes.retain(|member, _| *member == follower);
     let mut pieces = Vec::new();
     let frame = Message::new(follower, Bytes::from(vec![0; 16_384]));
-    // Split the frame into pieces of 256 bytes.
+    // Split the frame into pieces of 256 bytes. The 0 is the nonce from which their id is derived.
     Fragments::new(Some(256), 0).send(frame, &mut pieces);
 
     // One piece arrives in each tick of four election timeouts.

@@ -258,8 +258,8 @@ impl FaultRun {
             mode: CreateMode::Persistent,
             acl: None,
         };
-        // The transactions have one or several events, inside and outside `/a`, so each filter
-        // selects others.
+        // The transactions have one or several events, inside and outside `/a`, so that the three
+        // filters select different events.
         let txn = match random.below(5) {
             0 => made("/a/s-"),
             1 => made("/other-"),

@@ -83,8 +83,9 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     retry(IN_USE_TIMEOUT, is_transient, || options.open(dir))?.sync_all()
 }
 
-/// Returns only `dir` itself. Its flush persists the directory structure, and its ancestors often
-/// deny the write access that a flush needs.
+/// Returns the directories to sync so that `dir` survives a crash, which here is only `dir` itself.
+/// Its flush persists the directory structure, and its ancestors often deny the write access that a
+/// flush needs.
 pub(crate) fn syncs_for_entries(dir: &Path) -> impl Iterator<Item = &Path> {
     std::iter::once(dir)
 }
@@ -123,8 +124,8 @@ fn is_name_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
     }
 }
 
-/// Returns [`is_in_use`] for a path that must not be a directory. Windows denies access to one
-/// with the same error code, and waiting would not help.
+/// Returns [`is_in_use`] for a path that must not be a directory. A file operation on a directory
+/// is denied with the same error code as one on a file in use, but waiting would not help.
 fn is_file_in_use(path: &Path) -> impl Fn(&io::Error) -> bool {
     move |error| is_in_use(error) && !path.is_dir()
 }

@@ -188,8 +188,8 @@ impl Ids {
             match self.service.client.exists(&founded, Consistency::Linearizable).await? {
                 Some(stat) => {
                     let first = stat.mzxid.as_u64();
-                    // The zxids of the next cluster start at least `RESTORE_JUMP` higher. Half of
-                    // that leaves a safe margin.
+                    // The zxids of the next cluster start at least `RESTORE_JUMP` (2^40) higher.
+                    // Half of that leaves a safe margin.
                     return Ok(first..first.saturating_add(RESTORE_JUMP / 2));
                 }
                 None => self.lacks_anchor.store(true, Ordering::Relaxed),
@@ -203,6 +203,7 @@ impl Ids {
         let path = self.path.clone()?;
         let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
         // An empty znode has no `MARKER` yet, but may be the path of a lock or an election.
+        // `check_unused` takes the marker only to name the expected use in its error.
         if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
             check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }

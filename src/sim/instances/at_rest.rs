@@ -44,6 +44,7 @@ fn probes_among(run: &Run, machines: Range<usize>) -> usize {
     among.map(|(_, count)| count).sum()
 }
 
+/// The only call of the service is `ready`, so its session is never used.
 #[test]
 #[ignore = "slow"]
 fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
@@ -63,7 +64,8 @@ fn members_whose_services_are_only_ready_stop_syncing() -> Result<(), String> {
     assert!(syncs_during(10 * SECOND) >= 3 * 19, "an open session needs the clock");
     assert_eq!(ready.try_take(), Some(Ok(())));
     // The service closes its unused session within two of its checks, which are 15 s apart. The
-    // members then compare their states once more, up to 10 s later.
+    // members then compare their states once more, up to 10 s later. Of those 40 s, 10 s have
+    // passed above.
     syncs_during(33 * SECOND);
     assert_eq!(syncs_during(30 * SECOND), 0);
     Ok(())

@@ -19,7 +19,9 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Keeps the members writing, because a `FailedWrite` fault takes effect only at a write.
+/// Keeps the members writing, because a `FailedWrite` fault takes effect only at a write. That
+/// write stops halfway, and each value spans several sectors of 512 bytes, so the fault can tear
+/// it.
 async fn write_continually(client: Client) {
     let service = Service::new(client);
     while service.sleep(SECOND / 10).await.is_ok() {

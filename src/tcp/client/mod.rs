@@ -212,7 +212,8 @@ impl Connect {
 
 /// Runs the client's thread, which serves the handles and the sockets.
 fn run(mut host: LinkLoop, context: &HostContext, event_loop: EventLoop, shared: &Shared) {
-    // Without its thread, the calls of a client would wait for ever.
+    // A panic is caught so that `host.end` can fail the open calls, which would otherwise wait for
+    // ever.
     let served = catch_unwind(AssertUnwindSafe(|| serve(&mut host, context, event_loop, shared)));
     if served.is_err() || context.shared.signal.has_panicked() {
         host.end(LinkLoop::PANICKED);
@@ -279,7 +280,7 @@ impl Service for LoopService {
 }
 
 /// Returns a random number from 0 to 1 for the jitter of reconnections, or one half if the system
-/// has none.
+/// provides no random bytes.
 fn random_fraction() -> f64 {
     let drawn = crate::random::bytes().map_or(1 << 31, u32::from_le_bytes);
     f64::from(drawn) / f64::from(u32::MAX)

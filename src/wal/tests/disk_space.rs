@@ -8,9 +8,9 @@
 //!
 //! A *segment* is a file of the log, and a *spare* is a file that is ready to become one. With
 //! `open_small`, a segment holds 15 small writes, or *batches*. A *chore* is background work.
-//! `scrub` returns one that reads files back, or first one that has failed for lack of a resource.
-//! `entries(indexes, term)` is a write of entries. `staged(index, term, data)` writes a snapshot,
-//! and `installed` also makes it the current one.
+//! `scrub` returns a chore that reads files back. If a chore has failed for lack of a resource,
+//! `scrub` returns that one instead. `entries(indexes, term)` is a write of entries. `staged(index,
+//! term, data)` writes a snapshot, and `installed` also makes it the current one.
 //!
 //! `MemoryFs::arm` replaces the faults of the disk. `NoSpace(n)` and `NoDescriptors(n)` fail the
 //! nth write or open, and all later ones. After `record`, `recorded` returns a copy of the disk
@@ -84,7 +84,8 @@ fn exhaustion_at_every_open_and_write_stops_no_log_and_loses_nothing() {
             fs.crash(Keep::Nothing);
             check(&fs, &[model], &what);
             met += lacks;
-            // The fault is now beyond the last operation of the script.
+            // No write has failed, so the fault is beyond the last operation of the script. A fault
+            // that hits only chores fails no write either, so the first 300 are always tried.
             if lacks == 0 && nth > 300 {
                 break;
             }
@@ -200,7 +201,7 @@ fn a_log_is_as_large_as_it_has_to_be() {
         assert!(bytes(&fs) <= 5 * written + (4 << 20), "{} for {written}", bytes(&fs));
         most = most.max(bytes(&fs) - written);
     }
-    // The excess is about four segments of the default size, 32 MiB.
+    // The excess is about four segments of 32 MiB each, which is the default size.
     assert!(most <= 136 << 20, "{most} bytes more than what was written");
 }
 
@@ -219,6 +220,7 @@ fn open_drops_the_segments_that_the_snapshot_covers() {
         wal.persist(&write).expect("a sound disk");
     }
     let (wal, _) = open_in(std::sync::Arc::new(fs.clone()), dir()).expect("it opens");
+    // The 600 writes have filled 40 segments, and the last snapshot covers all but five writes.
     assert!(wal.status().segments <= 3, "{:?}", wal.status());
     let files = fs.list(dir()).expect("a sound disk");
     assert!(files.len() < 12, "{files:?}");

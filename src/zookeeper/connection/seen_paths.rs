@@ -7,7 +7,7 @@
 //! The client libraries Curator and kazoo first make sure that each parent of a lock exists, and
 //! then create a child. A release can remove a transient parent between the two steps. Curator
 //! would then use up one of its retries, and kazoo would fail. A create below such a path therefore
-//! *restores* it: it also creates its missing parents.
+//! *restores* the path: the request also creates the missing parents of the new znode.
 
 use std::{collections::VecDeque, hash::BuildHasher as _, time::Duration};
 

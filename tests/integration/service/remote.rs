@@ -93,8 +93,9 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
     let worker = example::executable("returning_worker");
     let (_cluster, member) = Members::single();
     let address = member.transport().local_addr().to_string();
-    // A client that did not wait at its exit would still close its session in time now and then, so
-    // each style is tried five times.
+    // A style selects what owns the worker's znode: a lock's guard, a task on a tokio runtime, or a
+    // registration beside a blocking job. A client that did not wait at its exit would still close
+    // its session in time now and then, so each style is tried five times.
     concurrently(["guard", "task", "blocking"], |style| {
         for round in 0..5 {
             let parent = format!("/{style}-{round}");

@@ -45,7 +45,8 @@ impl Options {
             options.certificates = self.member_certificates()?;
             is_authenticated || options.certificates.is_some()
         };
-        // Otherwise, the port refuses all unproven clients anyway.
+        // A port with a secret or certificates refuses all unproven clients, unless
+        // `accept_unproven` is set, and so needs no list of addresses.
         if !is_authenticated || options.accept_unproven {
             options.unproven_clients_at = self.unproven_clients_at(stop)?;
         }

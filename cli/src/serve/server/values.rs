@@ -26,7 +26,7 @@ pub(crate) fn milliseconds(text: &str, default_unit_ms: f64) -> Option<f64> {
     }
     let mut total_ms = 0.0;
     while !rest.is_empty() {
-        // Each turn takes one number, and the letters after it as its unit.
+        // Each iteration takes one number, and the letters after it as its unit.
         let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
         rest = tail.trim_start_matches(char::is_alphabetic);
         let unit_ms = match tail.strip_suffix(rest)? {

@@ -41,6 +41,7 @@ impl ZooCfg {
             // There is no line for this server, but `--peer` opens the member port.
             None if self.options.peer.is_some() => {}
             None => {
+                // `numbered::server` turns a member id back into the N of `server.N`.
                 self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", numbered::server(id)))
             }
         }

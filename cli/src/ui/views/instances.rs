@@ -80,7 +80,7 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
     }
 }
 
-/// Returns the jobs of each session that has published its name, or that holds or waits for one.
+/// Returns the jobs of each session that has published its name, holds a job or waits for a job.
 fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
     let mut sessions: BTreeMap<SessionId, Work<'_>> =
         survey.instances.records().map(|(session, _)| (session, Work::default())).collect();
@@ -138,6 +138,7 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
     }
 }
 
+/// The number of rows in the table of the busiest clients.
 const CLIENTS_MAX: usize = 20;
 /// The number of jobs that the row of an instance lists.
 const HELD_MAX: usize = 6;

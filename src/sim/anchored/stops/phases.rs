@@ -5,8 +5,9 @@
 //! `member::tests::endings` checks that with real members.
 //!
 //! A *pod* is one simulated instance, and runs two schedules. `settle_schedules` checks that each
-//! of their due times has got one true outcome. In a tie-break, a voter that has lost its
-//! *partner*, the other voter, *claims* the offer in the record in order to go on alone.
+//! of their due times has either run or been reported as lost. In a tie-break, a voter that has
+//! lost its *partner*, the other voter, *claims* the *offer*, a number in the record that only one
+//! voter can win, in order to go on alone.
 
 use std::time::Duration;
 
@@ -149,7 +150,8 @@ impl Deployment {
         let application = self.pods[&pod].application.clone();
         match ending {
             Ending::Kill => self.kill(pod),
-            // The member closes its service, but has no time to leave.
+            // The member closes its service, but has no time to leave: its patience, the time that
+            // a stop may take, is zero. A shutdown that has already begun continues after a drop.
             Ending::Drop if !application.borrow().is_stopping => {
                 let pod = self.pods.get_mut(&pod).expect("it runs");
                 pod.patience = Patience::exactly(Duration::ZERO);

@@ -2,8 +2,8 @@
 //!
 //! `Offense::commit` prepares the znodes, and then makes the mistake through a `Client`, or through
 //! a `Crowd` of ZooKeeper clients. The counts and sizes are large enough to saturate a link, a
-//! member's thread or one of its budgets. `megabits` is the bandwidth of the narrowest link, in
-//! Mbit/s, which carries 125,000 bytes per second for each.
+//! member's thread or one of its budgets. `megabits` is the bandwidth of the narrowest link, which
+//! is 10 or 100 Mbit/s. One Mbit/s is 125,000 bytes per second.
 //!
 //! Such a mistake is an *offense*, and the client that makes it the *offender*. A `Way` is its path
 //! into the cluster: the local client of the leader or of a follower, a remote client or worker, or
@@ -83,7 +83,8 @@ impl Offense {
     /// Returns the ways in which it can be committed.
     pub(super) fn ways(self) -> &'static [Way] {
         match self {
-            // ZooKeeper's protocol has no such operations, and needs a connection for each session.
+            // ZooKeeper's protocol has no operation that deletes a subtree, and needs a connection
+            // for each session.
             Self::HeavyTransactions | Self::BurstOfSessions => {
                 &[Way::Leader, Way::Follower, Way::Client]
             }
@@ -421,11 +422,12 @@ const DIRECTORY: &str = "/tasks";
 const FOLLOWED_VALUES: u32 = 3_000;
 /// The number of znodes that change under many watches or handles.
 const CHANGED: u32 = 100;
-/// The number of writes of [`Offense::LastingLoad`]. They take longer than the default TTL.
+/// The number of writes of [`Offense::LastingLoad`]. That offense always has a narrow link of 10
+/// Mbit/s, so they are spread over almost 11 s, which is longer than the default TTL.
 const STEADY_WRITES: u32 = 400;
-/// The longest time that a write of `Offense::LastingLoad` may take: a fifth of the request
-/// timeout, for which the leader waits for the slow member, and a second to get through the
-/// backlog.
+/// The longest time that a write of `Offense::LastingLoad` may take. The leader waits for the slow
+/// member for a fifth of the request timeout, which is 2 s, and then has a second to get through
+/// the backlog.
 const HELD_BACK_MAX: Duration = Duration::from_secs(3);
 /// The TTL of the offender's sessions.
 const TTL: Duration = Duration::from_secs(10);

@@ -136,6 +136,7 @@ impl Scene {
         let admin = fleet.client(fleet.nodes.len() - 1).with_identities(Identities::superuser());
         let host = if is_remote { add_remote_client(&mut fleet) } else { 0 };
         let log = LogCapture::default();
+        // With a failure policy, the calls that run jobs outlast a full quota or a reached limit.
         let service = fleet.service(host).with_failure_policy(Log::<JobFailure>::new().policy());
         service.client().shared().set_logger(log.logger());
 
@@ -305,6 +306,7 @@ impl Scene {
     fn add_claims(&mut self, service: &Service) {
         let locks = [
             ("lock", "/app/lock", service.lock("/app/lock")),
+            // A semaphore keeps its claims below its child `leases`.
             ("permit", "/app/permits/leases", service.semaphore("/app/permits", 2)),
         ];
         for (kind, at, lock) in locks {
@@ -326,6 +328,7 @@ impl Scene {
 
     /// Adds the handles that write only during a call.
     fn add_numbers(&mut self, service: &Service) {
+        // With blocks of one id, each call needs a write.
         let ids = service.ids("/app/ids", 1);
         self.add("source of ids", "/app/ids", move |fleet| match fleet.wait(ids.next()) {
             Ok(_) => Condition::Works,
@@ -340,7 +343,8 @@ impl Scene {
         });
     }
 
-    /// Cuts the service off until its session has expired, and calls `meanwhile` before it returns.
+    /// Cuts the service off until its session has expired, calls `meanwhile`, and then reconnects
+    /// the service.
     fn lose_session(&mut self, meanwhile: impl FnOnce(&mut Self)) {
         self.fleet.isolate(self.host);
         self.fleet.run_for(Service::TTL + 3 * SECOND);
@@ -398,6 +402,7 @@ impl Scene {
             }
             Refusal::SessionLimit => self.sessions.clear(),
             Refusal::WatchLimit => self.watchers.clear(),
+            // The ACLs of `HiddenDeletion` were deleted with the parent.
             Refusal::DeletedParent | Refusal::HiddenDeletion => {}
         }
     }
@@ -527,6 +532,7 @@ fn an_update_of_a_registration_that_is_being_refused_gets_the_error() {
     });
 }
 
+/// The znode is deleted once the cause, an ACL that denies the deletion, is gone.
 #[test]
 fn a_dropped_registration_whose_deletion_is_denied_warns_and_goes_with_the_cause() {
     super::hidden::on_each_host(|fleet, service, log| {
