@@ -146,7 +146,8 @@ pub struct Incarnation {
 
 /// The id of a session, from 1 to 2^56 - 1.
 ///
-/// The high byte is left free because ZooKeeper uses it to encode the kind of a znode.
+/// The high byte is left free because a session's id is reported as the `ephemeralOwner` of a
+/// znode, in whose high byte ZooKeeper marks container and TTL znodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(NonZeroU64);
 
@@ -243,7 +244,8 @@ impl fmt::Debug for LeaseId {
 /// Zxids come from one cluster-wide counter that increases by 1 for each such transaction. Failed
 /// operations, keep-alives and clock advances do not increase it. A zxid is also the fencing token
 /// of anything that its transaction created. A restore or rescue advances the counter by about
-/// 2^51, so store zxids as 64-bit integers, never as floating-point numbers.
+/// 2^51, the wall clock in microseconds, so store zxids as 64-bit integers, never as floating-point
+/// numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Zxid(u64);
 
@@ -320,8 +322,8 @@ impl Lineage {
         Some(Self(number.to_be_bytes()))
     }
 
-    /// Derives the lineage from the first store id in the cluster's log. That id was generated at
-    /// random for this cluster.
+    /// Derives the lineage from the first store that the cluster's log pins. Its id was generated
+    /// at random for this cluster.
     pub(crate) const fn of(first: StoreId) -> Self {
         Self(first.0)
     }

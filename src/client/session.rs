@@ -37,9 +37,10 @@ use crate::{
 
 /// A session, which is kept alive while any clone of this handle or any of its guards exists.
 ///
-/// Writes are applied exactly once and in submission order, even across leader changes. If the node
-/// or its inbox rejects a write, later writes fail with `Error::Withheld` until the application
-/// has read that result. The applied writes are therefore a prefix of the submitted ones.
+/// Writes are applied exactly once and in submission order, even across leader changes. If a write
+/// is rejected, by the node or by the queue that leads to it, later writes fail with
+/// `Error::Withheld` until the application has read the result of the rejected one. The applied
+/// writes are therefore a prefix of the submitted ones.
 ///
 /// A write that times out keeps its position and is retried. It is applied once, before any later
 /// write, unless the session ends first. A read waits for the session's earlier writes, so it shows
@@ -107,8 +108,9 @@ impl Session {
         self.client().request(identity, |promise| Call::KeepLease { session, lease, promise })
     }
 
-    /// Returns an immutable view of the node's tree, at most one turn old and subject to the
-    /// session's permissions. Does not wait for the session's pending writes. See [`Client::view`].
+    /// Returns an immutable view of the node's tree, subject to the session's permissions. It is at
+    /// most one turn of the host's loop old. Does not wait for the session's pending writes. See
+    /// [`Client::view`].
     pub fn view(&self) -> Completion<View> {
         let epoch = self.handle.cell.epoch.load(Ordering::Acquire);
         let published = self.client().published_view();
@@ -240,8 +242,9 @@ impl Session {
     /// Returns the reason why this handle can no longer use the session, if one is known. After
     /// [`Detach::Moved`] or [`Detach::NodeEnded`], the session and its znodes may still exist.
     ///
-    /// The reason is `NodeEnded` if the host has stopped. If that is for good, calls fail with
-    /// [`Error::Closed`], and no new session can be opened.
+    /// The reason is `NodeEnded` if the session's node or its host has stopped. A `Member` may then
+    /// start another node. If the host has stopped for good, calls fail with [`Error::Closed`], and
+    /// no new session can be opened.
     #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
         match self.handle.cell.over() {

@@ -1,7 +1,8 @@
 //! Read-only accessors for the consensus state.
 //!
-//! A *barrier* is a write of a term, a vote or a snapshot. The *tail* is the end of the log, which
-//! is kept in memory. A snapshot is *staged* once its data is on disk, before raft learns of it.
+//! A *barrier* is a write of a term, a vote or a snapshot, and raft gets no input until it is
+//! durable. The *tail* is the end of the log, which is kept in memory. A snapshot is *staged* once
+//! its data is on disk, before raft learns of it.
 
 use std::fmt;
 
@@ -229,8 +230,8 @@ impl Consensus {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Returns `false` until a node that lost a possibly acknowledged tail has caught up. The
-    /// caller must persist this state until then.
+    /// Returns `false` if the node has lost entries at the end of its log that it may have
+    /// acknowledged, and has not caught up yet. The caller must persist this state until then.
     pub(crate) fn may_vote(&self) -> bool {
         self.may_vote
     }

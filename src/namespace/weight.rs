@@ -19,6 +19,7 @@ impl Weight {
         let bytes = |value: Option<&Value>| value.map_or(0, length);
         let owned =
             |value: Option<&Value>| u64::from(value.is_some_and(|value| value.owner.is_some()));
+        // The totals already include `was`, so the subtractions do not actually wrap.
         self.bytes = self.bytes.wrapping_add(bytes(now)).wrapping_sub(bytes(was));
         self.owned = self.owned.wrapping_add(owned(now)).wrapping_sub(owned(was));
     }

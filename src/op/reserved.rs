@@ -185,6 +185,7 @@ mod tests {
             (leased("/zookeeper/config"), Some("/zookeeper/config")),
             (leased("/zookeeper/other"), None),
             (expiring("/zookeeper/quota"), Some("/zookeeper/quota")),
+            // The suffix makes each of these a sibling of the reserved znode.
             (create(STOPPING, CreateMode::PersistentSequential), None),
             (create(ROOT, CreateMode::EphemeralSequential), None),
         ] {
@@ -202,7 +203,7 @@ mod tests {
             assert_eq!(foreign_record(&put, writer).is_some(), is_foreign, "{writer:?}");
             assert_eq!(foreign_creation(&put, writer).is_some(), is_foreign, "{writer:?}");
         }
-        // The number would turn its id into that of another session.
+        // The numeric suffix would turn the owner's id in the name into that of another session.
         let numbered = create(&record, CreateMode::EphemeralSequential);
         assert!(foreign_creation(&numbered, Some(owner)).is_some());
     }

@@ -9,7 +9,8 @@
 //! expects a response is in flight at a time.
 //!
 //! A contender watches only its predecessor, which avoids the herd effect. Its fencing token is the
-//! czxid of its znode, and increases with each holder. A lost token is never held again.
+//! czxid of its znode, and increases with each holder. A contender that has lost its ownership
+//! never holds the same token again.
 //!
 //! Znode names and ordering follow the ZooKeeper recipes (Curator's `LockInternals`, kazoo's
 //! `Lock`): contenders are ordered by the sequence number at the end of the name, regardless of

@@ -311,6 +311,8 @@ impl Transport for SharedTransport {
     }
 
     fn peers(&self) -> BTreeMap<NodeId, Peer> {
+        // Unlike `reached`, this includes the peers that the `Member` has parked
+        // (`TcpHandle::park`).
         self.0.lock().reachability()
     }
 

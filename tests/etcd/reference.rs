@@ -1,6 +1,7 @@
-//! The calls of the adapter, made to etcd.
+//! Makes the calls of the *adapter*, the example `etcd_adapter`, to a real etcd, so that
+//! `differential.rs` can compare the results.
 //!
-//! Its results are translated only where docs/comparison.md lists a difference:
+//! etcd's results are translated only where docs/comparison.md lists a difference:
 //! - Revisions have other numbers. Each is mapped to the zxid of the same change.
 //! - A key that moves to another lease is deleted and created again.
 //! - A key with a TTL has no lease. In etcd, it has one of its own.
@@ -248,6 +249,7 @@ pub(crate) fn interval(keys: &Keys) -> (Key, Option<Key>) {
 /// Returns a request with the fields `key` and `range_end`, in which a zero byte is no bound.
 fn bounds(keys: &Keys) -> Message {
     let (start, end) = interval(keys);
+    // `max` replaces only the empty key, which sorts before the zero byte.
     Message::new().bytes(1, start.max(vec![0])).bytes(2, end.unwrap_or(vec![0]))
 }
 

@@ -59,7 +59,8 @@ fn cluster_id() -> ClusterId {
     ClusterId::named("known")
 }
 
-/// Returns the configuration of member `n`, with limits at which a few writes cause a snapshot.
+/// Returns the configuration of member `n`, with limits at which a few writes cause a snapshot. The
+/// founders bootstrap without first listening for an existing cluster.
 fn config(n: u64, members: u64) -> Config {
     let mut limits = Limits::default();
     limits.snapshot_log_bytes = 4 << 10;
@@ -233,7 +234,8 @@ fn two_snapshots_in_quick_succession_are_taken() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.write(1, create("/a", "")).expect("written");
-    // Counts the snapshots that member 3 has received. Index 1 is the one of the bootstrap.
+    // Counts the snapshots that member 3 has received, which replace its log (`reset_log`). The
+    // snapshot at index 1 is that of the bootstrap.
     let installs = |cluster: &Cluster| {
         let is = |step: &&SnapshotWrite| match step {
             SnapshotWrite::Install { reset_log, index, .. } => *reset_log && *index > 1,
@@ -250,8 +252,9 @@ fn two_snapshots_in_quick_succession_are_taken() {
             cluster.write(1, set("/a", vec![n; 700], None)).expect("written");
         }
         cluster.cut.clear();
-        // The next round partitions member 3 again. The varying wait makes that fall into the
-        // transfer, and in every third round just after the installation.
+        // The next round partitions member 3 again. The wait varies, so that this partition begins
+        // at different points of the transfer, and in every third round just after the
+        // installation.
         for _ in 0..round {
             cluster.run(1);
         }
@@ -265,6 +268,7 @@ fn two_snapshots_in_quick_succession_are_taken() {
             assert!(installs(&cluster) > before, "it needs a snapshot");
         }
     }
+    // This floor, half of the rounds, only shows that the scenario has occurred often.
     assert!(installs(&cluster) >= 6, "{}", installs(&cluster));
     cluster.assert_agreement();
 }
@@ -368,6 +372,7 @@ fn a_paused_leader_serves_no_stale_read() {
     };
     assert!(answers(&cluster, second).is_empty(), "nobody has confirmed it");
     cluster.cut.clear();
+    // This exceeds the request timeout, so both reads get a response.
     cluster.run(250);
     assert_eq!(answers(&cluster, first).len(), 1);
     let answer = answers(&cluster, second);
@@ -401,6 +406,7 @@ fn permissions_are_decided_identically_on_every_member() {
     cluster.run(20);
     assert!(matches!(cluster.answer(1, ticket), Some(Ok(_))));
     cluster.cut.clear();
+    // This exceeds the request timeout, so the write `late` gets a response.
     cluster.run(300);
     let refused = cluster.answer(3, late).expect("answered");
     let no_right = matches!(refused, Err(RequestError::Op(OpError::NoAuth { .. })));
@@ -453,8 +459,8 @@ fn conditional_writes_of_many_lose_no_update() {
     let (data, stat) = cluster.node(1).view().read(&path("/count")).expect("there");
     let count: u64 = String::from_utf8_lossy(&data).parse().expect("a number");
     assert_eq!(count, stat.version, "each write added one");
-    // A write with an unknown outcome may have been applied. There is at most one for each of the
-    // 12 partitions.
+    // The floor of 60 is one successful write per round. A write with an unknown outcome may have
+    // been applied. There is at most one for each of the 12 partitions.
     assert!(done >= 60 && (done..=done + 12).contains(&count), "{done} of {count}");
 }
 
@@ -484,6 +490,7 @@ fn nested_groups_overrun_no_stack() {
         let mut alone = Cluster::new(1);
         alone.elect(1);
         let mut entry = restored(1);
+        // This is a second boot of that store, and a node refuses to open with an earlier nonce.
         entry.boot.nonce += 1;
         let chunks =
             alone.writes.iter().flat_map(|it| &it.1.snapshot).filter_map(|step| match step {
@@ -498,6 +505,7 @@ fn nested_groups_overrun_no_stack() {
         alone.nodes.insert(id(1), node);
         alone.run(40);
         let ended = alone.nodes[&id(1)].ended();
+        // The node has stopped with an error, because it cannot decode the entry.
         assert!(matches!(ended, Some(Ended::Command { .. })), "{ended:?}");
     }
 }

@@ -24,7 +24,7 @@ use crate::report::with_causes;
 /// | `ADMIN_PASSWORD_FILE` | the password of the user `admin` | [`Builder::superuser`] |
 ///
 /// With `SECRET_FILE=off`, the members have no secret. **Any process that reaches their port can
-/// then act as one**, unless you set certificates. `pod_builder` already calls this function.
+/// then act as a member**, unless you set certificates. `pod_builder` already calls this function.
 ///
 /// ```no_run
 /// let builder = quorate::Member::builder("orders").data("data").listen("0.0.0.0:7001");

@@ -42,7 +42,7 @@ pub(super) struct Latest {
 pub(super) struct Sample<T> {
     pub(super) value: Arc<T>,
     pub(super) taken_at: Instant,
-    /// The time that it took.
+    /// The time that reading the value took.
     duration: Duration,
 }
 
@@ -55,9 +55,10 @@ impl State {
         lock(&self.latest).clone()
     }
 
-    /// Refreshes the data for ever.
+    /// Refreshes the data for ever. `fleet` has the connections to the individual members.
     pub(super) fn poll(&self, fleet: &mut Fleet<'_>) -> ! {
         let mut surveyor = Surveyor::new(Path::root());
+        // This is the full name under which the members list this process among their clients.
         let own_name = fleet.set_name("ui");
         // The previous totals of all clients, from which their rates are computed.
         let mut earlier: Option<(Loads, Instant)> = None;
@@ -121,7 +122,7 @@ impl Latest {
         self.statuses.as_ref().map(|statuses| statuses.value.names.clone()).unwrap_or_default()
     }
 
-    /// Returns the age of the jobs if they are out of date.
+    /// Returns the age of the last survey, if the jobs that it shows are out of date.
     pub(super) fn staleness(&self) -> Option<Duration> {
         let survey = self.survey.as_ref()?;
         let age = survey.taken_at.elapsed();

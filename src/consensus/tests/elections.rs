@@ -135,6 +135,7 @@ fn a_voter_gives_way_once_to_each_other_voter_in_an_election() {
     assert!(gives_way(&mut node, 3));
     assert!(gives_way(&mut node, 1));
     assert!(!gives_way(&mut node, 3));
+    // The last request has not restarted the timer, so the node campaigns at the next tick.
     assert_eq!(ticks_in_role(&mut node), 1);
 
     receive(&mut node, 1, vote_request(VOTE, 2, 1, 1));
@@ -164,6 +165,8 @@ fn a_pre_vote_after_the_leaders_connection_has_closed_is_answered_once() {
     let mut node = Consensus::open(options(3), founding(&[1, 2, 3, 4], &[])).unwrap();
     receive(&mut node, 4, append(2, (1, 1), 1, entries(2, 2, 2)));
     node.suspect(id(4));
+    // A request that arrives just before a suspicion is kept, and answered when the suspicion
+    // begins. This one is answered at once, so it must not be kept as well.
     node.step(id(1), vote_request(PRE_VOTE, 3, 1, 1)).unwrap();
     let sent = node.drain().unwrap().messages;
     assert_eq!(sent.len(), 1, "{sent:?}");
@@ -233,6 +236,7 @@ fn only_the_order_to_campaign_and_its_vote_requests_belong_to_a_transfer() {
     assert!(is_transfer(&message(TIMEOUT_NOW, 3)));
     assert!(is_transfer(&marked(VOTE)));
     assert!(!is_transfer(&message(VOTE, 3)));
-    // A read context has the same length.
+    // The context of a read, which heartbeats carry, has the same length, and so could have the
+    // same bytes.
     assert!(!is_transfer(&marked(HEARTBEAT)));
 }

@@ -33,9 +33,11 @@ impl Host {
 
     /// Exchanges with the probes the facts that they need while the disk hangs.
     ///
-    /// A member that was allowed to stop because of its disk is *withdrawn*: it stays blocked, so
-    /// that no other voter counts on it if the disk recovers. The reports in which other voters say
-    /// that they are up are taken here, because a blocked host takes no other input.
+    /// A member whose disk hangs cannot write the znode, and may be allowed to stop without it.
+    /// That member is then *withdrawn* for a minute: its node stays blocked, as it is by a hung
+    /// write, so that no other voter counts on it if the disk recovers. The probes ask the other
+    /// voters whether they are up. Their reports are taken here, because a blocked host takes no
+    /// other input.
     pub(super) fn sync_stop_permission(&mut self, now: Duration) {
         self.node.set_withdrawn(self.stop_permission.withdrawal_left(now).is_some());
         // The disk counts as hung after half of the request timeout. A write of the permission's

@@ -57,7 +57,8 @@ impl Instance {
     pub(super) fn resume(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
         // The file `RESCUED` exists only while a rescue is unfinished.
         if let Some(state) = RescuedState::load(&self.dir)? {
-            // Only a cluster with founders writes the file `RESCUED`.
+            // Only a cluster with founders writes the file `RESCUED`. The error's `has_anchor`
+            // describes the store's cluster, and not this instance.
             if self.has_anchor {
                 let dir = self.dir.path.clone();
                 return Err(MemberError::OtherKindOfCluster { dir, has_anchor: false });
@@ -141,6 +142,7 @@ impl Instance {
         drop(controller);
 
         // A blank store is reused only if it has this id, and has not begun as that of a joiner.
+        // `is_of_founder` returns `None` if no node has used the store.
         let blank = self
             .stores
             .blank
@@ -162,7 +164,7 @@ impl Instance {
         now: Duration,
     ) -> Result<Host, MemberError> {
         // A founder's blank store is reused only if the cluster lists it: the other founders may
-        // have completed a bootstrap with that store without its knowledge.
+        // have completed a bootstrap with that store, without this instance learning of it.
         let blank = self.stores.blank.take().filter(|store| {
             cluster.members.contains(&store.id) || store.is_of_founder() != Some(true)
         });
@@ -198,8 +200,9 @@ impl Instance {
             Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
             Ended::Succeeded if self.has_anchor => self.retire_store(now)?,
             Ended::Removed { .. } if is_leaving && self.has_anchor => {
-                // After the cluster has closed, a restart on this store could revive it. The
-                // instance has left in any case, so an error here is not that of its shutdown.
+                // The store is given up, because a restart on it could revive the cluster after
+                // that has closed. The instance has left in any case, so an error here does not
+                // fail its shutdown.
                 if let Err(error) = self.dir.give_up_store() {
                     warn!(self.logger, "cannot set the store aside"; "why" => %error);
                 }
@@ -210,8 +213,8 @@ impl Instance {
             Ended::Removed { .. } => {
                 self.rejoin(&ended.to_string(), DataDir::set_aside_removed, now)?
             }
-            // Another survivor has rescued the cluster, or the node has bootstrapped or applied to
-            // the wrong one.
+            // Another survivor has rescued the cluster, or the node has bootstrapped the wrong
+            // cluster, or has asked to join it.
             Ended::Succeeded => self.rejoin(&ended.to_string(), DataDir::set_aside, now)?,
             // The peers know this id with another store. The local store is safe to give up only if
             // it has begun empty. One with data is left to an operator: it may belong to a second
@@ -293,8 +296,9 @@ impl Instance {
         set_aside: fn(&DataDir) -> Result<PathBuf, WalError>,
         now: Duration,
     ) -> Result<(), MemberError> {
-        // An unfinished rescue is abandoned, or the next start would repeat it. Without `JOINS`,
-        // that start could bootstrap a second cluster.
+        // An unfinished rescue is abandoned, because the next start would otherwise repeat it.
+        // `JOINS` is written before the store goes, so that a restart cannot bootstrap a second
+        // cluster.
         self.succession.record(None);
         self.dir.remove(RESCUED)?;
         self.dir.write(JOINS, b"")?;
@@ -344,7 +348,8 @@ impl Instance {
                 .found_at_once(true)
         };
         // The new cluster writes to its tree which cluster it replaces, so that the other survivors
-        // give up their stores.
+        // give up their stores. Unlike a restored cluster, a `rescued` one serves without waiting
+        // for its configured voters.
         self.succession.record(Some(state.lineage));
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)
     }

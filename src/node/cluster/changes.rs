@@ -280,9 +280,11 @@ impl Node {
         change: MembershipChange,
     ) -> Result<(), Option<RequestError>> {
         match change {
-            // The applied membership is current, unless another change is in progress.
+            // `removed` comes from the applied membership. That is current unless another change is
+            // in progress, in which case `check_change` refuses this one anyway.
             MembershipChange::AddLearner(id) if self.membership.removed.contains(&id) => {
-                // Notify the member: it may have been removed before it knew of any peer.
+                // Notify the member: it may have been removed before it knew of any peer. `None`
+                // means that the notice answers no frame of that member.
                 self.send_removal(id, None);
                 Err(Some(RequestError::Membership(MembershipError::IdReused(id))))
             }
@@ -290,8 +292,8 @@ impl Node {
             // has checked that they are in force, but this leader may not have applied that entry
             // yet.
             MembershipChange::Demote(_) if self.check_release(DEMOTION_SINCE).is_err() => Err(None),
-            // This leader has stopped serving until it has a successor, and must not let other
-            // voters form a quorum (see `replication::suspension`).
+            // This leader has stopped serving until it has a successor, and a further voter could
+            // be elected and serve meanwhile (see `replication::suspension`).
             MembershipChange::Promote(_) if self.defers_promotion() => Err(None),
             MembershipChange::Promote(id)
                 if self.membership.members.contains_key(&id)

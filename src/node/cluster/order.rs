@@ -125,7 +125,8 @@ impl Node {
     fn is_due(&self, peer: NodeId, held: &Held) -> bool {
         // If an earlier split frame still lacks pieces, that frame may be the missing one, and it
         // gets the time for a retransmission. Split frames are numbered in the order in which they
-        // are sent, so the comparison leaves out those that have begun after the held frame.
+        // are sent, so one with an id above `newest_incomplete` has begun after the held frame, and
+        // cannot be the missing one.
         let oldest_incomplete = self.fragments.incomplete(peer).map(|ids| *ids.start());
         let awaits_pieces =
             oldest_incomplete.is_some() && oldest_incomplete <= held.newest_incomplete;
@@ -230,7 +231,8 @@ impl RequestPosition {
     }
 }
 
-/// The maximum number of held frames, of all senders together.
+/// The maximum number of held frames, of all senders together. Their total size is limited too, to
+/// that of the largest frame (`FRAME_BYTES_MAX`).
 const FRAMES_MAX: usize = 8_192;
 /// The wait for a frame that was only overtaken. Such a frame arrives within a whole tick.
 const REORDERING_TICKS: u64 = 1;

@@ -38,6 +38,7 @@ impl Random {
             2 => (1 << 62) - 2 + self.next(4),
             3 | 4 => near.saturating_add(self.next(5)).saturating_sub(2),
             5 => self.next(20),
+            // The generator's state is rotated, because its low bits have selected this arm.
             _ => self.0.0.rotate_left(17),
         }
     }
@@ -229,6 +230,7 @@ fn subjects() -> Cluster {
     cluster.run(25);
     // The other follower has a corrupt state, and waits for a replacement.
     let quarantined = (1..=3).map(id).find(|&it| it != leader && it != lonely).expect("another");
+    // 3 stands for the log index at which the states have differed, and is arbitrary.
     cluster.node(quarantined).integrity.quarantine = Some(Quarantine::reopened(3));
     cluster.lose = Box::new(|_| false);
     cluster.join(5);
@@ -311,8 +313,8 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let _ = panic::take_hook();
     assert_eq!(PANICS.load(Ordering::SeqCst), before, "caught ones included");
     assert!(taken > frame_count() / 10, "many are valid: {taken}");
-    // The frames have reached all five roles: leader, follower, pre-candidate, candidate and
-    // learner.
+    // The floor on `renewed` only shows that the cluster was replaced at times. The frames have
+    // reached all five roles: leader, follower, pre-candidate, candidate and learner.
     assert!(renewed > frame_count() / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
 }
 
@@ -335,7 +337,8 @@ fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
         from: other,
         to: leader,
         incarnation: cluster.nodes[&other].admission.incarnation(),
-        // The frame number is unused, so that the frame is not dropped as a duplicate.
+        // No earlier frame has had this number, so the leader does not drop this one as a
+        // duplicate.
         body: Body::Forward(Forward { commands, term, number: 100 }),
     };
     let frame = frame.encode();

@@ -47,6 +47,8 @@ impl Link {
                 self.mark_for_resend(number);
             }
             (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
+                // `attach_attempts` tracks the requests to open a session as well as those to
+                // attach one.
                 self.attach_attempts.remove(&number);
                 self.fail_request(number, error);
             }
@@ -117,6 +119,7 @@ impl Link {
             return self.end_session(session, Detach::Closed);
         }
         // A close waits for all earlier responses, because it discards the retained replies.
+        // `send_request` holds the close back if a write is still unanswered.
         if let Some(close) = self.sessions.get(&session).and_then(|session| session.close_request) {
             self.send_request(close);
         }

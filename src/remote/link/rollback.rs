@@ -36,8 +36,8 @@ impl Link {
             self.connection,
             ConnectionState::Up { probe: Some((number, _)), .. } if number == message.number
         );
-        // The probe's response ends the check, a new state may end the connection, and admin
-        // requests do not depend on the client's history.
+        // The probe's response ends the check, the member's report of its own state may end the
+        // connection, and admin requests do not depend on the client's history.
         let is_exempt = is_probe
             || matches!(message.what, ServerPayload::State(_))
             || self.admin_requests.contains_key(&message.number);

@@ -1,6 +1,7 @@
 //! The queue between a member and the sockets of its remote clients.
 //!
-//! Requests go to the member's run loop in batches, and responses come back in the member's order.
+//! Requests go to the member's run loop through its mailbox, as batches of `ConnectionEvent`s.
+//! Responses come back through `RemoteQueue::outgoing`, in the member's order.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -93,9 +93,9 @@ impl Inner {
         }
 
         self.session.fallback.lock().ttl = None;
-        // The cluster shortens a TTL only for a fast takeover, and only if the session was opened
-        // with the cluster's minimum. Any other session keeps the longer TTL, because replacing it
-        // would interrupt the jobs.
+        // The cluster shortens a TTL only for a fast takeover (`Ttl::Short`), and only if the
+        // session was opened with the cluster's minimum. Any other session keeps the longer TTL,
+        // because replacing it would interrupt the jobs.
         if matches!(self.session.ttl, Ttl::Short(_)) && granted <= limits.session_ttl_min {
             session.shorten(configured);
             info!(self.client.shared().logger(), "writes are fast again, so this instance returns \
@@ -136,7 +136,8 @@ fn longer_ttl(ttl: Duration, write_time: Duration) -> Duration {
     (MARGIN + write_time).max(2 * ttl).min(Service::TTL)
 }
 
-/// Ends the fallback once its cause is gone. It keeps the service alive only between its waits.
+/// Ends the fallback once its cause is gone. It holds the service weakly while it sleeps, so that
+/// the service can be dropped.
 async fn end_when_fast(weak: Weak<Inner>, client: Client) {
     loop {
         client.sleep(LATENCY_CHECK_INTERVAL).await;

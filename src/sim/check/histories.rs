@@ -50,7 +50,8 @@ impl Histories {
         self.agreement(history).observe(node.id(), life, seen, node)
     }
 
-    /// Records a frame from member `id` to member `to`, which may carry a corrupt state.
+    /// Records a frame from member `id` to member `to`, which may carry a snapshot of a corrupt
+    /// state. If it does, `may_be_corrupt` has to allow for that state having spread.
     pub(in crate::sim) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         self.agreements.values_mut().for_each(|agreement| agreement.spreads(id, to, frame));
     }

@@ -61,7 +61,8 @@ struct FirstStart {
     servers: usize,
     /// The time between the starts of two servers.
     pause: Duration,
-    /// Whether the last server lists itself as a further founder, and starts first.
+    /// Whether the last server counts itself as a further founder, unlike the others, and starts
+    /// first.
     lists_differ: bool,
 }
 
@@ -112,6 +113,7 @@ struct Restore {
 pub(in crate::sim) fn families() -> Vec<Family> {
     let mut starts = Vec::new();
     for founders in 1..=3 {
+        // The pauses are none, one within the listening period, and one beyond it.
         for servers in founders..=founders + 2 {
             for pause in [0, 2, 8].map(Duration::from_secs) {
                 starts.push(FirstStart { founders, servers, pause, lists_differ: false });
@@ -200,7 +202,8 @@ fn variants(founders: usize, growth: Growth, fates: Vec<Fate>) -> Vec<Disaster> 
         order: Order::Together,
     };
     if !are_empty {
-        // A founder that was removed has no data to keep.
+        // With `Successors`, the founders were removed, and their stores are of no use. The cases
+        // in which one of them keeps its disk are left out.
         return if growth == Growth::Successors { Vec::new() } else { vec![plain] };
     }
     let mut all = Vec::new();
@@ -285,12 +288,13 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
 fn start(world: &mut World, case: &FirstStart) -> Outcome {
     let FirstStart { founders, servers, pause, lists_differ } = *case;
     if lists_differ {
-        // The layout still makes all servers founders, so this one gets a longer list than the
-        // others.
+        // The layout still makes all servers founders, so this one gets a longer list of founders
+        // than the others.
         world.start(founders)?;
     }
     world.layout.founders = founders as u64;
-    // All remaining servers start in turn. Each configuration lists them all from the beginning.
+    // All remaining servers start in turn. Each configuration expects all servers to vote, even
+    // those that are not founders.
     for at in 0..servers - usize::from(lists_differ) {
         world.start(at)?;
         world.run_for(pause)?;
@@ -390,7 +394,8 @@ fn replay(world: &mut World, case: &Replacement) -> Outcome {
     }));
     world.run_for(case.phase)?;
     world.replace_disk(at)?;
-    // Steps of half a millisecond, to cut the server off before it is promoted.
+    // Wait until the server has the state of the cluster (`belongs`). The steps are half a
+    // millisecond, so that the server can be cut off before it is promoted.
     let deadline = world.cluster.now + 120 * SECOND;
     while !world.cluster.machines[at].status().is_some_and(|status| status.belongs) {
         if world.cluster.now > deadline {
@@ -447,6 +452,8 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
     }
     world.wait_until_ready(0..servers)?;
     let status = world.cluster.machines[0].status().ok_or("the server is down")?;
+    // A restored cluster names the lineage of its backup as its predecessor. A cluster that has
+    // bootstrapped without the backup has none.
     if status.predecessors == [old] { Ok(None) } else { Err("the backup is lost".to_owned()) }
 }
 
@@ -492,7 +499,7 @@ impl World {
             self.start(0)?;
         }
         self.wait_until_ready(0..servers)?;
-        // Every member records the stores of the others.
+        // This gives every member the time to record the stores of the others.
         self.run_for(SECOND)?;
         if growth == Growth::Successors {
             (0..founders).try_for_each(|at| self.remove(at))?;
@@ -528,6 +535,9 @@ impl World {
     /// that is not `old`.
     fn strike(&mut self, fates: &[Fate], order: Order, old: Lineage) -> Result<bool, String> {
         let with = |wanted| (0..fates.len()).filter(move |at| fates[*at] == wanted);
+        // With `EmptyFirst`, the kept servers restart 2 s after the empty ones. With `Staggered`,
+        // the empty ones start 2 s apart. With `Restarted`, the empty ones first run beside the
+        // kept ones, and then restart alone.
         with(Fate::Down).for_each(|at| self.cluster.machines[at].crash());
         with(Fate::Empty).for_each(|at| self.cluster.machines[at].lose_disk());
         if order == Order::EmptyFirst {

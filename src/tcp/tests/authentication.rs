@@ -168,6 +168,7 @@ fn an_exposed_port_and_refused_peers_are_logged() {
     let text = logged.text();
     let transcript: Vec<_> = text.lines().filter(|it| it.contains("connection refused")).collect();
     let [once] = transcript[..] else { panic!("once a minute, for all attempts: {transcript:?}") };
+    // `claimed` is the identity that the refused side has stated, without proof.
     assert!(once.contains("address=127.0.0.1:") && once.contains("claimed"), "{once}");
 }
 
@@ -279,7 +280,8 @@ mod certificates {
         let address = listener.local_addr().unwrap();
         let mut handshakes = handshakes::Handshakes::new(listener, &local.options).unwrap();
         let _silent: Vec<_> = (0..4).map(|_| TcpStream::connect(address).unwrap()).collect();
-        // A turn that began in the past has used up its time.
+        // A turn that began in the past has used up its time, which is at most 10 ms. The turns
+        // below begin at `start` or `late`, and the margin of 100 ms puts both far enough back.
         let start = local.clock.now();
         let late = start + handshake_timeout;
         until("that is long ago", || local.clock.now() > late + Duration::from_millis(100));
@@ -287,6 +289,7 @@ mod certificates {
             let before = handshakes.status().accepted;
             handshakes.connection_arrived();
             handshakes.turn(local, start);
+            // Such a turn takes only one step, because the same thread must send the heartbeats.
             assert!(handshakes.status().accepted <= before + 1, "heartbeats wait for this turn");
             handshakes.status().accepted == 4
         });
@@ -365,7 +368,8 @@ fn logins_beyond_the_limit_add_no_identity_and_remove_none() {
         }
         counts.len() >= LOGINS
     });
-    // `counts` has the number of the connection's identities after each login.
+    // `counts` has the number of the connection's identities after each login. Logins stop one
+    // short of the limit, to leave room for the superuser identity.
     assert!(counts.is_sorted(), "{counts:?}");
     assert!(counts[LOGINS - 1] >= Identities::MAX - 1, "{counts:?}");
 }

@@ -76,6 +76,7 @@ fn reads_a_list_of_members() {
     for (list, wrong) in [
         ("1=a:1,1=b:1", "1=b:1"),
         ("1=a:1, 2=, 3=c:3", "2="),
+        // This is ZooKeeper's form, with a second port and a client port.
         ("1=a:1:2;2181", "1=a:1:2"),
         ("1=a:1, b:2", "b:2"),
     ] {

@@ -40,7 +40,8 @@ impl Latency {
         }
     }
 
-    /// Starts a cluster whose disks are always busy.
+    /// Starts a cluster whose disks are always busy. Its services run on the members themselves,
+    /// and not as remote clients.
     fn start(self, seed: u64) -> Sim {
         let mut sim = Sim::built(Access::Member, |builder| {
             let builder = builder.seed(seed).disk_thread(true).commit_latency(self.commit);

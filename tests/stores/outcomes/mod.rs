@@ -1,9 +1,10 @@
-//! Leaves an at-most-once schedule at `/outcomes/schedule`, with every kind of outcome and a run
-//! that an operator has requested. It is paused, and has a pending request to repeat its first
-//! time. `/outcomes/expected` lists its *entries*, which are ranges of due times with their
-//! outcome.
+//! Adds to the stores that later releases must open. It leaves an at-most-once schedule at
+//! `/outcomes/schedule`, with every kind of outcome and a run that an operator has requested. It is
+//! paused, and has a pending request to repeat its first time. `/outcomes/expected` lists its
+//! *entries*, which are ranges of due times with their outcome.
 //!
-//! This module may only use the API of release 0.6.0.
+//! This module may only use the API of release 0.6.0, because `write_0_6.rs` compiles it in a
+//! checkout of that release.
 
 use std::{
     fmt::Write as _,

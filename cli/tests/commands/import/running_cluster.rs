@@ -28,6 +28,7 @@ fn a_counter_that_is_out_of_reach_fails_the_import_unless_the_loss_is_accepted()
         let member = migration.start();
         let output = migration.import_to(&member, &[]).unwrap_err();
         assert_contains(&output, &format!("/a: its {name} is 0 instead of"));
+        // A limit below the default implies `--accept-loss counters`.
         for options in [["--accept-loss", "counters"], ["--counters-max", "0"]] {
             let output = migration.import_to(&member, &options).unwrap();
             assert_contains(&output, "the trees differ only by the accepted losses");
@@ -48,7 +49,8 @@ fn a_higher_limit_restores_a_counter_but_accepts_no_loss() {
 
 #[test]
 fn duplicate_acl_entries_and_expired_ttl_znodes_are_no_differences() {
-    // The ACL version takes so many writes that the parent expires before it gets its child.
+    // Raising the ACL version to 100 takes so many writes that a `brief` znode expires in the
+    // target before its children are copied.
     let brief = |path| Znode { owner: TTL | 1, aversion: 100, ..znode(path) };
     let twice = Znode { acl: Some(0), ..znode("/twice") };
     let znodes =
@@ -95,6 +97,7 @@ fn an_ephemeral_znode_is_no_copy_of_a_persistent_one() {
     let output = copy(&persistent.address(), &ephemeral.address()).unwrap_err();
     assert_contains(&output, "/owner: it is an ephemeral znode in the target");
     assert_eq!(ephemeral.data("/owner"), "old");
+    // An ephemeral znode is not copied, so this source counts as lacking `/owner`.
     let output = copy(&ephemeral.address(), &persistent.address()).unwrap_err();
     assert_contains(&output, "/owner: it is in the target only");
 }
@@ -118,5 +121,6 @@ fn a_refusal_of_small_data_is_not_blamed_on_its_size() {
     let znodes = &[znode("/quorate"), reserved];
     let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
     let output = migration.import_to(&migration.start(), &[]).unwrap_err();
+    // If large data is refused, the import advises raising this size limit of ZooKeeper.
     assert!(!output.contains("jute.maxbuffer"), "{output}");
 }

@@ -106,7 +106,8 @@ impl Presence {
                 acl: None,
             });
         }
-        // The last ephemeral znode of a transaction becomes the fence of its claim.
+        // The member's znode must come last. The last ephemeral znode of the transaction becomes
+        // the claim, whose existence fences the writes of the term.
         let member = members.join(&format!("{call}-{hash}{MEMBER_SUFFIX}"))?;
         ops.push(attempt.create(member, CreateMode::Ephemeral));
         *self.0.lock() = Some(znode);
@@ -133,7 +134,8 @@ impl Presence {
         }
     }
 
-    /// Leaves the znode in place, so that the next call of this instance starts on probation.
+    /// Forgets the znode, so that `leave` does not delete it, and the next call of this instance
+    /// starts on probation.
     pub(super) fn fail(&self) {
         self.0.lock().take();
     }
@@ -218,8 +220,8 @@ fn probation_length(probation: Probation, session_ttl: Duration) -> Duration {
 }
 
 impl PresenceZnode {
-    /// Returns the failures in the data of an earlier call, or `None` if that call belongs to
-    /// another service of this process, and so says nothing about this one.
+    /// Returns the failures in the data of an earlier call, or `None` if the data is malformed, or
+    /// if that call belongs to another service of this process, and so says nothing about this one.
     fn earlier_failures(&self, data: &[u8]) -> Option<u32> {
         let mut words = str::from_utf8(data).ok()?.split(' ');
         let failures = words.next()?.parse().ok()?;

@@ -27,11 +27,12 @@ pub(super) struct Model {
     is_at_most_once: bool,
     /// The calendar in force.
     calendar: u64,
-    /// The time of a change that still has times of the old calendar to run.
+    /// The time of the latest change of the calendar. That change is in progress while the queue
+    /// has due times up to then.
     changed_at: Option<u64>,
     queue: VecDeque<Time>,
     is_paused: bool,
-    /// Whether a pause has just ended, which gives up a failing run.
+    /// Whether the operator has just resumed the schedule. Resuming gives up a failing run.
     has_resumed: bool,
     /// The due time of a run that the operator has requested.
     request: Option<u64>,
@@ -61,6 +62,7 @@ impl Model {
             Command::Pause => self.is_paused = true,
             Command::Resume => self.has_resumed = mem::take(&mut self.is_paused),
             Command::Run(due) => {
+                // The simulated operator repairs the job before requesting a run.
                 self.is_broken = false;
                 self.request = Some(due);
             }
@@ -111,7 +113,7 @@ impl Model {
         }
     }
 
-    /// The rules for a restore.
+    /// Applies the rules of "A lost tree" to the due times that have queued up before a recovery.
     fn recover(&mut self) {
         let is_restored = mem::take(&mut self.is_restored);
         if is_restored && self.is_at_most_once {
@@ -137,7 +139,8 @@ impl Model {
         }
     }
 
-    /// "Due times" and "Time to succeed".
+    /// "Due times" and "Time to succeed". The simulated job records a failed attempt in `runs` only
+    /// on an at-most-once schedule, which does not repeat it.
     fn run_queue(&mut self) {
         while !self.is_paused {
             let Some(time) = self.queue.front_mut() else { return };

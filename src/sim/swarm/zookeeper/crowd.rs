@@ -105,6 +105,7 @@ impl Crowd {
     async fn call(&mut self, request: &Request<'_>, times: usize) -> Result<(), String> {
         let now = self.client.now();
         for link in &mut self.links {
+            // `Other` marks a request whose response needs no attention.
             (0..times).for_each(|_| link.send(request, Purpose::Other, now));
         }
         self.finish().await
@@ -125,6 +126,8 @@ impl Crowd {
         let now = self.client.now();
         for link in &mut self.links {
             while let Some(packet) = link.receive(now) {
+                // Decoding checks the packet and matches it with its request. Its content is not
+                // needed.
                 link.decode(&packet)?;
             }
             if link.is_over(now) {

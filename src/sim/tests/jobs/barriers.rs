@@ -145,6 +145,8 @@ fn a_participant_replaces_its_znode_of_an_earlier_session_and_then_rests() {
     let znode = await_arrival(&mut fleet, "/gate");
     let earlier = hand_to_other_session(&mut fleet, &znode, None);
     fleet.run_for(2 * PROMPT);
+    // The participant has taken its znode back by now, so the end of the other session must neither
+    // remove the znode nor cause a further write.
     fleet.wait(earlier.close()).unwrap();
     let before = writes(&service);
     assert_eq!(await_arrival(&mut fleet, "/gate"), znode);
@@ -174,6 +176,7 @@ fn a_persistent_znode_does_not_count_as_a_participant() {
     pass_round(&mut fleet, "/gate");
     fleet.wait(service.put("/gate/waiting/notes", "")).unwrap();
     let result = fleet.wait(service.barrier("/gate", 2));
+    // The barrier counts the children of `waiting`, so it refuses to run beside such a znode.
     assert!(matches!(result, Err(Error::Conflict { .. })), "{result:?}");
 }
 
@@ -183,8 +186,8 @@ fn an_arrival_that_was_refused_does_not_return_with_the_round_that_it_has_missed
     let service = fleet.service(0);
     pass_round(&mut fleet, "/gate");
     fleet.wait(service.put("/opens-the-session", "")).unwrap();
-    // The member refuses the arrival while its disk counts as full. The call is not polled again
-    // until round 1 is over.
+    // The member refuses the arrival while its disk counts as full. Ten steps are more than the
+    // call needs to try it. The call is then not polled again until round 1 is over.
     pretend_full_disk(&fleet, 0, true);
     fleet.run_for(PROMPT);
     let mut call = Polled::new(service.barrier("/gate", 2));

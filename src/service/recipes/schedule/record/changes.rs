@@ -26,11 +26,14 @@ impl Record {
         if self.is_changed_by(schedule) {
             let overdue = self.upcoming.iter().filter(|due| **due <= now).count();
             // If a full list is overdue, the old schedule may have had further overdue times. A
-            // list that the anchor has cut short counts as full.
+            // list that comes from the anchor may lack its later times (`is_list_cut`), and then
+            // counts as full.
             let capacity = if self.is_list_cut { self.upcoming.len() } else { UPCOMING_MAX };
             self.outcomes.has_unlisted_times = overdue == capacity;
             self.changed_at = Some(now);
             self.note_dropped_runs(schedule, now);
+            // This flag stays set until a new time has run, so that the next change can be
+            // recognized as a rollback.
             self.outcomes.is_change_untried = true;
         }
 
@@ -93,6 +96,7 @@ impl Record {
         let is_rollback =
             self.outcomes.is_change_untried && (shares_previous || previous.is_none());
         // A rollback drops all passed times, and any other change at most the last of them.
+        // `dropped_after` is the exclusive start of the dropped times.
         let dropped_after = if is_rollback {
             self.outcomes.is_rollback = true;
             after
@@ -140,8 +144,8 @@ impl Record {
     fn idle_since(&self) -> u64 {
         match self.created_at {
             // Nothing has been due since the creation, with two exceptions. The ctime is 0 if the
-            // Raft leader had no wall clock. And if the entries are full, requested runs may have
-            // displaced those of the due times.
+            // Raft leader had no wall clock. And if the entries are full, runs that an operator has
+            // requested may have displaced those of the due times.
             Some(created) if created > 0 && !self.outcomes.is_full() => created.min(self.last),
             Some(_) | None => self.last,
         }
