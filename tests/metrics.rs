@@ -245,6 +245,7 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     // A removed instance rejoins under a new id.
     founder.client().remove(old).wait().unwrap();
     exporter.until("it rejoins", |_| joined_id().is_some_and(|id| id != old));
+    // The old id had the role `ended` until its node was replaced, which has reset its gauges.
     assert_eq!(exporter.value(old, "quorate_role{role=ended}"), 0.0);
     assert!(exporter.value(old, "quorate_has_leader").is_nan());
     assert!(exporter.value(old, "quorate_disk_free_bytes").is_nan());
@@ -281,6 +282,7 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
         };
         permit.run_blocking(job).unwrap();
         assert_eq!(counts(), [Some(0.0), Some(0.0)]);
+        // A histogram's value is its number of samples. Only the call that got the permit has one.
         assert_eq!(value("wait_seconds", "semaphore", "/s"), Some(1.0));
 
         service.barrier("/b", 1).wait().unwrap();

@@ -80,5 +80,6 @@ impl Consensus {
 /// The election timeouts for which a member that keeps up may lack an entry.
 ///
 /// An acknowledgement takes a round trip and up to two commits, because the write may queue behind
-/// another. With 300 ms for each, that is less than two default election timeouts.
+/// another. With 300 ms for each, as on the slowest supported network and disk, that is less than
+/// two default election timeouts. The third is a margin.
 const LAG_ELECTIONS: u32 = 3;

@@ -276,5 +276,6 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest time that a holder can announce. Any client can write the data, and must not be able
 /// to block the queue for good.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
-/// The interval at which a waiter in the cluster looks at the holder.
+/// The interval at which a waiter in the cluster looks at the holder. Each look is a linearizable
+/// read, and a stalled holder is deleted up to two intervals late.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

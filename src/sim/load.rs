@@ -23,7 +23,8 @@ impl Cluster {
     ///
     /// The running members take turns to write the znode `/load`, without waiting for the results.
     /// The load is not a fault, so it continues after [`heal`](Self::heal). Set it to 0 before
-    /// waiting for distant members to [`agree`](Self::agree).
+    /// waiting for members with long round trips to [`agree`](Self::agree), because they may never
+    /// have the same applied index while writes keep arriving.
     pub fn set_load(&mut self, writes_per_second: u32) {
         // A rate of 0 gives `None`, which ends the load.
         let interval = Duration::from_secs(1).checked_div(writes_per_second.min(RATE_MAX));
@@ -57,4 +58,5 @@ impl Cluster {
     }
 }
 
+/// The highest rate. It keeps the interval above zero, so that virtual time passes between writes.
 const RATE_MAX: u32 = 1_000_000;

@@ -10,8 +10,9 @@
 //! Each field above has its offset and its size in bytes. The piece length is that of every piece
 //! except the last.
 //!
-//! A sender normally sends all pieces at once. After heavy losses, it sends only the last one, and
-//! lets the receiver *pull* the others by requesting them. An odd frame id marks such a frame.
+//! A sender normally sends all pieces at once. Heavy losses suggest a short queue, which such a
+//! burst overflows. The sender then sends only the last piece, and lets the receiver *pull* the
+//! others by requesting them. An odd frame id marks such a frame.
 
 use bytes::{Buf, BufMut, Bytes};
 

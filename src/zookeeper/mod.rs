@@ -11,7 +11,8 @@
 //!   does an `auth` scheme other than `digest` and `ip`, with AuthFailed. A request that cannot be
 //!   decoded fails with MarshallingError, except that a malformed header or `auth` closes the
 //!   connection.
-//! - Over TLS, each packet ends a record.
+//! - Over TLS, each packet ends a TLS record, because the client kazoo would not notice a second
+//!   packet in the same record.
 //! - The response to `sasl` has no token, as from a ZooKeeper server without SASL, and a listener
 //!   logs a warning. ZooKeeper's mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made
 //!   obsolete, and whose server side no maintained library implements.
@@ -50,7 +51,8 @@
 //!
 //! If servers take new member ids, as with
 //! [self-healing](crate::driver::HostBuilder::self_healing), a `reconfig` may name a server by its
-//! number. In a new cluster, a listener holds requests back until it has written the configuration.
+//! fixed number, the id in its configuration. In a new cluster, a listener holds requests back
+//! until it has written `/zookeeper/config`.
 //!
 //! # Fixed limits
 //!
@@ -59,7 +61,7 @@
 //! | quantity | limit | beyond it |
 //! |---|---|---|
 //! | requests in flight on one connection | 4 MiB | further requests wait |
-//! | requests in flight on all connections | half of the member's limits | the same |
+//! | requests in flight on all connections | half of the member's `pending_*_max` | the same |
 //! | unsent responses on one connection | 1 MiB | the same |
 //! | the same, when an event or a large response is added | 64 MiB | the connection is closed |
 //! | one response | 64 MiB | MarshallingError |

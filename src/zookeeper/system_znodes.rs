@@ -87,8 +87,9 @@ pub(super) struct Servers {
 struct ConfigInputs {
     members: BTreeMap<NodeId, MemberEntry>,
     known: BTreeMap<NodeId, ServerAddress>,
-    /// Whether entries with a wildcard host are replaced. A member of release 0.2 would write its
-    /// own wildcard address back, so this is set only once no such member is left.
+    /// Whether entries with a wildcard host, such as `0.0.0.0`, are replaced by a known address. A
+    /// member of release 0.2 would write its own wildcard address back, so this is set only once no
+    /// such member is left.
     replaces_wildcards: bool,
 }
 
@@ -244,6 +245,8 @@ impl SystemZnodes {
             match request.try_take() {
                 None => self.unclassified = Some((data, written, request)),
                 Some(Ok(status)) => {
+                    // A server that rejoins takes a new member id, from which the modulus gives its
+                    // fixed number.
                     self.numbering = Numbering(status.id_modulus);
                     let is_inherited = is_inherited(written, &status);
                     self.classified = Some((written, is_inherited));

@@ -62,8 +62,9 @@ impl WriteLatency {
     }
 }
 
-/// The longest that a write takes on the slowest supported network and disk. A slower one has
-/// waited for an election or in a queue, which says nothing about the next.
+/// The longest that a write takes on the slowest supported network and disk: two round trips and
+/// three syncs of 300 ms each. A slower write has waited for an election or in a queue, which says
+/// nothing about the next.
 const LATENCY_MAX: Duration = Duration::from_millis(1_500);
 
 #[cfg(test)]

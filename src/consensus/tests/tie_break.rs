@@ -70,6 +70,7 @@ fn a_winner_waits_for_its_writes_and_demotes_its_partner_first() {
     let winner = cluster.node(1);
     winner.propose(Bytes::from("in flight")).unwrap();
     winner.set_won_offer(OFFER);
+    // The winner steps down, and can be elected only once its entry is durable.
     assert_eq!((winner.break_tie(), winner.role()), (None, Role::Follower));
     flush(winner);
 
@@ -92,6 +93,8 @@ fn a_winner_that_is_deposed_before_the_demotion_needs_its_partner_or_its_win_aga
     winner.step(id(1), message(HEARTBEAT_RESPONSE, later_term)).unwrap();
     flush(winner);
 
+    // An ordinary campaign needs the partner's vote again. Only `break_tie`, which checks the log,
+    // may do without it.
     winner.campaign().unwrap();
     assert_eq!(winner.role(), Role::PreCandidate, "it has elected itself without a check");
     flush(winner);
@@ -101,6 +104,7 @@ fn a_winner_that_is_deposed_before_the_demotion_needs_its_partner_or_its_win_aga
 #[test]
 fn a_member_that_may_not_vote_claims_nothing() {
     let mut cluster = pair();
+    // The write of this entry also stores that the confirmation is committed.
     cluster.propose(1, "saves the commit index");
     for may_vote in [true, false] {
         // Unlike a real restart, this one keeps the boot nonce.
@@ -130,6 +134,7 @@ fn a_member_that_has_lost_its_commit_index_does_not_campaign_with_voters_of_two_
     cluster.members.get_mut(&3).unwrap().disk.hard_state = hard_state;
     cluster.restart(3, true);
 
+    // These are six election timeouts, which is time for several campaigns.
     cluster.tick_all(60);
     // A campaign that passed the pre-vote would have raised the terms.
     assert_eq!([2, 3].map(|node| cluster.node(node).term()), [cluster.node(1).term(); 2]);
@@ -153,6 +158,7 @@ fn a_member_that_cannot_claim_does_not_ignore_its_restarted_partner() {
     let restarted = Process { member: id(1), boot_nonce: 99 };
     let request = message(PRE_VOTE, 3);
     assert!(cluster.node(2).must_ignore(restarted, &request));
+    // The unapplied promotion keeps member 2 from claiming, so it needs its partner after all.
     cluster.cut.insert((2, 1));
     cluster.change(1, MembershipChange::Promote(id(3)));
     assert!(!cluster.node(2).must_ignore(restarted, &request), "neither voter could go on");

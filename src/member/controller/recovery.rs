@@ -28,8 +28,9 @@ impl Controller {
             anchor.is_marked() || anchor.handover_due_since(now).is_some();
 
         // `Waiting::Anchor` means that the gate is closed. The last voter also closes its gate
-        // while it idles, which is its wait for a successor. `Waiting::Anchor` would wrongly blame
-        // the anchor then, and stays in the status for a moment after the idling.
+        // while it *idles*: it is stopping, and waits for a successor to take its tree. The anchor
+        // is not to blame then, or just afterwards, when the latest status may still show the
+        // closed gate.
         let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
         if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
             self.report.waiting = Some(IDLE.to_owned());
@@ -49,8 +50,8 @@ impl Controller {
         // The record is *stale* if this member has seen no recent renewal, or sees a mark.
         let is_record_stale = anchor.is_record_stale(status, now);
         // A leader that cannot commit renews nothing, which is no fault of the anchor. But if the
-        // anchor fails too, the anchor may be the cause: one of two voters needs it to go on after
-        // a restart of the other.
+        // anchor fails too, the anchor may be the cause: after one of two voters has restarted, the
+        // other can commit again only through a tie-break, which needs the anchor.
         let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
         let is_paused = is_gated && !is_stalled;
         // The cluster has automatic recovery and needs one, but the mark cannot be written.
@@ -94,8 +95,9 @@ impl Controller {
                 && peer.stage == Stage::Member
                 && !peer.location.leaves
             {
-                // The leader is the only voter, and can hand over only to another voter. The
-                // cluster would pause if this learner had to wait for its promotion as usual.
+                // The leader is the only voter, and can hand over only to another voter. This
+                // learner has not asked to be removed (`leaves`), and is promoted at once, because
+                // the cluster would pause during the usual wait for a promotion.
                 changes.push(Change::Promote(id));
             }
         }

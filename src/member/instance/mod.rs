@@ -189,7 +189,8 @@ impl Instance {
             self.begin_start(now);
         }
         let host = self.resume(now)?;
-        // A request for a rescue that predates this start is refused, and not carried out.
+        // A request for a rescue that predates this start is refused, because it may no longer
+        // apply.
         if let Err(error) = RescueFile::discard_stale(&self.dir, &self.logger) {
             warn!(self.logger, "cannot process an earlier rescue request"; "why" => %error);
         }
@@ -303,6 +304,7 @@ impl Instance {
                 }
                 output.transport.push(action);
             }
+            // This `permit` is the approval of the bootstrap check, and not a permit to serve.
             Action::Bootstrap(id, permit) => output.host = Some(self.bootstrap(id, &permit, now)?),
             // The empty file `JOINS` records that a cluster exists, so that this instance only
             // joins, and does not bootstrap a second cluster after a restart.

@@ -82,6 +82,7 @@ fn one_name_for_all_founders_starts_no_cluster_and_names_the_remedy() {
     let at: [String; 3] = addresses();
     let world = listening(&[name_of(&at)]);
     let all = at.each_ref().map(|address| world.start(address, address));
+    // The remedy is to give each founder its own address, and to use the shared name as a seed.
     for member in &all {
         wait_for_cause(member, "only in `seeds`");
     }
@@ -152,6 +153,7 @@ fn a_copy_stops_beside_its_original_and_starts_once_that_is_gone() {
     let original = world.start("original", &at[0]);
     ready(&[&original]);
 
+    // `data` replaces the directory that `builder` was given, so that name does not matter.
     let start_copy = || World::new(&at[1..]).builder("", &at[1]).data(&to).start().unwrap();
     let copy = start_copy();
     wait_for_cause(&copy, "is a copy");

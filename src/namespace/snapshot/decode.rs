@@ -2,7 +2,7 @@
 //!
 //! This module checks lengths, checksums and that the encoding is canonical; [`Body`] validates the
 //! content of the records. An encoding is *canonical* if the encoder would write the same bytes.
-//! Apart from the state, it buffers at most one record and one chunk.
+//! Apart from the decoded state, the decoder buffers at most one record and one chunk of input.
 
 use std::fmt;
 
@@ -85,7 +85,8 @@ impl Decoder {
         result
     }
 
-    /// Returns the state, and the `members` and `removed` that were passed to the encoder.
+    /// Returns the state, the encoded members, and the encoded ids of the removed members. Only the
+    /// node interprets the last two.
     ///
     /// # Errors
     ///
@@ -119,8 +120,8 @@ impl Decoder {
                     what: "its encoding is not canonical",
                 });
             }
-            // The last record has the head's checksum, because the digest does not cover the
-            // members.
+            // The digest does not cover the members, which are in the head. The last record
+            // therefore repeats the head's checksum, and `Body` compares it with this one.
             if self.record == 0 {
                 if let Some(body) = &mut self.body {
                     body.head_crc = crc32c::crc32c(&raw[start..]);

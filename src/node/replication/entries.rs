@@ -161,8 +161,9 @@ impl Node {
         if index <= self.unapplied.restored_through {
             return true;
         }
-        // Without a `Host`, a list of events that several watches share is copied for each of them.
-        // Applying waits until the queued lists have been copied.
+        // A `Host` takes a list of events that several watches share as it is. Without one, the
+        // list is copied for each watch within the budget, so applying waits for those copies
+        // instead of queuing further lists.
         let is_backed_up = !self.is_hosted && self.watches.sharing.has_queued();
         // After a snapshot, the events of its changes must precede the responses to later commands.
         if is_backed_up || self.watches.is_resuming() {
@@ -228,7 +229,8 @@ impl Node {
             self.apply_change(entry);
         }
 
-        // An empty entry is the first of a new leader, or has replaced a membership change.
+        // An empty entry is the first of a new leader, or stands for a proposed membership change
+        // that raft-rs has ignored.
         if entry.kind == EntryKind::Membership || entry.data.is_empty() {
             if self.ended.is_some() {
                 return None;
@@ -277,7 +279,8 @@ impl Node {
             }
             match commands.front() {
                 None => break self.ended.is_none(),
-                // The commands of a covered entry take no time.
+                // The commands of a covered entry are not applied to the tree, so they need no
+                // budget.
                 Some(_) if !is_covered && !self.may_apply(entry.index, began) => break false,
                 Some(Ok(command)) => {
                     remainder.has_changed |= self.process_command(command, is_covered)
@@ -309,7 +312,7 @@ impl Node {
     }
 }
 
-/// The number of commands decoded ahead of being applied.
+/// The number of commands that are decoded and prefetched together. It affects only speed.
 const COMMANDS_DECODED_MAX: usize = 16;
-/// The maximum number of outputs to reserve capacity for.
+/// The most outputs to reserve capacity for. It is only a hint: the list grows beyond it if needed.
 const ANSWERS_MAX: usize = 256;

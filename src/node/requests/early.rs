@@ -136,9 +136,10 @@ impl Node {
 
     /// Returns whether the oldest waiting request can be submitted.
     pub(in crate::node) fn may_submit_early_request(&self) -> bool {
-        // Commands with tickets up to `last_ticket_before_snapshot` are resolved as if the
-        // installed snapshot might include them. An early request has such a ticket, so it waits
-        // until they are resolved and the field is cleared.
+        // After a snapshot is installed, the commands with tickets up to
+        // `last_ticket_before_snapshot` are answered from that snapshot, which may include them. An
+        // early request has such a ticket but was never sent, so it waits until the field is
+        // cleared.
         self.early.waiting.front().is_some_and(|first| self.is_decidable(&first.request))
             && self.pending.last_ticket_before_snapshot.is_none()
             && !self.is_stopped_or_quarantined()
@@ -148,6 +149,7 @@ impl Node {
     /// state has the rules and limits that the request needs, or it is current.
     fn is_decidable(&self, request: &Request) -> bool {
         let release = self.namespace.release();
+        // `sessionless_release` returns the oldest rules that can apply the request.
         let lacks_rules = release < Release::NEWEST_RULES
             && sessionless_release(request).is_some_and(|needed| release < needed);
         if lacks_rules || (self.defers_limit_checks() && self.is_refused_by_state(request)) {
@@ -158,8 +160,8 @@ impl Node {
         true
     }
 
-    /// Returns whether `request` exceeds the applied limits, or is an upgrade that cannot be
-    /// finished yet.
+    /// Returns whether `request` exceeds the applied limits, or asks to activate newer rules that
+    /// not all members are known to support.
     fn is_refused_by_state(&self, request: &Request) -> bool {
         match request {
             Request::Txn { txn, .. } => txn.excess(self.namespace.parameters()).is_some(),

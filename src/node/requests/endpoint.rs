@@ -28,7 +28,8 @@ impl Endpoint for Node {
 
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.count_request(&request));
-        // Unlike `submit`, this does not refuse a new session on a full disk.
+        // Unlike `submit`, this does not refuse a new session on a full disk, because a service
+        // needs that session for its deletes.
         let result = self.accept_request(request);
         self.count_refusal(result)
     }
@@ -74,8 +75,8 @@ impl Endpoint for Node {
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
         // If this node replaces one that had a newer tree, a watch from the current state must not
         // start behind the state that the handles have already seen. `check_read_floor` fails until
-        // then. A caller that asks for `content`, such as the follower of a path, makes that check
-        // itself.
+        // this node has reached that state. A caller that asks for `content`, such as the follower
+        // of a path, makes that check itself.
         #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
             self.check_read_floor()?;

@@ -103,8 +103,8 @@ impl Write {
             && self.snapshot.iter().all(SnapshotWrite::only_stages)
     }
 
-    /// Returns `true` if the write has steps of a snapshot that the log already covers, and nothing
-    /// on which a message could depend. Such a write need not block the node.
+    /// Returns `true` if the write has steps of a snapshot whose entries the log still has, and
+    /// nothing on which a message could depend. Such a write need not block the node.
     pub(in crate::node) fn only_takes_snapshot(&self) -> bool {
         let has_state = self.local.is_some() || self.hard_state.is_some();
         let resets_or_discards = self.snapshot.iter().any(|step| {
@@ -279,8 +279,8 @@ impl Restored {
         }
         let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
 
-        // Keep only this store's pin: peers may know its earlier boots, but their stores may have
-        // been replaced.
+        // Keep only the pin of this store, because peers may know its earlier boots. The pins of
+        // the peers are dropped, because their stores may have been replaced.
         let mut own_pin = Vec::new();
         for pin in pins.into_iter().filter(|pin| pin.incarnation.store == self.store) {
             put_delimited(&mut own_pin, &pin.to_record());

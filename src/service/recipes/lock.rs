@@ -33,8 +33,9 @@ impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
     /// Waits for the lock without a timeout; drop the future to cancel. If many calls contend, set
-    /// a [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
-    /// each leaves before it learns that the lock is its own.
+    /// a [`Lock::timeout`] instead of dropping each after a fixed time. In an overloaded queue, the
+    /// first waiter would always be dropped before it learns that the lock is its own, so that
+    /// nobody would get the lock.
     ///
     /// The lease is checked before each poll of the work and after the last. The release waits for
     /// the service's earlier writes, so the next holder sees them, and then for at most the request
@@ -48,8 +49,8 @@ impl Service {
     /// Fails with [`Error::LockLost`] if the lease ran out before the work completed, or if the
     /// work has seen or outlasted its [notice](Term::stopping). The work is then dropped, and its
     /// effects so far remain. [Within another job](crate::manual::jobs#locks-within-jobs) whose
-    /// notice is over, the work does not start, and the error is the same or that of the shutdown.
-    /// Otherwise fails as [`lead`](Self::lead) does.
+    /// notice is over, the work does not start, and the error is `LockLost`, or the reason for the
+    /// service's shutdown if one has begun. Otherwise fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -166,8 +167,8 @@ pub struct Lock(pub(super) ClaimRequest);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
-    /// Waiters give up in batches, which keeps an overloaded lock in use. A timeout other than zero
-    /// can therefore be exceeded by the time of up to eight writes.
+    /// Waiters give up in batches, so that an overloaded lock can change hands between two batches.
+    /// A timeout other than zero can therefore be exceeded by the time of up to eight writes.
     ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails

@@ -47,6 +47,7 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
     let mut waiters: Vec<_> = (0..10)
         .map(|_| Box::pin(service.with_lock("/lock", |_| std::future::pending::<()>())))
         .collect();
+    // These 3 s let all ten contenders join the queue and set their watches.
     for _ in 0..300 {
         assert!(waiters.iter_mut().all(|waiter| super::poll(&mut waiter.as_mut()).is_none()));
         testbed.step();
@@ -107,8 +108,9 @@ fn a_remote_session_above_its_rate_limit_releases_its_lock() {
     let (mut world, session, _writes) = with_backlog(30, 700);
     let mut lock = session.lock(&path("/lock"));
     let mut has_held = false;
-    // The 700 writes, and the 300 per second that are added, keep the session above its limit. Each
-    // request of the recipe waits behind them for 7.5 s.
+    // The 700 writes, and the 300 per second that are added, keep the session above its limit. The
+    // link accepts a backlog of 7.5 s, three quarters of the request timeout, and each request of
+    // the recipe waits behind that.
     for _ in 0..1_000 {
         let _load: Vec<_> = (0..15).map(|_| session.set(&path("/"), "", None)).collect();
         world.run(Duration::from_millis(50));
@@ -156,7 +158,8 @@ fn a_session_expires_once_its_close_has_timed_out_behind_a_backlog() {
     assert!(world.wait(session.close()).is_err());
     world.run(Duration::from_secs(12));
     let root = world.wait(world.client.exists(&path("/"), Consistency::Linearizable));
-    // The timeout and the TTL allow for about 1,400 writes.
+    // The version counts the writes that were applied. The timeout and the TTL together allow for
+    // about 1,400 at 100 per second, and the bound adds a margin.
     assert!(root.expect("a leader").is_some_and(|stat| stat.version < 1_600));
 }
 
@@ -200,7 +203,8 @@ fn sequential_writes_after_a_backlog_do_not_lower_the_pace_of_the_next() {
     assert!(burst.iter_mut().all(|write| write.try_take().is_some_and(|result| result.is_ok())));
 }
 
-/// A service gives up a session whose renewals are late, or whose member lags.
+/// A service gives up a session whose renewals are late, or whose member lags, without closing it.
+/// The registration's old znode still exists then, and must not be listed beside the new one.
 #[test]
 fn a_registration_replaces_its_znode_in_a_session_that_is_left_to_expire() {
     let mut testbed = sole_member();

@@ -23,7 +23,7 @@ pub struct Report {
     pub acquired: u64,
     /// Completed membership changes.
     pub changes: u64,
-    /// Moves of a session to another attachment.
+    /// The times that a session was attached anew, not counting its first attachment.
     pub moves: u64,
     /// Transactions over several znodes that received a response.
     pub exchanged: u64,
@@ -103,7 +103,8 @@ impl Report {
             healed: cluster.homes.len().saturating_sub(cluster.machines.len()) as u64,
             faults: cluster.fault_counts().clone(),
             killed: count_deeds(cluster, |kind| kind == DeedKind::Kill),
-            // The operator's only repair is a restart with `accept_cut_tail`.
+            // The operator's only repair is a restart with `accept_cut_tail`, which lets a member
+            // vote although the damaged end of its log was truncated.
             interventions: count_deeds(cluster, |kind| kind == DeedKind::AcceptCutTail),
             trace_hash: cluster.trace_hash(),
             ..Self::default()

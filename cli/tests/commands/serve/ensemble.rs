@@ -36,7 +36,8 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
             assert_eq!(after_promotion.find(is_removal), None, "{log}");
         }
     }
-    // Later writes make the commit of the last removal durable.
+    // A server stores its commit index with later entries. These writes make sure that the two
+    // servers that restart below know of the last removal.
     [0, 2].into_iter().for_each(|n| servers.wait_for(n, &["set", "/b", "1"], ""));
     (0..3).for_each(|n| servers.kill(n));
     [0, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
@@ -63,6 +64,7 @@ fn a_server_catches_up_with_a_leader_that_its_configuration_does_not_list() {
     servers.wait_for(1, &["transfer-leader", "3"], "");
     servers.start(2, &lines, &[]);
     servers.wait_for_mode(2, &["follower"]);
+    // Only a server that has caught up can become the leader.
     servers.wait_for(3, &["transfer-leader", "2"], "");
 }
 

@@ -52,8 +52,8 @@ impl Service {
     /// most one owner, whose [token](Term::token) is greater than that of all earlier ones. At
     /// rest, all partitions are owned and the shares differ by at most one. When an instance joins
     /// or leaves, as few partitions as possible move, and the jobs of the others keep running. If
-    /// the instances share several groups, the larger shares go to different instances, so that no
-    /// instance is idle.
+    /// the instances make this call at several paths, the partitions that do not divide evenly go
+    /// to the least loaded instances, so that no instance is idle.
     ///
     /// An instance that has [failed recently](Partitioning::identity) gets its share later. One
     /// that cannot write while the cluster can, because its disk is full, gives up its share.
@@ -155,8 +155,9 @@ impl Service {
     /// the notice. Write through the term, or pass on its token, because the partition can move at
     /// any time.
     ///
-    /// The term is there before the job has loaded its state, so mark that state with the token.
-    /// The result is `None` while the job awaits a restart, and for an unknown path or partition.
+    /// The term is returned even before the job has loaded its state. Store the token with that
+    /// state and compare the two, so that a handler does not use the state of an earlier term. The
+    /// result is `None` while the job awaits a restart, and for an unknown path or partition.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -283,8 +284,8 @@ impl Partitioning {
     }
 
     /// Sets the name by which the group recognizes this instance after a restart. The default is
-    /// the [address](Self::address), or else the id of the member, or for a remote client on Linux
-    /// the host name. Set it if the address changes with each start.
+    /// the [address](Self::address), or else the instance's member id in the cluster, or for a
+    /// remote client on Linux the host name. Set it if the address changes with each start.
     ///
     /// An instance that has crashed, lost its session or ended this call with a failure in the last
     /// few minutes is on *probation*: it takes no partitions from working owners for two session

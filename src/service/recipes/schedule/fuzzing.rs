@@ -63,7 +63,8 @@ pub(crate) fn run(input: &[u8]) {
     if has(RESTORED) {
         record.note_restore(&schedule, NOW);
     }
-    // Correct a record that is far from `NOW`, as a leader does whose clock has not moved.
+    // Correct a record that is far from `NOW`, as a leader does whose clock has neither moved nor
+    // been proven wrong by other machines (a *refutation*).
     let step = ClockStep { ms: 0, is_refutation: false, has_begun_record: has(NEW) };
     record.correct(&schedule, NOW, step, has(CONFIRMED));
     if record.too_far_ahead_by(NOW).is_some() {
@@ -108,10 +109,11 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         let mut record = Record::new(NOW - 90_000, &Stat::default(), &[], None);
         record.adopt(&schedule, NOW - 90_000);
         record.complete(&schedule, NOW - 89_000, ScheduleOutcome::GivenUp);
+        // Record the second time as started, punctually, and without an outcome yet.
         record.open(&schedule, NOW - 88_000, NOW - 88_000);
         if options & AT_MOST_ONCE != 0 {
-            // Run a time early on a clock that is ahead, and then correct the clock. The record
-            // then has a period that must not run again.
+            // Run a time early on a clock that is ahead, and then correct the record to a time that
+            // two machines confirm (`true`). The record then has a period that must not run again.
             record.outcomes.close(ScheduleOutcome::Done);
             let early = NOW + 100_000;
             let due = record.next_due(&schedule, early, early).expect("the interval is valid");

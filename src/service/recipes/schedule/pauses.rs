@@ -7,7 +7,8 @@
 //!
 //! A *command* is the data of `quorate-paused`: `resume` for a resumption, and anything else for a
 //! pause. The *schedule's clock* is the time on which its instances have agreed. A *position* is
-//! the form in which the anchor carries a schedule to the next tree.
+//! the form in which the anchor carries a schedule to the *next tree*, that of the cluster that
+//! replaces this one.
 
 use std::{ops::Range, str};
 
@@ -99,8 +100,9 @@ impl Pauses {
 
         let resumes = command == RESUME;
         // The last pause is reopened in two cases: the list has no room for another, or two
-        // resumptions follow each other, because an earlier release has left no trace of the pause
-        // between them. Skipping too many times does less harm than running one that was paused.
+        // resumptions follow each other, because the pause between them came from an earlier
+        // release, which does not write this list. Skipping too many times does less harm than
+        // running one that was paused.
         if !self.is_open() && (resumes || self.times.len() == TIMES_MAX) {
             self.times.pop();
             self.converted = self.converted.min(self.times.len());

@@ -96,7 +96,8 @@ impl RemoteClient {
         let options =
             LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
         let mut drawn = 0_u128;
-        // The client's random numbers must differ from those of the members.
+        // The client's random numbers must differ from those of the members. The values are
+        // otherwise arbitrary.
         let draw = move || {
             drawn += 1 << 64;
             Ok((drawn + 77).to_le_bytes())
@@ -192,6 +193,7 @@ impl RemoteClient {
             self.line = Some(line);
         }
         while self.host.turn(now).more {}
+        // The argument is the size of a frame at most, and any generous value would do.
         while let Some(frame) = self.host.link.send(1 << 20) {
             let asks = ClientMessage::all(frame).map(|it| {
                 ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
@@ -505,7 +507,7 @@ fn a_quiet_watch_outlives_its_member_and_the_history() {
             let set = busy.set(&path("/busy"), vec![round; 200_000], None);
             out.wait(set).expect("a leader");
         }
-        // This gives the member time to report the watch's progress.
+        // The member reports the progress of an idle watch every 100 ticks, so this is ample time.
         out.run(Duration::from_secs(25));
         out.disconnect();
         out.wait(client.set(&path("/quiet"), vec![round], None)).expect("a leader");

@@ -113,7 +113,8 @@ fn a_partition_moves_when_its_notice_is_over() {
         let _old = join(&mut fleet, &old, options.clone(), false);
         fleet.until(|| share(&old) == 2);
         let _new = join(&mut fleet, &new, options, false);
-        // The new owner's own check would come after 5 s.
+        // The notice of 2 s shows that the release wakes the new owner, whose periodic check would
+        // come only after 5 s.
         fleet.expect(about(notice.unwrap_or(5 * SECOND)), || share(&new) == 1);
     }
 }
@@ -161,7 +162,8 @@ fn a_failure_is_remembered_for_ten_minutes() {
     }
 }
 
-/// The oldest member of a group revises the plan. The next one does so if it has not within 2 s.
+/// The oldest member of a group revises the plan. If it has not done so within 2 s, the second
+/// oldest does.
 #[test]
 #[ignore = "slow"]
 fn the_second_member_plans_after_2_s() {
@@ -291,7 +293,8 @@ fn a_schedule_is_not_handed_to_an_instance_that_is_dead_or_has_other_times() {
         let mut fleet = Fleet::new();
         let runs = Log::new();
         let _first = schedule(&mut fleet, 0, ("/job", Schedule::every(SECOND)), &runs);
-        // The turn ends three runs after the other instance has failed.
+        // The other instance joins during the 29th run. If it is to be dead, it is cut off three
+        // runs before the turn ends at the 32nd.
         fleet.until(|| runs.len() == 28);
         let interval = if is_dead { SECOND } else { 1_001 * MS };
         let _second = schedule(&mut fleet, 1, ("/job", Schedule::every(interval)), &runs);
@@ -468,6 +471,7 @@ fn the_search_for_a_successor_skips_no_time() {
         // The turn ends after 32 runs.
         fleet.until(|| runs.len() == 29);
         fleet.isolate(1);
+        // The next 30 runs span the end of the turn. A skipped time would make them take longer.
         fleet.expect(about(30 * interval), || runs.len() == 59);
     }
 }

@@ -72,6 +72,7 @@ fn more_callers_than_permits_keep_the_permits_in_use() {
             usage.borrow_mut().busy = Duration::ZERO;
             sim.run_for(4 * SECOND);
             let share = usage.borrow().busy.div_duration_f64(4 * SECOND * LIMIT);
+            // The bound leaves a margin for the handovers, during which a permit is idle.
             assert!(share >= 0.85, "{layout:?} with {count} permits uses {share:.2} of the limit");
         },
     );
@@ -141,6 +142,7 @@ fn no_permit_is_created_while_another_client_holds_the_mutex() {
         let _later = ['b', 'c', 'd']
             .map(|name| contend(&mut sim, permits(layout, &service, 3, 1), name, &log));
         drop(holder);
+        // This is longer than the 5 s after which a waiter checks the queue without an event.
         sim.run_for(6 * SECOND);
         assert_eq!(granted(&mut sim, &log), "ah", "{layout:?}");
         let stat = sim.wait(service.client().exists(&path(parent), Consistency::Linearizable));
@@ -177,6 +179,7 @@ fn a_permit_or_contender_that_an_acl_hides_is_not_passed() {
             let admin = Service::new(service.client().with_identities(Identities::superuser()));
             sim.wait(admin.txn(hidden.into())).unwrap();
             let _last = join(&mut sim, 'z');
+            // The holders leave one by one, until only the last of `served` is left to hold.
             for _ in 0..served.len() - 1 {
                 drop(tasks.remove(0));
                 sim.run_for(SETTLE);
@@ -200,6 +203,7 @@ fn callers_that_keep_trying_for_a_permit_do_not_lock_each_other_out() {
             let log = log.clone();
             tasks.push(sim.spawn(async move {
                 let permit = permits(layout, &service, 2, 1).timeout(Duration::ZERO);
+                // Each caller has another period, so that their attempts overlap in changing ways.
                 while service.sleep(Duration::from_millis(5 + caller as u64)).await.is_ok() {
                     let _ = permit.run(async |_| log.push(())).await;
                 }
@@ -233,6 +237,7 @@ fn distant_waiters_time_out_pass_a_dead_waiter_and_follow_the_limit() {
                 } else {
                     ahead.push(sim.spawn(near.semaphore(&at, 2).run(async |_| ())));
                 }
+                // This lets each waiter join the queue before the next.
                 sim.run_for(Duration::from_millis(30));
             }
             let _last = contend(&mut sim, far.semaphore(&at, 2), 'z', &log);
@@ -243,6 +248,7 @@ fn distant_waiters_time_out_pass_a_dead_waiter_and_follow_the_limit() {
             } else {
                 drop(holder);
             }
+            // No watch tells `z` of a stall or a raise. Its check, once a second, finds them.
             sim.run_for(if case == "release" { SETTLE } else { 2 * SECOND });
             assert_eq!(granted(&mut sim, &log), "z", "{case}");
         }

@@ -52,6 +52,7 @@ fn an_attempt_that_was_taken_back_is_repeated_without_another_delay() {
     let policy = with_delay(2 * SECOND);
     let call = scene.call_with_policy(&policy);
     scene.await_starts(1);
+    // The fence names the leader's claim. A leader that resigned would get a new one.
     let claim = scene.terms.last().fence().path;
     scene.terms.last().fail("no database");
     scene.await_starts(2);
@@ -122,6 +123,7 @@ fn an_attempt_whose_write_takes_too_long_is_not_made_and_does_not_count() {
             scene.run_into_first_write();
         } else {
             scene.await_starts(1);
+            // This is the policy's delay, and half of the write before the second attempt.
             scene.fleet.run_for(SECOND / 2 + 25 * MS);
         }
         scene.while_stalled(|scene| scene.run_to(7));
@@ -149,7 +151,7 @@ fn only_a_successful_request_for_the_failing_time_ends_its_attempts() {
         scene.fleet.wait(scene.control.run(at(requested))).unwrap();
         scene.run_to(8);
         assert_eq!(scene.starts.entries(), expected);
-        // The first entry is that of the requested run.
+        // The requested run has an entry of its own, which is the first because it ended first.
         assert_eq!(scene.entries()[1..], [(5, 8, Done)]);
     }
 }
@@ -171,5 +173,6 @@ fn a_successor_ends_the_attempts_if_the_request_is_listed_as_a_success() {
     let _next = scene.call_on(0, from_5_every(3_600));
     scene.run_to(9);
     assert_eq!(scene.starts.entries(), [5, 5]);
+    // One entry is that of the requested run, and the other that of the due time.
     assert_eq!(scene.entries(), [(5, 5, Done); 2]);
 }

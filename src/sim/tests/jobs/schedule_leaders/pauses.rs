@@ -38,6 +38,7 @@ fn pauses_that_no_leader_has_seen_skip_only_their_own_times() {
         scene.run_to(11);
         assert_eq!(scene.starts.entries(), [5, 6, 9, 11]);
         assert_eq!(scene.reported(), [(7, 8, Paused), (10, 10, Paused)]);
+        // The leader deletes both znodes once it has skipped the times of the pauses.
         for path in ["/job/quorate-paused", "/job/quorate-pauses"] {
             assert_eq!(scene.fleet.wait(scene.operator().get(path)), Ok(None));
         }
@@ -105,6 +106,7 @@ fn pauses_whose_list_is_denied_count_as_one() {
     let mut scene = Scene::single();
     scene.abandon(from_5_every(1));
     scene.put("quorate-pauses", "");
+    // The list can be neither read nor written, so only the first start and the last end are known.
     scene.set_rights("/job/quorate-pauses", Rights::ADMIN);
     scene.pause_between(6, 7);
     scene.pause_between(8, 9);

@@ -30,6 +30,7 @@ fn a_znode_of_the_record_that_is_missing_is_written_as_soon_as_a_leader_takes_ov
 fn the_only_attempt_at_a_time_is_listed_once_and_a_timeout_even_while_its_call_is_stalled() {
     for (is_stalled, expected) in [(false, "failed"), (true, "timed_out")] {
         let mut scene = Scene::single();
+        // This policy restarts a failed job, and reports to a log that the test does not read.
         let policy = Log::new().policy().run_timeout(SECOND / 4);
         let service = scene.service(0).with_failure_policy(policy);
         let _call = scene.call(&service, from_5_every(3_600).at_most_once(), |_, _| pending());
