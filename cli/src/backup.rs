@@ -81,6 +81,7 @@ fn download(client: &Client, status: &Status) -> Result<Image, Failure> {
     let Status { znodes, tree_bytes, .. } = status;
     let describe = || format!("receiving {znodes} znodes with {tree_bytes} bytes");
     progress::report(describe, || client.image().wait())
+        // If the permission is missing, the message goes on with "requires a superuser".
         .map_err(|error| Failure::of_superuser("a backup contains all data, so it", error))
 }
 
@@ -112,8 +113,8 @@ fn most_recent_member(cluster: &Cluster) -> Result<(&str, Status), Failure> {
     })
 }
 
-/// Returns whether the member has a state that is safe to back up. One that has not joined a
-/// cluster (`belongs`) has none, and a quarantined member's state differs from that of the
+/// Returns whether the member has a state that is safe to back up. `belongs` is false until the
+/// member has the state of a cluster, and a quarantined member's state differs from that of the
 /// majority.
 fn has_state(status: &Status) -> bool {
     status.belongs && !matches!(status.divergence, Some(Divergence::Quarantined(_)))

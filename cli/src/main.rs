@@ -131,7 +131,8 @@ fn parse_words(words: &[OsString]) -> Arguments {
     })
 }
 
-/// Returns the parser, for which an empty environment variable counts as unset where that is safe.
+/// Returns the parser. It takes an empty environment variable as unset, unless that would turn a
+/// protection off.
 fn parser() -> clap::Command {
     environment::ignore_empty(Arguments::command())
 }
@@ -141,9 +142,10 @@ fn exit_with(error: &clap::Error, code: i32) -> ! {
     if !error.use_stderr() {
         error.exit();
     }
-    // The error quotes the invalid value, which clap does not escape.
+    // The error quotes the invalid value with its control characters, which `note` escapes.
     print::note(error.render().to_string().trim_end());
-    // For an empty path, clap names only the flag, which the user has not typed.
+    // If the invalid value is an empty variable, clap names only the corresponding flag, which the
+    // user has not typed.
     for name in environment::wrongly_empty() {
         print::note(format_args!("note: {name} is empty: give it a value, or unset it"));
     }

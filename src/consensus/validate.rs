@@ -217,6 +217,7 @@ fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     // No entry of the sender can be from a later term than the sender's own.
     let terms = [message.log_term, message.commit_term];
     require(terms.iter().all(|&other| other <= term), Misbehaving::LogTerm)?;
+    // `durable` is this crate's own field: the index up to which a leader's log is on its disk.
     let numbers = [message.index, message.commit, message.reject_hint, message.durable];
     require(numbers.iter().all(|&number| number < NUMBER_END), Misbehaving::Index)?;
     require(message.priority == 0, Misbehaving::Priority)?;
@@ -387,6 +388,7 @@ fn is_decodable(entry: &LogEntry) -> bool {
     match entry.kind {
         EntryKind::Normal => true,
         EntryKind::Membership => {
+            // An entry without data changes nothing when it is applied.
             entry.data.is_empty() || MembershipEntry::decode(entry.data.clone()).is_some()
         }
     }

@@ -57,8 +57,9 @@ impl Throughput {
     /// The part of `time` that the sender's own queue cannot explain counts as latency. Otherwise a
     /// disk that has become slow would leave the window at its minimum.
     pub(crate) fn observe(&mut self, time: Duration, in_flight: u64) {
-        // The queue is assumed to drain at 10 Mbit/s or more. Its bytes may cross two links, as a
-        // command does that a follower forwards to the leader and gets back as an entry.
+        // The queue is assumed to drain at 10 Mbit/s (`ISOLATING`) or more. Its bytes may cross two
+        // links, as a command does that a follower forwards to the leader and gets back as an
+        // entry.
         let queueing_max = 2 * LinkSpeed::ISOLATING.time(in_flight.max(self.bytes));
         let latency_min = time.saturating_sub(queueing_max);
         self.latency = Some(match self.latency {
@@ -96,13 +97,15 @@ impl Throughput {
     }
 }
 
-/// The window of an idle hop. It takes 0.1 s on an [isolating](super::LinkSpeed::ISOLATING) link.
+/// The window of an idle hop. It takes 0.1 s at 10 Mbit/s, the
+/// [slowest speed](super::LinkSpeed::ISOLATING) at which one client's load cannot cost another its
+/// session.
 pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// The horizon on a short link without short TTLs. A write can queue behind a full window on each
 /// of two hops, and must still be delayed by less than a second.
 const HORIZON_USUAL: Duration = Duration::from_millis(300);
-/// The longest horizon: twice the time that a write through a follower takes with the longest
-/// supported round trip and the slowest supported commit.
+/// The longest horizon: twice the time that a write through a follower takes if round trips and
+/// disk commits take 300 ms each, which is the most that the defaults support.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 /// The interval within which arrivals are added up in one record.
 const RESOLUTION: Duration = Duration::from_millis(10);

@@ -27,7 +27,8 @@ pub(super) struct RoleFixture {
     pub(super) now: Duration,
     /// The peers' incarnations, as the member knows them.
     pub(super) peers: Vec<(NodeId, Incarnation)>,
-    /// The peers' disks once they have written `/after` without the member.
+    /// The peers' disks once they have written `/after` without the member. The peers are restarted
+    /// from these, to check that the member catches up after the fuzzed input.
     pub(super) later: BTreeMap<NodeId, Disk>,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! The *origin*, or `Opener`, of a request to open a session is the member and boot that have
 //! submitted it. A client chooses a new secret for each session, so an open with a known secret is
-//! a retry. The numbers of keep-alives start again in each epoch.
+//! a retry. Keep-alives have sequence numbers, which start again in each epoch.
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other. `ttl_counts` counts the sessions.
@@ -31,7 +31,7 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct Sessions {
     /// A session is copied only if it is changed while a clone of the set shares it. Every write
-    /// checks that, which is cheaper with this `Arc`, because it has no weak count.
+    /// must check for such sharing, which is cheaper with this `Arc`, because it has no weak count.
     pub(super) by_id: OrdMap<SessionId, triomphe::Arc<Session>>,
     /// The additional leases, which sessions were granted besides their own.
     pub(super) leases: OrdMap<LeaseId, Arc<Lease>>,
@@ -247,7 +247,8 @@ impl Sessions {
         admission.unwrap_or(Admission::Refuse(OpError::SessionEnded { session: id }))
     }
 
-    /// Like `admit` for a transaction, and also returns the session's identities.
+    /// Like `admit` for a transaction, and also returns the session's identities. `window` says
+    /// which replies the client has acknowledged, and how large this reply can be.
     ///
     /// If the command is admitted, the digest excludes the session until the reply is
     /// [recorded](Self::record). Each write thus hashes its session twice, and not four times.
@@ -272,7 +273,8 @@ impl Sessions {
     }
 
     /// Caches the reply to a transaction that was [begun](Self::begin), and consumes its sequence
-    /// number.
+    /// number. `fingerprint` is a hash of the transaction, which tells a retry from another
+    /// transaction with the same number.
     pub(super) fn record(&mut self, id: SessionId, reply: Reply, fingerprint: Option<Fingerprint>) {
         if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
             session.record(reply, fingerprint);
@@ -301,6 +303,7 @@ impl Sessions {
 
     /// Inserts a session that does not exist yet.
     pub(super) fn insert(&mut self, id: SessionId, session: Session) {
+        // `id.lease()` is the session's own lease, which has the same number as the session.
         self.by_deadline.insert((session.deadline_us, id.lease()));
         self.by_secret.insert(session.secret, id);
         *self.ttl_counts.entry(session.ttl_us).or_default() += 1;

@@ -3,7 +3,8 @@
 //! Each attachment of a session needs a higher epoch than the previous one, which it then ends.
 //!
 //! The upper part identifies the *holder*, which is the client that uses the session. The lower
-//! part counts the failovers of a remote holder, so a failover never supersedes a later holder.
+//! part counts a remote holder's attempts to attach, as after a failover. Such an attempt leaves
+//! the upper part unchanged, so it cannot take the session back from a later holder.
 
 /// Returns the upper part of an epoch.
 pub(crate) fn holder(epoch: u64) -> u64 {

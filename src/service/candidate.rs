@@ -255,10 +255,11 @@ impl Campaign {
     /// Serves one term after another until the campaign ends, and then reports its last release.
     async fn run(mut self) {
         let service = Arc::clone(&self.call.request.service.inner);
-        // Wait until the znodes that this service is deleting at the path are gone. Otherwise
-        // `join` could report a place behind a candidate that the service has just dropped. The
-        // task of that candidate was woken before this one, so its deletion is already recorded. If
-        // the deletion fails, the znode really is ahead, so the error is ignored.
+        // Wait until the znodes that this service is deleting at the path are gone. Otherwise this
+        // campaign could queue behind a candidate that the service has just dropped, and `join`
+        // would complete without the leadership. The task of that candidate was woken before this
+        // one, so its deletion is already recorded. If the deletion fails, the znode really is
+        // ahead, so the error is ignored.
         let _ = service.releases.wait(&self.shared.path).until(self.shared.ended()).await;
 
         while !self.shared.has_ended() {
@@ -291,10 +292,11 @@ impl Campaign {
             term.stopping().await;
         }
 
-        // This adds the release to `service.releases`, where `run` waits for it, and then passes
-        // its result to `resign`.
+        // This adds the release to `service.releases`. `run` waits for it there, and passes the
+        // result to `resign`.
         job.track_release();
-        // The job has no output, so only its failure can end the call.
+        // `None` stands for a job without output. The leadership is then sought again, unless this
+        // returns an error because the term has failed.
         self.call.end::<()>(job, None)?;
         Ok(())
     }

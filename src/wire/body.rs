@@ -43,7 +43,8 @@ pub(crate) enum Body {
         /// Whether the request may wait until the leader has another reason to confirm its
         /// leadership with a quorum.
         is_deferrable: bool,
-        /// The sender's promise to put off an automatic recovery, if the leader has asked for one.
+        /// The sender's statement that it has restarted its wait for an automatic recovery, which
+        /// puts that recovery off. It is sent only if the leader has asked for one.
         promise: Option<PermitPromise>,
     },
     /// The leader's response to the [`ReadIndex`](Self::ReadIndex) with the same `context`.
@@ -86,7 +87,8 @@ pub(crate) enum Body {
     StateOffer { index: u64, term: u64 },
     /// A request that the leader change the membership.
     ChangeAsk(ChangeAsk),
-    /// A report that the leader has not proposed the change with this `context`, and never will.
+    /// A report that the leader has not proposed the change with this `context`, and never will. A
+    /// `ChangeAsk` has its context inside the data of its entry.
     ChangeRefused {
         context: [u8; 16],
         /// The reason, or `None` if the rejection is temporary and the request can be retried.
@@ -99,12 +101,12 @@ pub(crate) enum Body {
         /// A sequence number, shared with [`Forward`].
         number: u64,
     },
-    /// The sender's history, for a peer that need not be a member of the same cluster.
+    /// The sender's lineage and state, for a peer that need not be a member of the same cluster.
     PeerProbe(PeerProbe),
 }
 
-/// The sender's history, for a configured peer that need not be a member of the same cluster
-/// (docs/design/identity.md, "Configured peers").
+/// The sender's lineage and state, for a configured peer that need not be a member of the same
+/// cluster (docs/design/identity.md, "Configured peers").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PeerProbe {
     /// The id of the sender's history, by which two clusters of the same name are told apart.

@@ -111,7 +111,8 @@ impl Object {
             }
             _ => return self.error(verb, ErrorKind::Other, &with_causes(error)),
         };
-        // The remedy comes first, because a member cuts off a long response of the server.
+        // The remedy comes first, because the server's response may be long, and a member reports
+        // only the beginning of a long error.
         self.error(verb, kind, &format!("{remedy}: {}", with_causes(error)))
     }
 

@@ -75,8 +75,9 @@ async fn a_store_that_ignores_a_condition_is_refused_before_the_record_is_used()
 #[tokio::test(start_paused = true)]
 async fn a_store_that_passes_the_race_but_accepts_an_outdated_version_is_refused() {
     let store = Store::with(&[]);
-    // With `PROBE` in place, the race is the third round trip of the test. The store decides it
-    // after 5 s, and starts to ignore conditions half a second later, before the next write.
+    // With `PROBE` in place, the race is the third round trip of the test, from 4 s to 6 s. The
+    // store decides it at 5 s, and starts to ignore conditions half a second later, before the next
+    // write.
     store.state().round_trip = Duration::from_secs(2);
     store.state().overwrite(PROBE, "earlier".into());
     let mut anchor = anchor(&store);
@@ -167,6 +168,7 @@ async fn each_call_is_one_request_also_after_an_error() {
     store.state().requests.clear();
     assert!(anchor.replace(None, "first").await.unwrap());
     assert!(anchor.replace(Some("first"), "second").await.unwrap());
+    // The store then fails any write within a second of the last successful one.
     store.state().habits.push(Habit::Throttles);
     let error = anchor.replace(Some("second"), "third").await.unwrap_err().to_string();
     assert!(error.starts_with("cannot write the object anchors/orders in Mock"), "{error}");
@@ -181,7 +183,8 @@ async fn a_write_that_the_client_has_repeated_is_found_by_the_next_read() {
     let store = Store::with(&[Habit::RepeatsWrites, Habit::HashesContent]);
     let mut anchor = anchor(&store);
     for (old, new) in [(None, "first"), (Some("first"), "second")] {
-        // The first attempt succeeds, but the caller sees only the refusal of the repetition.
+        // The store's client sends each write twice, as it does after a lost response. The first
+        // attempt succeeds, but the caller sees only the refusal of the repetition.
         assert!(!anchor.replace(old, new).await.unwrap());
         assert_eq!(anchor.read().await.unwrap().unwrap(), new);
     }
@@ -192,7 +195,8 @@ async fn a_new_version_of_the_same_record_costs_one_write() {
     let store = Store::with(&[]);
     let mut anchor = anchor(&store);
     assert!(anchor.replace(None, "first").await.unwrap());
-    // The text stays the same, but the version that the anchor remembers becomes outdated.
+    // The text stays the same, but the version that the anchor remembers becomes outdated. One
+    // write is therefore refused, and the next one reads the current version first.
     store.state().overwrite(PATH, "first".into());
     assert!(!anchor.replace(Some("first"), "second").await.unwrap());
     assert!(anchor.replace(Some("first"), "third").await.unwrap());

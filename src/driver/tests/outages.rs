@@ -38,6 +38,7 @@ fn a_release_without_a_quorum_is_answered_in_time_and_continues() {
     testbed.board.heal();
     let mut next = testbed.session(at % 3 + 1).lock(&path("/l"));
     let _guard = testbed.until("the next holder", |_| next.try_take()).expect("it was given back");
+    // The first session is still alive, so the release has freed the lock, and not an expiry.
     assert_eq!(session.over(), None, "its end has nothing to do with it");
 }
 

@@ -35,7 +35,8 @@ impl Controller {
     /// Handles the response of `peer` to a probe of `address`. If that is a founder address or a
     /// seed, this instance may join the peer's cluster.
     pub(super) fn note_response(&mut self, address: &str, peer: &Introduction) {
-        // With an anchor, the response may prove that the peer has the same one.
+        // If this instance has an anchor, the response may prove that the peer's cluster uses it
+        // too.
         self.note_proof(peer);
         if self.settings.addresses().any(|configured| configured == address) {
             if peer.anchored.is_some() && peer.stage == Stage::Member {
@@ -49,7 +50,7 @@ impl Controller {
     /// that this instance may join, or is remembered as a stranger for the operator.
     pub(super) fn note_request(&mut self, source: IpAddr, peer: &Introduction) {
         // A member of release 0.2 names no lineage, so its cluster was allowed under `None`. A
-        // newer member of that cluster is recognized by being in its list.
+        // caller of a newer release belongs to that cluster if such a member lists it as a peer.
         let is_listed = self.peers.introductions().any(|known| {
             known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
@@ -80,6 +81,7 @@ impl Controller {
                 // do not send it, so it is enough that they list this founder.
                 None => caller.founders.contains(founder),
             };
+            // `includes_itself` holds if this instance's own probe of that address has reached it.
             is_addressed && self.peers.includes_itself(founder)
         })
     }

@@ -74,7 +74,8 @@ impl Controller {
             }
         }
 
-        // Learning the address of a copy would redirect the frames for its original.
+        // Learning the address of a copy would redirect the frames for its original. Once the
+        // original is known to run, the response tells the copy where.
         if self.may_be_copy(&request, None) {
             response.original = self.check_suspect(&request, source, now);
             return;
@@ -154,6 +155,7 @@ impl Controller {
         // `seen` is the source address that the peer saw, from which this instance learns its own.
         self.own_address.observe(address, response.seen.parse().ok(), local_ip);
         if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
+            // The response may confirm a quorum, which permits this instance to replace its store.
             repair.receive(&response, self.directory.lineage());
         }
         if let Some(original) = response.original.clone() {
@@ -295,9 +297,9 @@ impl Controller {
     }
 
     fn stage(&self) -> Stage {
-        // A peer in the stage `Joining` keeps the founders from bootstrapping. `never_found`
-        // therefore counts only on a founder, or any other instance could prevent their first
-        // start.
+        // A peer in the stage `Joining` keeps the founders from bootstrapping. The option
+        // `never_found`, which forbids this instance to bootstrap, therefore counts only on a
+        // founder, or any other instance could prevent the founders' first start.
         let is_forbidden = self.settings.never_found && self.own_address.founder().is_some();
         let may_bootstrap =
             self.anchor.is_none() && !is_forbidden && !self.bootstrap_check.has_met_cluster();
@@ -359,8 +361,8 @@ impl Controller {
 
         for peer in &sender.peers {
             // A parked peer does not report its own address, so nothing would correct a wrong one.
-            // Only a member in this node's log is therefore believed: another sender may belong to
-            // a cluster of copies, and name the address of the peer's copy.
+            // The sender is therefore believed only if this node has it in its membership: another
+            // sender may belong to a cluster of copies, and name the address of the peer's copy.
             let is_trusted = is_sender_in_log || !self.parked.contains_key(&peer.id);
             if is_trusted && !first_hand.contains(&peer.id) {
                 self.directory.merge(peer.id, peer.location.clone());

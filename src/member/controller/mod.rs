@@ -73,7 +73,7 @@ pub(super) enum Action {
     Bootstrap(NodeId, Permit),
     /// Record durably that a cluster exists.
     RememberCluster,
-    /// Start the node that has waited for the check of its store.
+    /// Start the node, which has waited for the check that its store is not a copy.
     Resume,
     /// Stop, because the store is a copy of that of the member at this address.
     RejectCopy(String),
@@ -87,8 +87,8 @@ pub(super) enum Action {
     Change(Change),
     /// Perform a linearizable read, and report the result with [`Controller::read_finished`].
     ConfirmQuorum,
-    /// Ask the node for its longest TTL, and report it with [`Controller::set_longest_ttl`].
-    /// Repeated until then.
+    /// Ask the node for its longest TTL, which a rescue must wait out, and report it with
+    /// [`Controller::set_longest_ttl`]. Repeated until then.
     MeasureLeases,
     /// With an anchor, take the store of a cluster that has ended out of use, and do not start its
     /// node.
@@ -109,7 +109,7 @@ pub(super) enum Action {
     /// two voters to go on without the other (docs/design/tie-break.md).
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
-    /// protocol once it does. Repeated until then.
+    /// protocol once the node has stopped serving. Repeated until then.
     Suspend,
     /// Let the suspended node promote a second voter, its *partner*.
     AllowPartner,
@@ -143,7 +143,7 @@ pub(crate) struct Controller {
     directory: Directory,
     /// The version of the directory that was last announced to the peers, by making all probes due.
     announced_version: u64,
-    /// The entries of that version, without those of parked peers.
+    /// The entries of that version, without those of the peers in `parked`.
     announced_entries: Vec<(NodeId, Location)>,
     own_address: OwnAddress,
     /// The state of the connections in this turn.
@@ -158,7 +158,7 @@ pub(crate) struct Controller {
     bootstrap_check: BootstrapCheck,
     /// If the instance has an anchor, this decides in place of `bootstrap_check` and `callers`.
     anchor: Option<Protocol>,
-    /// The clusters that this instance may join, and those that have only called it.
+    /// The clusters that this instance may join, and those that have only sent it probes.
     callers: Callers,
     /// The processes that use the id of a running member.
     copies: Copies,
@@ -188,8 +188,8 @@ struct LocalNode {
     isolated_since: Option<Duration>,
     /// The time since which the node has known no leader that commits.
     leaderless_since: Option<Duration>,
-    /// With an anchor, whether the node has been a voter, or a learner that no promotion was due
-    /// to. From then on, its readiness no longer waits for a promotion.
+    /// With an anchor, whether the node has been a voter, or a learner that the leader was not
+    /// about to promote. From then on, its readiness does not wait for a promotion.
     has_had_lasting_role: bool,
     /// The number of voters before a stand-in was removed, until the cluster has that many again.
     /// A stand-in is a voter without a founder address.
@@ -382,7 +382,7 @@ impl Controller {
     }
 
     /// Returns `false` if no other member can exist from which this instance could restore its
-    /// data. `id` is the member id of that store, if it is known.
+    /// data. `id` is the member id of the instance's own store, if it is known.
     pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
         // A node that has the state of a cluster (`belongs`) knows whether there is another voter.
         if let Some(status) = self.status().filter(|status| status.belongs) {
@@ -575,7 +575,8 @@ impl Controller {
             Some(status) => self.update_status(status, now),
             None => false,
         };
-        // A *suspect* is a caller that may run on a copy of a member's store.
+        // A *suspect* is a process that has sent a probe, and may run on a copy of a member's
+        // store.
         self.review_suspects(now);
         self.update_own_location(now);
         self.advance_lifecycle(now);

@@ -25,7 +25,7 @@ impl Node {
     /// On the leader, replicates the required number of voters, and later the end of the wait.
     pub(in crate::node) fn tick_restore(&mut self) {
         let Some(required) = self.required_voters() else { return };
-        // A count of 0 ends the wait.
+        // In the command, unlike in `awaited_voters`, a count of 0 ends the wait.
         let count = if self.waits_after_restore().is_some() { required } else { 0 };
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let is_logged = count > 0 && self.namespace.ancestry().awaited_voters == Some(count);
@@ -46,8 +46,9 @@ impl Node {
         let required = match self.config.configured_voters {
             // This member's configuration does not give the number of voters.
             0 => usize::try_from(logged).unwrap_or(usize::MAX),
-            // A numbered server that loses its disk may restore the backup again, and so count in
-            // two majorities. Such a cluster therefore waits for all of its voters.
+            // A server with a fixed number that loses its disk may restore the backup again, and so
+            // count in two majorities. A cluster of such servers therefore waits for all its
+            // voters.
             configured if self.is_numbered() => configured,
             configured => configured / 2 + 1,
         };

@@ -35,8 +35,9 @@ pub(super) struct Pace {
     /// The size of all entries that this leader has proposed.
     bytes: u64,
     followers: SmallMap<NodeId, Follower>,
-    /// The followers that have recently held up a backlog. These records outlast those in
-    /// `followers`, or a link that keeps losing entries would start over each time.
+    /// The followers that have recently held up a backlog. A follower leaves `followers` whenever
+    /// it loses entries, but stays here, so that a lossy link does not give it a new holdup each
+    /// time.
     holdups: SmallMap<NodeId, Holdup>,
     /// The number of ticks for which any follower has held up the current backlog.
     backlog_ticks: u32,
@@ -98,9 +99,10 @@ impl Pace {
         let start = self.bytes;
         self.bytes += bytes;
         self.entries.push_back(Proposed { index, start, end: self.bytes, at: now });
-        // Without a backlog, a write waits for at most two large entries: the last one proposed,
-        // and one that is ahead of the write in the buffer. Each may take half of the time for
-        // which a follower may hold up writes.
+        // `wait_max` limits the time for which this entry can delay the next one. Without a
+        // backlog, a write waits for at most two large entries: the last one proposed, and one that
+        // is ahead of the write in the buffer. Each may therefore take half of the time for which a
+        // follower may hold up writes.
         let wait_max = config.tick_interval.saturating_mul(holdup_ticks_max(config)) / 2;
         // Waiting twice the entry's time at 10 Mbit/s gives a minimum rate of 5 Mbit/s.
         let wait = wait_max.min(2 * LinkSpeed::ISOLATING.time(bytes));

@@ -124,6 +124,7 @@ impl Backlog {
                 None
             }
             ClientPayload::WindowEnd(end) => {
+                // A client that moves its window is still reading, so it may be sent more edits.
                 self.edits.window_moved();
                 self.window_end = Some(*end);
                 None
@@ -434,8 +435,8 @@ pub(in crate::remote) const UNANSWERED_MAX: usize = 1_024;
 const OUTGOING_MAX: usize = 65_536;
 /// The limit of the events queued for one client. Events keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
-/// The event data above which a message can be exempt from that limit. Tracking every message
-/// would slow down the usual ones.
+/// The size of a message's events above which the message can be exempt from `EVENT_BYTES_MAX`.
+/// Tracking every message would slow down the usual, small ones.
 const LARGE_BYTES: usize = EVENT_BYTES_MAX / 512;
 /// The size from which a value may be overtaken. Even `UNANSWERED_MAX` smaller values take only
 /// about 3 s at 10 Mbit/s, the slowest link for which flow control gives guarantees.

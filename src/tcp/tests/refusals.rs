@@ -215,6 +215,7 @@ fn members_are_bounded_and_a_new_connection_of_one_replaces_a_silent_one() {
     let mut older = joined(&b, 7);
     let _other = joined(&b, 8);
     let _newer = joined(&b, 7);
+    // Once a peer has a newer connection, its older one is closed after two missed liveness probes.
     until("the older one is closed", || matches!(older.read(&mut [0; 1]), Ok(0) | Err(_)));
     let answer = speak(&b, &hello(9, 2).encode());
     let answer: [u8; hello::WELCOME_BYTES] = answer.try_into().expect("one answer");

@@ -47,6 +47,7 @@ fn only_a_read_behind_a_pending_sync_is_linearizable() {
     assert_eq!(linearizable, [false, true, true, true]);
 }
 
+/// Each view may lead to a large response, so `VIEWS_MAX` limits those that are pending.
 #[test]
 fn at_most_sixteen_views_are_requested_at_a_time() {
     let mut client = Scripted::new();
@@ -60,6 +61,7 @@ fn activity_after_a_pause_renews_the_session_at_once() {
     client.now = Duration::from_secs(1);
     client.attach();
     assert_eq!(client.asks(), [], "the session is new");
+    // The client has been silent for longer than the interval between keep-alives, at most 400 ms.
     client.now = Duration::from_secs(2);
     client.send(&Request::Ping);
     client.responses();
@@ -135,7 +137,7 @@ fn a_reconfig_is_refused_without_a_listener_and_not_answered_after_its_session()
 #[test]
 fn skipped_acls_take_the_place_of_one_identity() {
     // `expected` is the number of logins that succeed before one ends the connection. The client's
-    // address is an identity too.
+    // address is an identity too, and `skips_acls` adds that of the superuser.
     for (skips_acls, expected) in [(false, Identities::MAX - 1), (true, Identities::MAX - 2)] {
         let options = ConnectionOptions { skips_acls, ..ConnectionOptions::default() };
         let mut client = Scripted::serving(0, options);

@@ -53,6 +53,8 @@ fn a_lease_ends_after_its_ttl_however_slow_the_loops_are() {
             .until(|world| world.servers[&leader].host.node().view().lease(lease).is_none())
             .saturating_sub(30 * SECOND);
         assert!(world.now() >= asked_at + 30 * SECOND, "{work:?}: it is early");
+        // A lease may expire late by a renewal interval, two election timeouts and several turns
+        // (docs/design/sessions.md, "Clock checkpoints").
         assert!(late <= 2 * SECOND + 6 * work, "{work:?}: it is {late:?} late");
         assert_eq!(world.status(leader).term, term, "{work:?}");
     }
@@ -69,6 +71,8 @@ fn a_lease_ends_even_if_every_turn_is_as_long_as_a_pause() {
     let lease = key.session.lease();
     let lifetime =
         world.until(|world| world.servers[&leader].host.node().view().lease(lease).is_none());
+    // The upper bound is loose. It allows for the part of each gap that is not counted, and for the
+    // slow turns that an expiry takes.
     assert!(world.now() >= asked_at + 20 * SECOND && lifetime <= 35 * SECOND, "{lifetime:?}");
     assert!(live.over().is_none());
 }
@@ -93,7 +97,8 @@ fn a_batch_of_over_a_second_counts_as_one_second_although_fast_turns_follow_it()
         // The time that the hosts are expected to have counted so far.
         let mut counted = Duration::ZERO;
         while !has_expired(&world) {
-            // An expiry waits for the last two batches, and for a renewal interval.
+            // The 3 s allow for two batches, because the time of a long gap causes no expiry until
+            // a second later, and for a renewal interval.
             assert!(counted <= TTL + 3 * SECOND, "{batch:?}, {between:?}: it is late");
             let resumes_at = world.now() + batch;
             world.servers.values_mut().for_each(|server| server.busy_until = resumes_at);
@@ -143,6 +148,8 @@ fn slow_followers_notice_a_silent_leader_in_real_time() {
     world.servers.remove(&leader);
     let noticed = world
         .until(|world| world.servers.keys().any(|number| world.status(*number).leader.is_none()));
+    // The longest election timer takes a second. A follower counts missed ticks only at its next
+    // late tick, which adds a few turns.
     assert!(noticed <= SECOND + 4 * WORK, "{noticed:?}");
     world.until(|world| world.servers.values().any(|server| server.host.node().is_leader()));
 }
@@ -156,7 +163,8 @@ fn a_pause_of_all_processes_expires_no_session() {
             let worker = world.start_worker("worker");
             let session = world.finish(worker.open_session(2 * SECOND)).unwrap();
             world.run_for(SECOND + phase * SECOND / 12);
-            // The worker resumes later than the servers.
+            // The worker resumes later than the servers, but within the second for which a leader
+            // puts off expiries after a long gap.
             let host = world.workers.remove("worker").unwrap();
             world.micros.fetch_add(pause.as_micros() as u64, SeqCst);
             world.run_for(Duration::from_millis(800));

@@ -6,7 +6,7 @@
 //! higher tokens, and must either keep the tree or start empty.
 //!
 //! Each line of a record is a key and its values. `lineages` lists the cluster and its
-//! predecessors, newest first, and `generations` says of how many of them it has the data.
+//! predecessors, newest first, and `generations` is the number of those whose data the cluster has.
 //! `renewal` changes with each renewal. `wait` is the number of seconds for which the record must
 //! stay unchanged before the cluster may be replaced. `active` is the time at which jobs could last
 //! run.
@@ -57,6 +57,8 @@ fn a_rescue_that_0_6_began_keeps_the_data() {
     instance.check_data();
 }
 
+/// The file `SURVIVOR` has the state of a cluster that has ended. At this stage, the record already
+/// names the cluster that is to be founded from that state.
 #[test]
 fn a_cluster_is_founded_from_a_survivor_file_of_0_6() {
     let instance = Instance::resume(V0_6, "survivor");
@@ -206,6 +208,7 @@ impl Stage {
         let mut builder = Member::builder("anchored")
             .data(data.path())
             .listen("127.0.0.1:0")
+            // This skips the 15 s for which an empty instance listens for an existing cluster.
             .found_at_once(true)
             .anchor(InMemory(Arc::clone(&self.record)), |calls| {
                 thread::spawn(move || runtime.block_on(calls))
@@ -289,8 +292,8 @@ impl Instance {
         assert_eq!(downtime.split(' ').next(), Some(field(&self.old_record, "active")[0]));
     }
 
-    /// Checks that the cluster has `wait` as its `recover_after`, and its record as the line
-    /// `wait`.
+    /// Checks that the cluster's `recover_after` is `wait`, and that the line `wait` of its record
+    /// has the same value.
     pub(crate) fn check_setting(&self, wait: Option<Duration>) {
         assert_eq!(self.member.client().status().wait().expect("a status").recover_after, wait);
         let text = wait.map_or("endless".to_owned(), |wait| wait.as_secs().to_string());

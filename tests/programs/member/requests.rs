@@ -1,4 +1,4 @@
-//! The console's commands.
+//! The commands that this program's console reads from standard input, one on each line.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) type Wait = Box<dyn FnOnce() -> Result<String, Failure> + Send>;
 
 impl Console {
     /// Submits a request, and returns a closure that waits for its response. `id` is the request's
-    /// tag, with which a watch starts the lines of its events.
+    /// tag and a space, or empty without a tag. A watch starts the lines of its events with it.
     pub(crate) fn submit(&mut self, id: &str, words: &[&str]) -> Result<Wait, Failure> {
         // The commands that have data have it as their third word.
         let data = words.get(2).copied().unwrap_or_default().to_owned();

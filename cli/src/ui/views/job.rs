@@ -56,6 +56,7 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
         }
         section #queue {
             h2 {
+                // Only a group that shares partitions has members.
                 @if job.members.is_empty() { "Queue" } @else { "Members" }
                 small { (queue.len()) }
             }
@@ -69,7 +70,7 @@ pub(in crate::ui) fn render(survey: &Survey, query: &Query) -> Markup {
 /// Renders the commands that an operator may need for this job. The page itself changes nothing.
 fn commands(job: &Job) -> Markup {
     let path = job.path.as_str();
-    // Of several holders, a stalled one, whose job does not yield, is the likely target of an
+    // Of several holders, a stalled one, whose job blocks its task, is the likely target of an
     // eviction.
     let holder = job.holders.iter().find(|claim| claim.stalled.is_some()).or(job.holders.first());
     html! {

@@ -59,7 +59,8 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     let _server = start_limited(&servers, "ulimit -n 128", http);
     servers.wait_for_log(1, "the limit of open files is 128");
     let client = servers.clients[1];
-    // At least half of the 128 descriptors are kept from ZooKeeper sessions.
+    // At least half of the 128 descriptors are kept from ZooKeeper sessions. The lower bound is
+    // loose, because the server's own files and sockets use some of the other half.
     let sessions = open_sessions(client, 130);
     assert!((16..64).contains(&sessions.len()), "{} sessions", sessions.len());
 
@@ -68,8 +69,8 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     assert_eq!(exchange(client, "ruok"), "imok");
     drop(idle);
     // Of the 130 + 70 connections to the client port, all that were not admitted count as rejected.
-    // Besides the sessions, an idle connection is admitted if it gets a low descriptor that has
-    // been closed meanwhile.
+    // A connection is admitted if the number of its descriptor is below a ceiling. Besides the
+    // sessions, that applies to an idle connection that reuses such a number.
     let admitted = sessions.len()..64;
     wait::until_ok("the count", || {
         let report = exchange(client, "mntr");
@@ -141,7 +142,8 @@ fn a_host_that_leaks_connections_leaves_descriptors_for_other_hosts() {
     while let Some(session) = open_sessions(port, 1).pop() {
         leaked.push(session);
     }
-    // One address may take most of the 512 descriptors, but not the last ones for clients.
+    // One address may take most of the 512 descriptors, but the end of the clients' share is kept
+    // for other addresses.
     assert!(leaked.len() > 256, "{} sessions", leaked.len());
 
     let other_host = || ports::connect_from([127, 0, 0, 2], ([127, 0, 0, 1], port).into());

@@ -6,7 +6,8 @@
 //! only their last piece is sent, and the receiver requests the others at its own pace.
 //!
 //! A `Split` identifies a frame by its id and its sizes. `WINDOW_FIRST` is the number of pieces
-//! that a receiver requests at first. Times are in link ticks, of at least 50 ms.
+//! that a receiver requests at first. Times are in link ticks: the node's tick or 50 ms, whichever
+//! is longer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -132,8 +133,9 @@ impl Outgoing {
         if let Some(requested) = &mut sent.requested_pieces {
             let is_first = *requested == 0;
             *requested = requested.saturating_add(indexes.len());
-            // A quarter of the pieces may be lost: at least those of the receiver's first round,
-            // and at most those that fit in one request.
+            // The loss of a quarter of the pieces does not count as congestion. This tolerance is
+            // at least the pieces of the receiver's first round, and at most those that fit in one
+            // request.
             let tolerated = (sent.split.pieces() as usize / 4).clamp(WINDOW_FIRST, MISSING_MAX);
             if !is_first && *requested > tolerated {
                 self.congested.insert(to, self.tick);
@@ -182,8 +184,9 @@ impl Outgoing {
 }
 
 impl Sent {
-    /// Returns the least time for which the frame is kept without use. A lost tail is requested
-    /// only when the rest has left the transport's queue.
+    /// Returns the least time for which the frame is kept without use. It grows with the size,
+    /// because the receiver requests the lost last pieces of a burst only after the earlier ones
+    /// have left the transport's queue.
     fn retained_ticks(&self) -> u64 {
         RETAINED_TICKS.max(transfer_ticks(self.frame.len()))
     }

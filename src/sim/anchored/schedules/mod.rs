@@ -78,7 +78,8 @@ impl Scene {
     /// Starts a pod whose schedules are due at the second 30. With `recovers`, it has the shortest
     /// `recover_after`.
     fn new(recovers: bool) -> Self {
-        // The seed is 1.
+        // `ideal` has no faults, and its seed is 1. A pod that stops does not wait for another one
+        // to take over its data.
         let world = Deployment { waits_for_successor: false, ..Deployment::ideal(recovers, 1) };
         let shared = Arc::new(Mutex::new(State { calendar: Some(30), ..State::default() }));
         let mut scene = Self { world, pod: 0, shared };
@@ -95,6 +96,7 @@ impl Scene {
 
     /// Starts a pod that runs no schedule and takes no lock.
     fn start_idle_pod(&mut self) -> usize {
+        // `PRODUCTION` selects one of the deployment's environments.
         let pod = self.world.start(PRODUCTION);
         self.world.pods[&pod].application.borrow_mut().is_idle = true;
         pod
@@ -148,8 +150,9 @@ async fn run_schedules(service: &Service, calendar: Option<u64>, shared: &Shared
             .offset(Duration::from_secs(START % MINUTE + second))
             .look_back(shared.lock().look_back)
             .on_loss(move |entry| {
-                // An entry is a range of due times, and may span a change of the calendar. It has
-                // at most one time in each minute.
+                // An entry is a range of due times, with at most one in each minute. It may span a
+                // change of the calendar, so its last time can be at another second of the minute
+                // than the earlier ones.
                 let last = seconds(*entry.times.end());
                 let earlier = seconds(*entry.times.start())..last / MINUTE * MINUTE;
                 for due in earlier.step_by(MINUTE as usize).chain([last]) {

@@ -15,7 +15,8 @@ use crate::{
 pub(super) enum Condition {
     /// No fault affects it, or its links to the voters that could lead.
     Healthy,
-    /// It reaches a quorum, so nothing forces the others to replace it, but it has another fault.
+    /// It reaches a quorum, so the others need not elect a leader in its place, but it has another
+    /// fault.
     Impaired,
     /// It does not reach a quorum.
     Failed(Failure),
@@ -62,11 +63,12 @@ fn runs(cluster: &Cluster, machine: &Machine) -> bool {
     machine.node().is_some() && machine.paused_until <= cluster.now
 }
 
-/// Returns whether a permanent machine has rejoined under a new member id after the loss of its
-/// data, and the replacement is not complete. The machine is ready only once the new member votes,
-/// and the old one has been removed.
+/// Returns whether a machine has rejoined under a new member id after the loss of its data, and the
+/// replacement is not complete. The machine is ready only once the new member votes, and the old
+/// one has been removed. Temporary machines are exempt, because they stay learners.
 fn awaits_vote(cluster: &Cluster, machine: &Machine, reference: &Status) -> bool {
-    // `homes` has the machine on which each member has run. All machines but plain hosts `heal`.
+    // `homes` has the machine on which each member has run. `heals` says whether a machine rejoins
+    // by itself, as all but plain hosts do.
     let is_own = |member: &&NodeId| cluster.homes.get(*member) == Some(&machine.id);
     machine.heals()
         && !cluster.is_temporary(machine.id)
@@ -80,6 +82,7 @@ fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
     if machine.awaits_address() {
         return true;
     }
+    // `destroyed` is set by a destructive fault, after which the member may stop or fail to start.
     machine.destroyed
         || machine.disk.is_full()
         || machine.disk.is_slow()
@@ -87,5 +90,6 @@ fn is_damaged(cluster: &Cluster, machine: &Machine) -> bool {
         // A member abstains after it has truncated an incomplete write from its log. That ends only
         // when it catches up, for which it needs a leader.
         || (cluster.leader().is_none() && cluster.abstains(machine.id))
+        // An injected corruption of memory may have reached the member's state.
         || machine.member.is_some_and(|member| cluster.histories.may_be_corrupt(member))
 }

@@ -5,8 +5,8 @@
 //! evicted one's lease has run out. `evict` returns the number of claims that it has replaced.
 //!
 //! An `Eviction` names a claim by its path and its czxid, which for a lock is also the token.
-//! `Place` is a claim in a queue. `ttl_to_await` asks for the time that a placeholder must stay,
-//! and `TTL` is 3 s.
+//! `Place` is a claim in a queue, and `Partition` one on a partition. `ttl_to_await` asks for the
+//! time that a placeholder must stay, and `TTL` is 3 s.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
@@ -31,6 +31,8 @@ fn hold_with_data(fleet: &mut Fleet) -> (HeldLock, Vec<Eviction>) {
     (guard, vec![eviction])
 }
 
+/// A placeholder inherits the ACL of its parent, which could disclose the data of a protected
+/// claim.
 #[test]
 fn a_placeholder_has_the_data_of_its_claim_only_if_it_has_the_same_acl() {
     for (is_protected, expected) in [(false, "the holder"), (true, "")] {
@@ -83,8 +85,8 @@ fn an_eviction_that_an_acl_denies_fails() {
 /// Taking a timeout for the end of the lease would let an eviction skip its wait.
 #[test]
 fn the_ttl_of_a_lease_is_unknown_if_either_read_times_out() {
-    // For a lease that has ended, `ttl_to_await` makes two reads. The link is cut after this many
-    // of them have been answered.
+    // For a lease that has ended, `ttl_to_await` reads the lease and then its znodes. The link is
+    // cut after this many of the two reads have been answered.
     for answered in [0, 1] {
         let mut fleet = sole_member();
         let remote = add_remote_client(&mut fleet);

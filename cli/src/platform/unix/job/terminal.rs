@@ -18,7 +18,8 @@ use rustix::{
 
 use super::lease::now;
 
-/// The supervisor's view of the terminal. The signals for job control must be blocked.
+/// The supervisor's view of the terminal. The supervisor must block the signals for job control, or
+/// changing the foreground group from the background would stop it.
 pub(super) struct Terminal {
     file: File,
     /// The holder's process group.
@@ -49,8 +50,9 @@ impl Terminal {
         Some(Self { file: open().ok()?, holder, job, lent_at: None, suspension: None })
     }
 
-    /// Lends the terminal at once if the holder leads its group, as a shell's simple command does.
-    /// Some programs fail instead of stopping when they find themselves in the background.
+    /// Lends the terminal at once if the holder leads its group, as a shell's simple command does,
+    /// and so probably shares the terminal with no other process. Some programs fail instead of
+    /// stopping when they find themselves in the background.
     pub(super) fn lend_if_unshared(&mut self) {
         if getppid() == Some(self.holder) {
             self.lend();
@@ -90,7 +92,8 @@ impl Terminal {
         self.take_back();
     }
 
-    /// Returns `false` if the job needs the terminal, and no shell will ever provide it.
+    /// Notes that the holder runs again. `has_stopped` is false if the kernel has discarded its
+    /// stop. Returns `false` if the job needs the terminal, and no shell will ever provide it.
     pub(super) fn holder_resumes(&mut self, has_stopped: bool) -> bool {
         match self.suspension.take() {
             Some(Suspended::InForeground | Suspended::ForTerminal) if self.lend() => true,
@@ -100,7 +103,8 @@ impl Terminal {
         }
     }
 
-    /// Handles a process of the holder's group that has stopped for the terminal.
+    /// Handles a process of the holder's group that was stopped because it tried to use the
+    /// terminal.
     pub(super) fn serve_holder_group(&mut self) {
         self.take_back();
         // In the background, the whole group must stop, so that the shell reports it.

@@ -5,10 +5,11 @@
 //! 10, 20, 30. The first resend is due after 10 ticks, and a request times out after 200.
 //!
 //! A *flow* is one sender's commands. The *window* limits the bytes in flight, and a *backlog* is
-//! more than it holds when idle. A sessionless command is *in doubt* if it was sent to an earlier
-//! leader, which may still log it. `earlier_terms_ended(term)` reports that an entry of `term` was
-//! applied, after which no earlier leader can. `take_plain` stands for the answer to a sessionless
-//! command. The number passed to `take` and `take_retransmits` is the leader's term.
+//! more bytes in flight than the smallest window holds. A sessionless command is *in doubt* if it
+//! was sent to an earlier leader, which may still log it. `earlier_terms_ended(term)` reports that
+//! an entry of `term` was applied, after which no earlier leader can. `take_plain` stands for the
+//! answer to a sessionless command. The number passed to `take` and `take_retransmits` is the
+//! leader's term.
 
 use super::*;
 use crate::{
@@ -250,12 +251,14 @@ fn a_new_leader_gets_each_command_once_and_those_in_doubt_only_after_the_earlier
     assert_eq!(sent(&mut pending), [1, 20, 30]);
     push_plain(&mut pending, LOCAL, 40, SMALL);
     pending.leader_changed();
+    // Only 30 is in doubt. A copy of 1 or of the opening 20 is harmless, and 40 was never sent.
     assert_eq!(sent(&mut pending), [1, 20, 40]);
 
     pending.earlier_terms_ended(1);
     assert!(sent(&mut pending).is_empty(), "the leader of that term may still log them");
     pending.earlier_terms_ended(2);
     pending.earlier_terms_ended(3);
+    // `sent` always uses term 1, so 40 counts as sent to an earlier leader too.
     assert_eq!(sent(&mut pending), [30, 40]);
 }
 
@@ -470,7 +473,8 @@ fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_on
     let resent_bytes = WINDOW_BYTES_MIN as usize + 128_000;
     // Each case has the number of copies, the tick at which the last confirmed read round began,
     // and the ticks for which the copies may still occupy the link. They were last sent at tick 5,
-    // so only a round that began at tick 6 follows them.
+    // so only a round that began at tick 6 follows them. That round may still have overtaken one
+    // copy, if the copy is sent in pieces.
     for (resends, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
         let attempt = Attempt { first_tick: 0, tick: 5, resends, resent_bytes };
         assert_eq!(ResendTiming { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
@@ -486,6 +490,8 @@ fn session_commands_that_the_leader_has_rejected_are_sent_again_at_once() {
     assert_eq!(sent(&mut pending), [1]);
 }
 
+/// An installed snapshot may include any command that was sent before it. A second copy of a
+/// request to open a session is harmless, but a sessionless write could be applied twice.
 #[test]
 fn after_a_snapshot_an_open_request_is_sent_again_and_a_write_has_an_unknown_outcome() {
     let mut pending = PendingCommands::default();

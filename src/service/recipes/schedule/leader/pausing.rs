@@ -1,7 +1,7 @@
 //! A leader's handling of a pause (docs/design/schedules.md, "Pauses").
 //!
 //! Times that were due before a pause still run after it. A resumption therefore stays in its znode
-//! until the record has reached the pause, and has skipped it.
+//! until the leader has dealt with those times, and has skipped the ones within the pause.
 //!
 //! The *leader* is the instance that has won the schedule's election, and its *record* is the
 //! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
@@ -23,7 +23,8 @@ use crate::{
 /// A leader's knowledge of the pauses.
 #[derive(Default)]
 pub(super) struct Pausing {
-    /// The latest read of the command, which stays valid until the followed value changes.
+    /// The latest read of the command. It is valid until `controls.paused`, the local copy of the
+    /// command's znode, changes.
     check: Option<PauseCheck>,
     /// The leader's own copy of the list, because a quota or an ACL may refuse the stored one.
     pauses: Pauses,
@@ -41,13 +42,13 @@ pub(super) struct Pausing {
 #[derive(Clone, Copy)]
 struct PauseCheck {
     is_paused: bool,
-    /// The version of the followed value that has caused the read.
+    /// The version of `controls.paused` that has caused the read.
     version: u64,
 }
 
 impl Pausing {
-    /// Makes the leader read the pauses again after a change of its clock, because they may now lie
-    /// in the future.
+    /// Makes the leader read the pauses again after a change of its clock. If the clock has gone
+    /// back, a pause may end in the future, and the read moves that end back to the present.
     pub(super) fn note_new_time(&mut self) {
         self.check = None;
     }
@@ -180,6 +181,7 @@ impl Leader<'_> {
     /// milliseconds. It makes a write, and compares that write's mtime with the schedule's clock.
     async fn measure_skew(&mut self) -> Result<i128, Error> {
         let sent_at = self.clock.now();
+        // Only the mtime matters, so the leader rewrites its own znode in the election.
         let stat = self.write(Txn::all([self.set_own_data(self.candidates.data())])).await?;
         if stat.mtime_ms == 0 {
             // The Raft leader has no wall clock.
