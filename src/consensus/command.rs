@@ -5,8 +5,8 @@
 //!
 //! A *barrier* is a write of a term, a vote or a snapshot. While one is in flight, consensus is
 //! *blocked*, and raft must get no input. An *offer* is an entry in the anchor's record, with which
-//! one of two voters may go on alone, and a *confirmation* is a membership entry that names it (see
-//! `tie_break`). Ids such as C3 refer to the table of hazards.
+//! one of two voters may go on alone, and a *confirmation* is a membership entry that names an
+//! offer (see `tie_break`). Ids such as C3 refer to the table of hazards.
 //!
 //! `raw` is raft's state machine. `Consensus::call` runs a closure on it, and returns `None` if
 //! consensus has *ended*, that is, stopped for good after a fault or a panic of raft.
@@ -317,10 +317,10 @@ impl Consensus {
         }
         if !self.is_transferring() {
             // raft gives up a transfer after an election timeout, which is too short on a long
-            // link. The grace period holds that timer for twice the target's lag, which is the age
-            // of the oldest entry that the target lacks: once for the remaining entries, and once
-            // for its campaign. The lag counts only up to a limit, because the leader accepts no
-            // writes meanwhile.
+            // link. `grace` therefore holds raft's timer at zero for twice the target's lag: once
+            // for the remaining entries, and once for the target's campaign. The lag is the age of
+            // the oldest entry that the target lacks. It counts only up to a limit, because the
+            // leader accepts no writes meanwhile.
             let lag_ticks_max = 2 * self.options.election_ticks;
             let lag_ticks = self.lag_ticks(to).unwrap_or(0).min(lag_ticks_max);
             self.grace.extend(2 * lag_ticks);
@@ -378,7 +378,7 @@ impl Consensus {
         if index <= applied.max(self.raw.store().members_since()) {
             return Err(ApplyError::OutOfOrder { index, applied });
         }
-        // raft replaces an ignored change with an empty entry (H10).
+        // If raft ignores a proposed change, it puts an empty entry in its place (H10).
         if entry.kind != EntryKind::Membership || entry.data.is_empty() {
             return Ok(AppliedChange { change: None, context: Bytes::new(), removed_self: false });
         }

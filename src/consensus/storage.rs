@@ -38,7 +38,7 @@ pub(super) struct TailStore {
     /// Each membership with the index at which it took effect, oldest first. The oldest is the one
     /// in effect at `base`, unless that is unknown or has been dropped. Invariant: never empty.
     memberships: VecDeque<(u64, Members)>,
-    /// raft's initial hard state. Never updated.
+    /// The hard state with which raft starts. It is never updated, because raft reads it only then.
     initial_hard_state: HardState,
 }
 
@@ -242,8 +242,8 @@ impl Storage for TailStore {
     /// snapshot is therefore reported as unavailable, and raft retries, until the change that adds
     /// the receiver is applied.
     ///
-    /// `request_index` is the lowest index that raft accepts. Index 0 means that there is no state
-    /// yet.
+    /// `request_index` is the lowest index that raft accepts. An applied index of 0 means that
+    /// there is no state to send yet.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let index = self.applied;
         let members = self.members_at(index).filter(|members| {
@@ -275,7 +275,8 @@ mod tests {
     use crate::wire::{EntryKind, LogEntry};
 
     /// Returns a store with the entries 2 to 9 of term 2, which are applied up to 4. Each counts as
-    /// 100 bytes, including `ENTRY_OVERHEAD`. The voters are 1 and 2, and entry 5 adds learner 3.
+    /// 100 bytes, including `ENTRY_OVERHEAD`. The voters are 1 and 2, and a membership that adds
+    /// learner 3 takes effect at index 5.
     fn store() -> TailStore {
         let members =
             |learners: &[u64]| Members { voters: vec![1, 2], learners: learners.to_vec() };

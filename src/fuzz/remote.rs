@@ -13,7 +13,8 @@ use crate::{
 
 /// The decoder of the frames that a member gets from its clients, for the test that measures
 /// allocations. It may allocate `times` bytes for each byte of input, and `beside` bytes in
-/// addition. `dense` builds the input of a given size with the most elements.
+/// addition, here for the decoded operations of one transaction. `dense` builds the input of a
+/// given size with the most elements.
 pub(super) const REMOTE: Reader = Reader {
     name: "remote",
     target: "remote",
@@ -39,8 +40,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()
 }
 
-/// Returns a frame of about `bytes` bytes, with a transaction of as many operations as fit. Each is
-/// counted as 8 bytes.
+/// Returns a frame of about `bytes` bytes, with a transaction of as many operations as fit. The
+/// encoded size of an operation is estimated at 8 bytes.
 fn dense(bytes: usize) -> Bytes {
     let ops =
         std::iter::repeat_n(Op::Get { path: Path::root() }, (bytes / 8).min(TXN_OPS_MAX as usize));
@@ -104,6 +105,8 @@ fn busy() -> crate::remote::Link {
         request::{Attachment, Caller, Consistency, Endpoint as _, Read, ReadOp, Seq, Watch},
     };
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
+    // The closure is the link's source of random bytes. Its value is arbitrary, as are the secret
+    // and the ids below.
     let mut link = Link::new(options, Duration::ZERO, || Some([7; 16]));
     let (identities, epoch) = (Identities::none(), 1);
     let (secret, ttl) = (Secret::from_bytes([3; 16]), Duration::from_secs(4));

@@ -40,7 +40,7 @@ pub(crate) struct Change {
     pub(super) before: Option<Value>,
     /// The new value, shared with the tree or with the next change.
     pub(super) after: Option<Value>,
-    /// The znode's own child-list metadata, which this change does not affect.
+    /// The znode's own pzxid, cversion and sequence counter, which this change does not affect.
     pub(super) listing: Listing,
     /// The number of children. For a deletion, the number before the operation.
     pub(super) children: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Change {
     pub(super) parent: Parent,
     /// For a deletion or a quota change, the previous quota.
     pub(super) metered: Option<Box<Metered>>,
-    /// The change's contribution to the digest.
+    /// The change's contribution to the digest, the hash by which members compare their states.
     pub(super) hash: u64,
 }
 
@@ -123,7 +123,7 @@ pub(super) struct History {
     /// The total size of `changes`.
     bytes: u64,
     floor: Zxid,
-    /// The sum of their hashes.
+    /// The sum of the hashes of `changes`.
     sum: Sum,
 }
 
@@ -188,6 +188,8 @@ impl History {
             of_value(&change.before) ^ of_value(&change.after) ^ path
         };
         black_box(oldest().fold(0, |all, change| all ^ ref_counts(change)));
+        // An evicted change frees only its old value, so the data of that one is read too. The new
+        // value is shared with the tree or with a later change.
         let freed = oldest().filter_map(|change| change.before.as_ref());
         black_box(freed.fold(0, |all, value| all ^ value.look_ahead()));
     }
@@ -262,7 +264,8 @@ impl History {
     }
 }
 
-/// The approximate memory use of a change, excluding its path.
+/// The approximate memory use of a change, excluding its path. This and `VALUE_BYTES` decide what
+/// is trimmed, so they must be the same on all members.
 const CHANGE_BYTES: u64 = 192;
 /// The approximate memory use of a value, excluding its path, data and ACL.
 pub(super) const VALUE_BYTES: u64 = 128;

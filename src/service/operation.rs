@@ -24,9 +24,9 @@ use crate::client::{Client, Error};
 /// ```
 #[must_use = "it does nothing until it is awaited, spawned or waited for"]
 pub struct Operation<'a, T> {
-    /// This and the last field mark the thread while the fields between them are dropped. The
-    /// future may own the member, whose destructor must then not wait for this call
-    /// (`dropping.rs`).
+    /// This and the last field record that the thread is dropping a call, while the fields between
+    /// them are dropped. The future may own the member, whose destructor must then not wait for
+    /// this call (`dropping.rs`).
     _drop_start: DropStart,
     client: Client,
     /// `None` once it has completed.

@@ -7,7 +7,8 @@ use crate::id::NodeId;
 
 /// The latency and the bandwidth of all links, apart from faults.
 pub(super) struct Links {
-    /// Returns the round trip between two machines, given their positions with the lower first.
+    /// Returns the round trip between two machines, given their indexes in `machines` with the
+    /// lower first.
     pub(super) round_trip: Box<dyn Fn(usize, usize) -> Duration>,
     /// The bits per second of each link and direction. `None` is unlimited.
     pub(super) bandwidth: Option<NonZeroU64>,

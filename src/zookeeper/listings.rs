@@ -37,8 +37,8 @@ impl Listings {
             return None;
         }
         // A connection *lags* if it gets so many notifications that its responses wait in the
-        // listener's backlog. Its listings take no places, because they would keep them for that
-        // long.
+        // listener's backlog. Its listings take no places, because they would keep them for as long
+        // as their responses wait there.
         let in_flight = |id: &u64| match find(*id) {
             Some(connection) if !connection.lags() => connection.listings_in_flight(),
             _ => 0,

@@ -76,10 +76,12 @@ fn programs_run_in_turn_and_are_compared_pair_by_pair() {
     let out = String::from_utf8(out).unwrap();
     let table: Vec<&str> = out.lines().filter(|it| !it.starts_with("round ")).collect();
     assert_eq!(table, COMPARISON.lines().collect::<Vec<_>>());
+    // `runs` is not a script, but the log in the scripts' folder.
     let runs = fs::read_to_string(program("runs")).unwrap();
     let order: Vec<&str> =
         runs.lines().filter(|it| it.starts_with("old") || it.starts_with("new")).collect();
     let (old, new) = ("old --common", "new --common");
+    // Each round runs both programs, and they take turns to go first.
     assert_eq!(order[..6], [old, new, new, old, old, new]);
 }
 
@@ -113,7 +115,8 @@ fn the_command_line_selects_the_comparison() {
     assert_eq!(error, "--json and --beside exclude each other");
 }
 
-/// The expected report. The latencies 1 to 7 against a constant 4 give the ratios 0.25 to 1.75.
+/// The expected report. The latencies 1 to 7 against a constant 4 give the ratios 0.25 to 1.75. The
+/// chance that 7 pairs all fall on the same side is 2 in 2^7, or one in 64.
 const COMPARISON: &str = "\
 only this program has: list 1
 only the other program has: read 1

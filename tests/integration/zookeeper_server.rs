@@ -71,6 +71,8 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn();
+        // The address is a placeholder until the server has printed its port. `this` is created
+        // first, so that a panic below kills the process.
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut this = Self { child: child.expect("it starts"), address };
         let mut line = String::new();

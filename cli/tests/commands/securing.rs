@@ -154,7 +154,7 @@ impl Secured {
     }
 
     fn assert_result(&self, user: &str, line: &str, is_allowed: bool) {
-        // The id of a `Member` is random.
+        // The guide's example names member 1, but the id of a `Member` is random.
         let id = self.member.client().status().wait().expect("it runs").id;
         let line = &line.replace("transfer-leader 1", &format!("transfer-leader {id}"));
         if is_allowed {
@@ -219,6 +219,7 @@ impl Secured {
             let output = page.output();
             Some(output.split_once("http://")?.1.split_once('\n')?.0.to_owned())
         });
+        // The path of the URL is a token, with which every request must begin.
         let (address, token) = url.split_once('/').expect("a token");
         wait::until_some("a survey", || {
             let mut stream = TcpStream::connect(address).expect("it listens");
@@ -234,7 +235,8 @@ impl Secured {
         })
     }
 
-    /// Tries each kind of write on every znode outside the subtree of `user` and ZooKeeper's.
+    /// Tries each kind of write on every znode outside the subtree of `user`. `/zookeeper` is left
+    /// out too, because the guide does not set its ACLs.
     fn assert_writes_are_denied(&self, user: &str) {
         let all = List::of(Path::root()).recursive();
         let scan =
@@ -257,8 +259,8 @@ impl Secured {
                 Op::SetAcl { path: path.clone(), acl: Acl::open(), version: None },
                 Op::SetQuota { path: path.clone(), quota },
             ];
-            // A tenant may write the data of `/quorate/sessions`, because the records of its
-            // sessions inherit that permission.
+            // A tenant may write the data of `/quorate/sessions`. The guide grants that so that the
+            // children, in which instances publish their names, inherit the permission.
             if user != "billing" || path.as_str() != "/quorate/sessions" {
                 ops.push(Op::Put { path: path.clone(), data: "".into() });
             }
@@ -336,6 +338,7 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     for user in &USERS[1..] {
         cluster.assert_writes_are_denied(user);
     }
+    // `--force` does not overcome an ACL, even for `web-9`, which does not exist.
     for user in ["reader", "anonymous"] {
         for line in ["drain web-1 --force", "drain web-9 --force", "evict --instance web-2 --force"]
         {

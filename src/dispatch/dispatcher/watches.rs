@@ -35,7 +35,8 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         let buffer = watch.credit;
-        // Only a follower needs the initial znodes.
+        // A `Watcher` needs only the events. The watched znodes themselves are requested only for a
+        // follower, which keeps a copy of them.
         let with_content = false;
         match endpoint.arm(watch.clone(), with_content) {
             // The member has not applied the starting zxid yet. Wait for that with a read, and then
@@ -142,7 +143,8 @@ impl Dispatcher {
                 self.route_events(watch, Delivery { zxid, events: Vec::new().into() }, endpoint);
             }
             Some(&WatchOwner::Follower(group)) => {
-                // The first notification after a snapshot shows that the watch has caught up.
+                // The first notification after a snapshot shows that the watch has caught up. The
+                // watch of a follower has unlimited credit, so none is returned.
                 self.follows.set_in_sync(group, endpoint, &mut self.routes);
             }
             // The notification has cost one credit. If that were not returned, the watch of a
@@ -178,8 +180,9 @@ impl Dispatcher {
             Some(WatchOwner::Handle(stream, _)) => stream.end(Error::WatchEnded(cause)),
             Some(WatchOwner::Runner(id)) => {
                 self.runners.watch_ended(id, watch, cause);
-                // The cluster has lost changes that an observer may have reported, so its
-                // application must learn of that. A contender ends with its session instead.
+                // The cluster has lost changes that an observer may have reported, so the observer
+                // ends with an error that tells the application. A contender ends with its session
+                // instead.
                 if cause == WatchEnd::RolledBack {
                     let error = Error::WatchEnded(cause);
                     self.runners.end_observer(id, error, endpoint, &mut self.routes);
@@ -197,6 +200,6 @@ impl Dispatcher {
     }
 }
 
-/// The most shared events that followers copy in one turn. Further followers are loaded again
-/// instead.
+/// The most shared events that followers copy in one turn. Any further group of followers loads a
+/// new snapshot instead.
 const COPIED_SHARED_EVENTS_MAX: usize = 1 << 16;

@@ -112,8 +112,8 @@ pub struct Host {
     sockets: Option<Sockets>,
     /// The tasks that this turn returns in [`Turn::housework`].
     background_tasks: Vec<BackgroundTask>,
-    /// The time until which views are published even if they are not read, or `None` while none is
-    /// published.
+    /// The time until which the host keeps publishing views after the last read of one. `None`
+    /// while no view is published.
     publish_until: Option<Duration>,
     /// The number of outstanding background tasks of the log.
     outstanding_log_tasks: usize,
@@ -141,8 +141,8 @@ pub struct Host {
     /// This process's record of whether the cluster has permitted it to stop, which only one voter
     /// at a time may do.
     stop_permission: Arc<Permission>,
-    /// The earliest time of the next attempt to release a permission to stop that this process was
-    /// not granted, such as one from before a restart.
+    /// The earliest time of the next attempt to release a stale permission to stop: one that names
+    /// this member but was not granted to this process, as after a restart.
     next_permission_release: Duration,
     /// The earliest time at which the permission to stop is renewed again.
     next_permission_renewal: Duration,
@@ -390,7 +390,8 @@ impl Host {
         self.disk.offload(self.tick_interval)
     }
 
-    /// Returns the flag that stops the log's jobs, or `None` if the log has left this thread.
+    /// Returns the flag that, once set, keeps further jobs of the log from starting. Returns `None`
+    /// if the log has left this thread.
     pub(super) fn closed_flag(&self) -> Option<ClosedFlag> {
         self.disk.closed_flag()
     }
@@ -520,6 +521,7 @@ impl Host {
         } else {
             self.next_tick
         };
+        // A retransmission to a client, or a timer of a handle, may be due before the tick.
         let next_tick = self.shared.timers.next_deadline(next_tick.min(self.server.deadline()));
         Turn {
             messages: Vec::new(),
@@ -555,7 +557,8 @@ impl fmt::Debug for Host {
     }
 }
 
-/// The interval between scrubs, which read up to 4 MiB each, and between retries on a full disk.
+/// The interval between scrub jobs. Each retries the log's failed chores, as on a full disk, and
+/// some also read up to 4 MiB.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks for which views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;

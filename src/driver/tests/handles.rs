@@ -13,7 +13,8 @@ use std::{
 use super::*;
 use crate::{client::Completion, config::ConfigError, node::ReadOp};
 
-/// The missing ancestors of a contender's znode are created as containers.
+/// The missing ancestors of a contender's znode are created as containers, which are deleted
+/// together with their last child.
 #[test]
 fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
     let mut testbed = Testbed::new();
@@ -128,6 +129,8 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     assert!(watcher.poll_next(&mut Context::from_waker(&wakers[0])).is_pending());
     let next = std::pin::pin!(observation.next_async());
     assert!(Future::poll(next, &mut Context::from_waker(&wakers[1])).is_pending());
+    // A gateway is the means by which a listener, such as ZooKeeper's, serves its clients. The host
+    // calls this closure when it has events for the gateway.
     let told = Arc::clone(&panics[2]);
     let _gateway = client.gateway(move || Arc::clone(&told).wake());
     let session = testbed.session(1);
@@ -201,7 +204,8 @@ fn requests_to_a_stopped_host_are_not_retryable() {
     testbed.hosts[0] = None;
     let error = client.status().wait().expect_err("it is gone");
     assert!(!error.is_retryable() && !error.outcome_unknown(), "{error}");
-    // One member of three cannot elect a leader, so nothing was sent that could take effect.
+    // One member of three cannot elect a leader. A read has no effect, so it fails as timed out,
+    // and not with an unknown outcome.
     let alone = testbed.client(2);
     testbed.hosts[2] = None;
     testbed.run(Duration::from_secs(2));

@@ -120,11 +120,14 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
             host_of(testbed, leader).node().zxid() > zxid
         })
     });
+    // The range is the TTL with a tolerance. The four results must be exactly equal.
     assert!((2_980..3_150).contains(&lives[0]), "{lives:?}");
     assert_eq!(lives, [lives[0]; 4]);
 }
 
-/// The thread may have been suspended between reading the clock and proposing the entry.
+/// A tick that the host has slept through gets its due time. The first tick after an entry needs
+/// the actual time instead, because the thread may have been suspended between reading the clock
+/// and proposing the entry.
 #[test]
 #[ignore = "slow"]
 fn the_first_tick_after_an_entry_has_the_true_time() {
@@ -159,8 +162,8 @@ fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
         let waker = Waker::from(Arc::clone(&rung));
         let mut sleep = pin!(all.testbed.client(1).sleep(MS * ms));
         assert!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
-        // An alarm that is due within the current tick of 10 ms may ring only at the end of that
-        // time.
+        // An alarm of less than a tick may take up to the whole tick of 10 ms. A longer one rings
+        // on time.
         let took = all.until(|_| rung.0.load(Ordering::SeqCst));
         assert!((ms..=ms.max(10)).contains(&took), "{took} ms for {ms}");
     }

@@ -300,6 +300,8 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
     // `special` has the rare attributes of a znode, such as its ACL.
     let [kept, above] = [kept, above].map(|it| it.special.as_ref().unwrap());
     assert!(Arc::ptr_eq(kept, above), "it is kept once");
+    // The session keeps its identities through a snapshot. The fixture sends its commands with
+    // `epoch`, and `counter` numbers its requests outside a session.
     let fixture = &mut Fixture { ns: restored(&fixture.ns, 100), counter: 0, epoch: 1 };
     assert!(
         fixture.txn(id, Seq::new(3), set("/mine", "", None)).result.is_ok(),
@@ -383,6 +385,7 @@ fn a_page_shows_of_unreadable_children_only_their_names() {
         .map(|it| (it.name.as_str(), it.stat.is_some(), it.data.is_some()))
         .collect();
     assert_eq!(seen, [("open", true, true), ("shut", false, false)]);
+    // A filter by kind leaves out `/shut`, because it would reveal whether that is ephemeral.
     let page = view.list(&list().only(Children::Persistent)).unwrap();
     assert_eq!(page.children.len(), 1);
     assert!(fixture.ns.view().list(&list()).unwrap().children.iter().all(|it| it.data.is_some()));
@@ -476,7 +479,8 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     assert_eq!(fixture.plain(create("/q/a/x", "", CreateMode::Persistent)).result, Err(below));
     fixture.plain(set_quota("/q/a", None)).result.unwrap();
     fixture.plain(create("/q/a/x", "", CreateMode::Persistent)).result.unwrap();
-    // A new quota has to count its subtree, and the whole tree exceeds `subtree_nodes_max`.
+    // A new quota has to count its subtree, and the whole tree exceeds `subtree_nodes_max`. The
+    // count stops at the limit plus one.
     let too_many = OpError::Limit { limit: LimitName::SubtreeNodes, value: 5, max: 4 };
     assert_eq!(fixture.plain(set_quota("/", Some(one))).result, Err(too_many));
     fixture.plain(Op::DeleteTree { path: path("/q") }).result.unwrap();
@@ -497,6 +501,7 @@ fn quotas_of_a_cluster_that_only_warns_refuse_nothing() {
     let (_, usage) = fixture.ns.view().quota(&path("/q")).unwrap().unwrap();
     assert_eq!(usage, Usage { nodes: 2, bytes: 4 });
     let enforced = Parameters { quotas_only_warn: 0, ..fixture.ns.state.parameters };
+    // The origin only identifies the request, so its numbers are arbitrary.
     let origin = Origin { node: NodeId::new(1).unwrap(), boot_nonce: 1, counter: 99 };
     fixture.ns.apply(Command::SetLimits { origin, limits: enforced });
     fixture.plain(create("/q/b", "", CreateMode::Persistent)).result.unwrap_err();
@@ -515,8 +520,8 @@ fn an_administrator_reads_an_acl_without_the_permission_to_read() {
     }
 }
 
-/// A cached reply has room for a path of 4,096 bytes. For a longer one, the error names the top of
-/// the deleted tree.
+/// A reply that is cached for retries has room for a path of 4,096 bytes. If the path of the
+/// protected znode is longer, the error names the top of the tree to delete instead.
 #[test]
 fn a_refused_deletion_of_a_tree_names_no_path_that_exceeds_the_room_for_its_reply() {
     for (bytes, is_named) in [(4_096, true), (4_097, false)] {

@@ -18,8 +18,8 @@ impl Node {
     pub(crate) fn longest_ttl(&self) -> Duration {
         let mut requested = Duration::ZERO;
         for data in self.consensus.commands_after(self.log.applied) {
-            // This member could not apply an entry or a command that it cannot decode, and knows no
-            // TTL of it.
+            // An entry or a command that cannot be decoded is skipped: its TTL is unknown, and this
+            // member could not apply it either.
             let Ok(mut entry) = Entry::decode(data) else { continue };
             while let Some(command) = entry.commands.next_command() {
                 if let Some(ttl) = command.ok().as_ref().and_then(requested_ttl) {

@@ -35,6 +35,7 @@ impl Node {
         // The snapshot covers all entries that were waiting to be applied.
         self.unapplied.clear();
         self.membership = membership;
+        // The ids of removed members are never reused, so their pins can be discarded.
         self.admission.forget(&self.membership.removed);
         // A state that was copied from a peer to end a quarantine may already include the
         // snapshot's index (`covers`). That state is kept, unless it has diverged again.
@@ -42,8 +43,8 @@ impl Node {
             self.switch_state(meta.index, namespace);
         }
 
-        // The snapshot on disk is now the leader's, so an earlier divergence no longer affects it.
-        // An index of 0 clears the durable flag of that divergence.
+        // The snapshot on disk is now the leader's, so an earlier divergence of this member has
+        // left no trace in it. `set_diverged_at(0)` clears the durable record of that divergence.
         self.integrity.quarantine = None;
         self.admission.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
@@ -81,7 +82,8 @@ impl Node {
         // thread.
         self.drain.garbage.add(Some(old));
         self.scans.clear();
-        // The new state does not include the part of an entry that the old one had applied.
+        // The old state may have applied only some commands of an entry. The new state does not
+        // include those, so that entry starts again from its first command.
         self.unapplied.rewind();
         self.log.applied = index;
         // The hashes by which members compare their states start over with the new state.
@@ -105,6 +107,8 @@ impl Node {
         // the new state, and the claims of locks are checked against its tree.
         self.watches.installed(zxid);
         self.claims.installed(&self.namespace);
+        // Any command submitted so far may be in the new state. `answer_from_snapshot` resolves
+        // those.
         self.pending.installed();
     }
 
@@ -152,6 +156,9 @@ impl Node {
         // The snapshot may include keep-alives and other commands in flight, whose entries this
         // member will never apply. Keep-alives are sent again under new numbers.
         self.pending.keep_alives.renumber(self.clock.now.mono);
+        // Of the commands that were sent outside a session, one that opens or attaches a session is
+        // sent again, unless the snapshot already has the epoch that it asks for. All others fail
+        // with an unknown outcome.
         let epoch_of = |session| self.namespace.session(session).map(|state| state.epoch);
         self.pending.fail_installed_attaches(epoch_of, zxid, &mut self.drain.outputs);
         self.pending.answer_installed(zxid, &mut self.drain.outputs);

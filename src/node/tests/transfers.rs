@@ -68,7 +68,8 @@ fn a_transfer_resumes_after_a_long_silence() {
         count.get() > 5 && is_transfer(&frame.body)
     });
     cluster.start(lagging);
-    // Wait for longer than any timeout of a transfer, while the cluster makes some progress.
+    // Five chunks arrive. All further frames of the transfer are then lost, for longer than any of
+    // its timeouts.
     cluster.run(200);
     assert!(!cluster.exists(lagging, "/missed-99"));
     let offsets = Rc::new(Cell::new(u64::MAX));
@@ -93,10 +94,10 @@ fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_install
     let (leader, lagging) = lagging(&mut cluster);
     let delayed = Rc::new(Cell::new(None));
     let slot = delayed.clone();
-    // `delayed` keeps Raft's snapshot message. The follower's later reports of the staged snapshot
-    // are lost too.
+    // Raft's snapshot message is held back in `delayed`. From then on, the follower's reports of
+    // the staged snapshot are lost too.
     let mut is_delaying = false;
-    // An append overtakes Raft's snapshot message, so the leader sees a rejection and offers again.
+    // An append thus overtakes that message, so the leader sees a rejection and offers again.
     cluster.lose = Box::new(move |frame| match &frame.body {
         Body::Raft(message) if message.snapshot.is_some() => {
             is_delaying = true;
@@ -109,6 +110,7 @@ fn a_member_catches_up_although_the_leader_offers_a_snapshot_that_it_has_install
     cluster.start(lagging);
     cluster.run(30);
     assert!(!cluster.exists(lagging, "/missed-99"));
+    // The follower installs the snapshot. Its response is lost, so the leader does not know that.
     cluster.lose = Box::new(|_| true);
     cluster.node(lagging).step(leader, delayed.take().expect("sent")).expect("accepted");
     cluster.settle();
@@ -132,6 +134,7 @@ fn a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     cluster.kill(lagging);
     cluster.run(60);
     assert_eq!(cluster.nodes[&leader].transfers.retained_after(), None);
+    // `fill` makes 60 further writes, each in an entry of its own.
     fill(&mut cluster, leader, "on", 60);
     assert!(cluster.nodes[&leader].transfers.outgoing.is_empty(), "the log has moved on");
 }
@@ -198,7 +201,8 @@ fn a_transfer_goes_on_from_the_middle_of_a_chunk() {
     });
     cluster.start(lagging);
     cluster.run(5);
-    // An earlier leader with smaller chunks has sent this one.
+    // Deliver only the start of the first chunk, as if an earlier leader with smaller chunks had
+    // sent it.
     let chunk = first.take().expect("it was sent");
     let shorter = Chunk { bytes: chunk.bytes.slice(..7), ..chunk };
     cluster.lose = Box::new(|_| false);
@@ -214,6 +218,7 @@ fn an_offer_after_the_install_message_keeps_the_staged_snapshot() {
     let (leader, lagging, message) = staged(&mut cluster);
     let (index, term) = (message.snapshot.as_ref().expect("it is one").index, message.term);
     tell(&mut cluster, leader, lagging, Body::Raft(message));
+    // Before the follower is drained, it gets the offer of a newer snapshot at an arbitrary index.
     tell(&mut cluster, leader, lagging, Body::SnapshotOffer { index: index + 50, term });
     cluster.drain(lagging);
     assert_eq!(cluster.nodes[&lagging].ended(), None);
@@ -261,7 +266,8 @@ fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
         }
     }
     assert!(cluster.nodes[&at].disk.next.compact_to.is_some(), "a snapshot of its own");
-    // In the same drain, another snapshot starts to arrive and is corrupt.
+    // In the same drain, another snapshot starts to arrive and is corrupt. Its index and term are
+    // made up, so that it is ahead of the member.
     let (index, term) = (cluster.nodes[&at].log.applied + 100, 2);
     tell(&mut cluster, leader, at, Body::SnapshotOffer { index, term });
     let bytes = Bytes::from_static(&[0xff; 512]);
@@ -276,7 +282,8 @@ fn a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     cluster.assert_agreement();
 }
 
-/// Without a new attempt, the log would grow to twice its limit before the next snapshot.
+/// If the member did not begin its own snapshot again, the log would grow to twice its limit before
+/// the next one.
 #[test]
 #[ignore = "slow"]
 fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer_is_dropped() {
@@ -341,6 +348,7 @@ fn exchange_in_reverse(cluster: &mut Cluster) {
 fn chunks_and_pulls_that_overtake_each_other_are_not_sent_again() {
     let mut cluster = cluster();
     let (_, lagging) = lagging(&mut cluster);
+    // From here on, the cluster keeps every frame in `sent`.
     cluster.record = true;
     cluster.start(lagging);
     for _ in 0..100 {

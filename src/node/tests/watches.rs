@@ -176,6 +176,7 @@ fn past_the_history_a_watch_ends_compacted_and_never_skips() {
     ));
     let again = cluster.node(id(1)).watch(subtree("/", Some(resume_at), 100)).expect("armed");
     cluster.settle();
+    // The oldest position that can be resumed yields the whole history, which has five changes.
     assert_eq!(delivered(&cluster, id(1), again.id).len(), 5);
     // A watch without matching events does not lag, however much history was trimmed.
     cluster.write(id(1), create("/quiet")).expect("written");
@@ -240,7 +241,7 @@ fn watches_that_catch_up_leave_time_for_ticks() {
         let before = cluster.outputs[&at].len();
         cluster.drain(at);
         let events = cluster.outputs[&at].len() - before;
-        // This bound is far below the 240,000 events of all watches.
+        // This bound is generous, but far below the 240,000 events of all watches.
         assert!(events <= 65_536, "{events} events in one drain");
         drains += 1;
         cluster.now += TICK;
@@ -353,6 +354,7 @@ fn a_watch_delivers_the_requested_kinds_and_detail() {
         .map(|event| (data(&event.before), data(&event.after)))
         .collect();
     let some = |text: &str| Some(text.to_string());
+    // `create` has given the znode the data `x`.
     assert_eq!(delivered, [(some("x"), some("1")), (some("1"), some("2"))]);
     let delivered = events(&cluster, at, plain);
     assert_eq!(delivered.len(), 3);
@@ -380,7 +382,8 @@ fn a_watch_reports_its_progress() {
     cluster.write(at, create("/c")).expect("written");
     cluster.run(2);
     assert_eq!(marks(&cluster, at, quiet), ["to 2", "3", "to 4"]);
-    // A notification uses credit too. `quiet` has none left, and `asked` has enough for one.
+    // A notification uses credit too, so `quiet` has used all three. `asked` has one of its two
+    // left after the event of zxid 3, so only the first request below is answered at once.
     cluster.write(at, create("/d")).expect("written");
     cluster.run(10);
     assert_eq!(marks(&cluster, at, quiet).len(), 3);
@@ -407,7 +410,8 @@ fn other_flows_do_not_wait_for_the_replays_of_one_client() {
     for _ in 0..2_000 {
         node.watch(subtree("/other", Some(Zxid::ZERO), 10)).expect("armed");
     }
-    // The next watch belongs to another client, and so to another flow.
+    // The next watch belongs to another client, and so to another *flow*: the node shares its work
+    // fairly among flows.
     node.set_source(Source::Connection { queue: 1, number: 1 });
     let other = node.watch(subtree("/n8", Some(Zxid::ZERO), 10)).expect("armed");
     cluster.drain(at);

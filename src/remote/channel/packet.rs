@@ -168,7 +168,8 @@ fn size_limit(rest: &mut &[u8]) -> Option<usize> {
 pub(super) const WINDOW: usize = 256;
 /// The size of a data packet without its segment's bytes.
 pub(super) const HEADER_BYTES: usize = 65;
-/// The size of a packet if the transport allows it. A receiver buffers a window of them.
+/// The largest packet, which is used unless the transport has a lower limit. A receiver buffers up
+/// to `WINDOW` packets.
 pub(super) const PACKET_BYTES_MAX: usize = 8 << 10;
 /// The first bytes of every packet, which tell it from the frames between members.
 const MAGIC: &[u8; 4] = b"QRC1";

@@ -69,8 +69,9 @@ impl Liveness {
         (measured / 2 * 3).min(SLACK_MAX)
     }
 
-    /// Returns the extra time for a keep-alive. The measured commit may have found all disks idle,
-    /// while a later one waits behind another on both the leader and a follower.
+    /// Returns the extra time for a keep-alive, which is twice the slack. The measured commit may
+    /// have found all disks idle, while a later one waits for a preceding write on both the leader
+    /// and a follower.
     pub(super) fn renewal_slack(&self) -> Duration {
         (2 * self.slack()).min(SLACK_MAX)
     }
@@ -155,7 +156,8 @@ impl Link {
     /// Returns the longest random delay before the client reconnects. The delay spreads the load
     /// when all clients of a member move at once.
     pub(crate) fn reconnect_delay_max(&self) -> Duration {
-        // If no caller waits, the delay only has to be short compared with the shortest TTL.
+        // If no caller waits, the delay only has to be short compared with `ttl_min`, the shortest
+        // TTL of any session or lease.
         let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { BUSY_RECONNECT_DELAY };
         delay
             .saturating_mul(1 << self.liveness.unusable_connections.min(DOUBLINGS_MAX))
@@ -187,7 +189,8 @@ impl Link {
         if waited >= self.liveness.timeout() {
             return true;
         }
-        // A lease whose keep-alive is overdue has no time for a doubled timeout.
+        // A lease whose keep-alive is overdue, counted without slack, has no time for a doubled
+        // timeout.
         waited >= self.liveness.first_timeout() && self.has_overdue_keep_alive(Duration::ZERO)
     }
 
@@ -231,7 +234,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(600);
 /// introduce and authenticate themselves.
 const DIAL_ROUND_TRIPS_MAX: u32 = 5;
 /// The longest wait of a keep-alive for the leader's next batch: the default interval of those
-/// batches, and two ticks.
+/// batches (500 ms) plus two ticks.
 pub(super) const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
 /// The most slack, so that one very slow commit does not tie the client to a failed member.
 const SLACK_MAX: Duration = Duration::from_secs(6);

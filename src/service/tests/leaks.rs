@@ -158,6 +158,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         delete.await.unwrap();
     });
     harness.check("a refused put", async |service| {
+        // The value exceeds the default limit of a payload by one byte.
         service.put("/values/a", vec![0; 1 << 20]).await.unwrap_err();
     });
     harness.check("follow, follow_tree and living", async |service| {
@@ -245,7 +246,8 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         service.lead_with("/leader", "me", job).await.unwrap().unwrap();
     });
     // The task that watches a job for an operator's drain outlives the job, with its watches, until
-    // the session's record shows that end. It would otherwise leave during the next check.
+    // the session's record shows the job's end, which takes up to 5 s. Without this wait, the task
+    // would end during the next check, and change its counts.
     harness.world.run(Duration::from_secs(6));
     let at_rest = harness.counts();
     assert_eq!((at_rest.tasks, at_rest.watches), (start.tasks, start.watches));
@@ -282,7 +284,8 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         };
         service.partitions("/kept/partitions", 3, job).await.unwrap();
     });
-    // Only values, and the definitions of recipes, remain. The one ephemeral is the record.
+    // Only values, and the definitions of recipes, remain. The one ephemeral is the session's
+    // record. `counts` is called only to let the releases finish.
     harness.counts();
     assert_eq!(harness.world.wait(harness.world.client.status()).unwrap().ephemerals, 1);
     harness.world.wait(harness.service.txn(Op::DeleteTree { path: path("/kept") }.into())).unwrap();

@@ -79,7 +79,8 @@ impl Sockets {
 
     /// Handles a readiness event.
     pub(super) fn notice(&mut self, number: usize, event: &Event) {
-        // A dial has one socket for each address of its name, and `number` identifies both.
+        // A dial has one socket for each address of its name. `number` identifies the dial, and the
+        // socket within it.
         let number = SocketNumber::new(number);
         let id = SocketId(number.dial);
         let stream = match (&mut self.connection, self.dials.get_mut(&id)) {
@@ -115,6 +116,7 @@ impl Sockets {
     pub(super) fn reload_certificates(&mut self, now: crate::time::Now) -> Duration {
         let service_waker = self.registration.service_waker();
         let reloader = self.reloader.as_mut();
+        // The second argument of `tick` only supplies the date, to check for expiry.
         reloader.map_or(Duration::MAX, |reloader| reloader.tick(now.mono, now, service_waker))
     }
 
@@ -226,6 +228,7 @@ impl Sockets {
                 Ok(Progress::Waiting(timeout_at)) => return Ok((dial, timeout_at)),
                 Ok(Progress::Connected(stream, address)) => {
                     let hello = client_hello(self.options.secret.is_some());
+                    // A client that has certificates always uses TLS.
                     let omits_tls = false;
                     let handshake =
                         OutboundHandshake::new(stream, &hello, &self.options, omits_tls, now)

@@ -54,6 +54,7 @@ fn the_client_limit_holds_within_a_burst_and_does_not_apply_to_members() {
 #[test]
 fn an_address_that_opens_all_it_can_leaves_room_for_other_clients() {
     let b = member(2, TcpOptions { clients_max: 32, ..patient() });
+    // One address opens as many connections as it can and keeps them, like a program with a leak.
     let mut leaked: Vec<_> = (0..32).map(|_| Initiator::client(&b)).collect();
     leaked.retain_mut(|client| client.finish(&key()).is_ok());
     // A sixteenth of the limit is kept for other addresses.
@@ -83,7 +84,8 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
         session.write_tls(&mut socket).unwrap();
         (node(id), rustls::StreamOwned::new(session, socket))
     };
-    // Holding the lock keeps the member from seeing a connection before its first bytes.
+    // Holding the lock keeps the member from seeing a connection before its first bytes. Such a
+    // connection would not count as a TLS handshake yet, and could be evicted.
     let network = b.transport.network.lock();
     let address = network.local_addr();
     // Ten peers with arbitrary ids, which are five times the limit.

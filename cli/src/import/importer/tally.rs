@@ -54,8 +54,8 @@ impl Tally {
         self.add(outcome, 1);
     }
 
-    /// Counts the znodes of a new store as equal. It is built from the source's tree itself, and
-    /// has no second pass.
+    /// Counts the created znodes as verified, for an import into a new store. Such a store is built
+    /// directly from the source's tree, so that import has no verifying pass.
     pub(crate) fn count_made_as_equal(&self) {
         self.add(Outcome::Equal, self.get(Outcome::Made));
     }
@@ -67,7 +67,7 @@ impl Tally {
     }
 
     /// Reports a znode that cannot be copied, and is left out with its descendants. This fails the
-    /// import, unless the user accepts it. `descendants` counts them.
+    /// import, unless the user accepts the loss. `descendants` returns the number of descendants.
     pub(crate) fn abandon(
         &self,
         policy: &Policy,

@@ -128,6 +128,7 @@ fn znode(state: &State, path: &Path, shows_value: bool) -> Result<Markup, Error>
     })
 }
 
+/// The most links in the heading of a znode. A deeper path is shown without its start.
 const ANCESTORS_MAX: usize = 32;
 /// The number of bytes of a value that the page shows.
 const VALUE_BYTES_MAX: usize = 16 << 10;

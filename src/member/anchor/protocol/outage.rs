@@ -40,7 +40,8 @@ pub(super) struct Outages {
 /// The last promise of the local node.
 #[derive(Clone, Copy, Debug)]
 struct LastPromise {
-    /// Identifies the promise by the boot nonce of the node, and the number of its promises.
+    /// Identifies the promise by the boot nonce of the node, and the number of promises that the
+    /// node has made so far.
     id: (u64, u64),
     /// The time at which a status first showed that promise, which is after the node has made it.
     seen_at: Duration,
@@ -63,7 +64,7 @@ impl Outages {
 }
 
 impl Protocol {
-    /// Notes whether the node has made a promise since the last turn. A node that has just started
+    /// Notes whether the node has made a promise since the last call. A node that has just started
     /// counts as having made one, because it may have done so before its restart.
     pub(super) fn track_promises(&mut self, facts: &Facts<'_>) {
         let Standing::Member(member) = &facts.standing else { return };
@@ -170,6 +171,6 @@ impl AnnouncedTime {
     }
 }
 
-/// The change of an estimate that is not announced. An estimate varies by up to the timeout of one
-/// call to the anchor.
+/// The most that an estimate may differ from the announced time before it replaces that time. An
+/// estimate varies by up to the timeout of one call to the anchor.
 const ANNOUNCED_ERROR_MAX: Duration = Duration::from_secs(5);

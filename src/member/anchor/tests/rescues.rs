@@ -1,15 +1,18 @@
 //! The checks and the outcomes of an operator's rescue (docs/design/anchor.md, "Rescue").
 //!
 //! A rescue ignores renewals in its first 5 s and reports of a leader in its first 10 s, because
-//! both can outlast a cluster. It marks a record that has not been renewed for 15 s, and the mark
-//! waits 30 s for the old leases. It times out after 40 s without a mark, or 120 s in all.
+//! both can still arrive after the cluster has died. It marks a record that has not been renewed
+//! for 15 s, and then waits 30 s for the old leases. It times out after 40 s without a mark, or
+//! 120 s in all.
 //!
 //! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds.
-//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` in that state,
-//! with a wait in seconds. `OTHER` is another lineage, and succeeds `OLD` if the record lists it
-//! first. `Record::new` takes the state, the lineages and the zxid, which starts at 7 and grows by
-//! 2^40 with a founding. `keep_data` gives the instance the data of `OLD`, and `hear_leader` lets a
-//! peer report that member 2 leads. A record is *vacant* if it is marked, blank or closed.
+//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` in that state.
+//! The record must stay the same for `wait` seconds before a cluster may be founded in its place.
+//! `OTHER` is another lineage, and succeeds `OLD` if the record lists it first. `Record::new` takes
+//! the state, the lineages and the zxid, which starts at 7 and grows by 2^40 with a founding.
+//! `keep_data` gives the instance the data of `OLD`, kept while the cluster was in the given state.
+//! `hear_leader` lets a peer report that member 2 leads. A record is *vacant* if it is marked,
+//! blank or closed.
 
 use crossbeam_channel::Receiver;
 
@@ -101,7 +104,8 @@ fn a_renewal_refuses_a_rescue_unless_it_comes_in_the_first_seconds() {
 #[test]
 fn survivors_have_some_seconds_to_answer_and_a_mark_is_only_ever_widened() {
     // Each case has the existing mark, whether a survivor answers after 4 s, whether the request
-    // allows an empty tree, and the resulting mark or error. To *widen* a mark is to allow that.
+    // allows an empty tree, and the resulting mark or error. To *widen* a mark is to make it allow
+    // an empty tree.
     for (mark, has_survivor, allows_empty, expected) in [
         (RESCUING, true, false, Ok(RESCUING)),
         (RESCUING, true, true, Ok(RESCUING_OR_EMPTY)),
@@ -158,6 +162,7 @@ fn a_rescue_times_out_if_the_anchor_does_not_work() {
     instance.run(39);
     assert!(outcome.is_empty());
     instance.run(2);
+    // This text is the error of the test's anchor.
     assert_unfinished(&outcome, "it is down");
 
     let outcome = instance.request_rescue(true);

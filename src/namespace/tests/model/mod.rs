@@ -48,7 +48,8 @@ pub(crate) fn run(input: &[u8]) {
     let (mut model, mut ns) = (Model::new(parameters), Namespace::new(parameters));
     let mut random = Random::of(input);
     while !random.is_spent() {
-        // Several commands share an entry. An advance of 120 exceeds `advance_us_max`.
+        // Only one command in four begins an entry, so several share one. The largest advance of
+        // the clock, 120 µs, exceeds the `advance_us_max` of `tight`.
         if random.below(4) == 0 {
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000));
             model.begin_entry(advance_us, wall_ms);
@@ -87,7 +88,8 @@ pub(in crate::namespace) struct Model {
     zookeeper: bool,
     /// Whether the creates of the current transaction also create their parents.
     creates_parents: bool,
-    /// The number of znodes that the current transaction may still delete recursively or count.
+    /// The number of znodes that the current transaction may still delete recursively, create as
+    /// parents, or count, as for a new quota.
     pub(in crate::namespace) nodes_left: u64,
     /// The next id of a session or of an additional lease.
     pub(in crate::namespace) next_session: u64,
@@ -129,7 +131,7 @@ pub(in crate::namespace) struct Node {
     quota: Option<Quota>,
 }
 
-/// A session.
+/// A session, with its own lease.
 #[derive(Clone)]
 pub(in crate::namespace) struct Lease {
     pub(in crate::namespace) secret: SecretHash,
@@ -246,8 +248,8 @@ impl Model {
             }
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { path, czxid } => self.reap(path, czxid),
-            // The generator makes neither these commands nor the last two, so the model ignores
-            // them.
+            // The generator never makes these commands, nor `PinStore` and `CompareStates` below,
+            // so the model ignores them.
             Command::AwaitVoters { .. } | Command::AllowShortSessions | Command::SetRecovery(_) => {
                 Applied::Nothing
             }
@@ -315,7 +317,7 @@ impl Model {
         Some((self.content(path)?, acl_of(&self.nodes[path])))
     }
 
-    /// Removes a znode from the tree, as part of the next transaction.
+    /// Removes a znode from the tree, as part of the transaction that `commit` records next.
     fn unlink(&mut self, path: &str) -> Change {
         let image = self.image(path);
         self.nodes.remove(path).unwrap();

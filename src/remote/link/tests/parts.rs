@@ -59,8 +59,8 @@ fn a_transaction_that_is_cut_off_is_delivered_once() {
 #[test]
 fn a_client_stays_with_a_member_while_the_parts_of_a_transaction_arrive() {
     let (mut link, number) = watching();
-    // The member answers no request. Its parts alone keep the client there, until they stop after
-    // 30 s.
+    // The member does not answer the reads with which the link checks it periodically. The parts
+    // alone keep the client there, until they stop after 30 s.
     for second in 1..60 {
         link.begin_turn(Duration::from_secs(second));
         if second < 30 {

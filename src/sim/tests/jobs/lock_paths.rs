@@ -2,7 +2,7 @@
 //!
 //! A lock creates the missing ancestors of its claim, and they go when their last child does,
 //! unless a client has made them its own. An empty container that a client has created stays for a
-//! *grace period* of 60 s, which the waits of 59 s and 65 s lie on either side of.
+//! *grace period* of 60 s. The tests wait 59 s to stay within it, and about 65 s to outlast it.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. A
@@ -112,7 +112,8 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
             let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
             for at in znodes_of_locks(fleet) {
                 if view.stat(&path(&at)).unwrap().unwrap().owner.is_some() {
-                    // The holder deletes its other permits when it has lost one.
+                    // The znode may be gone already, because the holder deletes its other permits
+                    // when it has lost one.
                     let delete = Op::DeleteIfPresent { path: path(&at) };
                     fleet.wait(fleet.client(0).txn(delete.into())).unwrap();
                 }
@@ -270,6 +271,8 @@ fn the_path_of_a_lock_is_persistent_in_the_layout_of_kazoo() {
     fleet.wait(service.with_lock("/orders/1", |_| async {})).unwrap();
     let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
     let lifetime = |name: &str| view.stat(&path(name)).unwrap().unwrap().lifetime;
+    // kazoo creates the path of a lock only once, and fails if it is deleted later. The parents are
+    // containers in either layout.
     assert_eq!(
         [lifetime("/orders"), lifetime("/orders/1")],
         [Lifetime::Container, Lifetime::Unlimited]

@@ -4,10 +4,10 @@
 //! once, and keeps its reply for a retry until the loop acknowledges it in `acked`. `Nodes::ready`
 //! takes the number of members, and the other methods a member's index.
 //!
-//! `Nodes` runs bare nodes on a correct loop, in virtual time. Its `route` may drop each message,
-//! and `Some` delivers all. `ask` runs until a request has its response. There is only one session,
-//! so a further `open_session` attaches it anew. A line that starts with `Mistake:` names a row of
-//! docs/embedding.md, "Mistakes".
+//! `Nodes` runs bare nodes on a correct loop, in virtual time. Its function `route` gets each
+//! message, and drops it by returning `None`, so `route = Some` delivers all. `ask` runs until a
+//! request has its response. There is only one session, so a further `open_session` attaches it
+//! anew. A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
 
 use std::time::Duration;
 
@@ -101,6 +101,7 @@ fn a_skipped_number_is_refused() {
 fn writes_are_refused_if_no_reply_is_acknowledged() {
     let mut nodes = Nodes::ready(1);
     let attachment = nodes.open_session(0, TTL);
+    // The end of the range only keeps the test from running forever.
     let refusal = (1..100_000).find_map(|seq| {
         nodes.drain(0);
         let request = Request::SessionTxn { seq: place(&attachment, seq), txn: put("/a") };
