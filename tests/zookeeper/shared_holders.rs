@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Consistency, Error, Limits, Service, recipes::Layout};
+use quorate::{Consistency, CreateMode, Error, Limits, Service, recipes::Layout};
 use testkit::wait::{self, DEADLINE};
 
 use crate::{
@@ -109,9 +109,13 @@ impl Contenders {
             }
         }
 
-        // This container is the last to become unused, and so the last to be deleted. It needs
-        // Curator's layout, because a service creates a persistent path for a lock in kazoo's.
-        let control = self.own[0].with_layout(Layout::Curator);
+        // These containers are the last to become unused, and so the last to be deleted. They are
+        // created here, because those of a lock would not wait for the grace period.
+        let control = &self.own[0];
+        for container in ["/control", "/control/a", "/control/a/b", "/control/a/b/c"] {
+            let created = control.client().create(&path(container), "", CreateMode::Container);
+            created.wait().expect("created");
+        }
         control.hold(Claim::Plain, "/control/a/b/c", &|| {});
         let mut limits = Limits::default();
         limits.container_grace = Duration::from_millis(500);
