@@ -30,11 +30,16 @@ fn read(frame: Bytes) -> Reading {
     Reading::new(frame.len(), move || ClientMessage::all(frame).for_each(drop))
 }
 
-/// Returns every message of protocol version 1, and the additions of version 3.
+/// Returns every message of protocol version 1, and the additions of each later version.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     // Each line has a name, and a message in hexadecimal.
-    let lines = include_str!("../remote/protocol/version_1.txt").lines();
-    let lines = lines.chain(include_str!("../remote/protocol/version_3.txt").lines());
+    let versions = [
+        include_str!("../remote/protocol/version_1.txt"),
+        include_str!("../remote/protocol/version_3.txt"),
+        include_str!("../remote/protocol/version_4.txt"),
+        include_str!("../remote/protocol/version_5.txt"),
+    ];
+    let lines = versions.into_iter().flat_map(str::lines);
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()

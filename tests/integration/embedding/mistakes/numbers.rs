@@ -67,7 +67,7 @@ fn a_true_retry_gets_the_original_reply_on_any_node() {
         create(CreateMode::SequentialTtl(Duration::from_micros(90_000_500))),
         Txn::all([Op::Get { path: "/a".parse().unwrap() }]),
         // The node adds guards to this transaction, which must not make its retry look different.
-        Txn::new(Op::DeleteTree { path: Path::root() }),
+        Txn::new(Op::DeleteTree { path: "/quorate".parse().unwrap() }),
     ];
     let mut nodes = Nodes::ready(3);
     let mut rounds = Vec::new();
