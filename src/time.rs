@@ -19,7 +19,9 @@ pub struct Now {
     ///
     /// [`max_drift_ppm`]: crate::ConfigBuilder::max_drift_ppm
     pub mono: Duration,
-    /// Milliseconds since the Unix epoch. Used only for ctime and mtime, never for decisions.
+    /// Milliseconds since the Unix epoch. No timeout or lease depends on it. It sets ctime and
+    /// mtime, raises the zxid of a restored cluster, and tells which of two clusters with the same
+    /// name is older.
     pub wall_ms: u64,
 }
 

@@ -55,7 +55,7 @@ pub enum Error {
     WatchEnded(WatchEnd),
     /// The contender lost its position in the queue before it acquired the lock or leadership. This
     /// usually means that its session has ended. Request the lock again. A
-    /// [`Candidate`](crate::service::Candidate) reports this for good once it has resigned.
+    /// [`Candidate`](crate::service::Candidate) that has resigned always reports this error.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
     /// The lock was lost, or the work under it was interrupted by a shutdown, or in order to move

@@ -123,7 +123,7 @@ pub use crate::task::Clock;
 /// | [`create`](Self::create) | fails if the znode exists | returns `false` |
 /// | [`create`](Self::create) | fails without the parent | creates the parents |
 /// | [`delete`](Self::delete) | fails on a missing znode | succeeds |
-/// | [`delete_tree`](Self::delete_tree) | is atomic, up to a size limit | takes steps above it |
+/// | [`delete_tree`](Self::delete_tree) | is atomic, up to a size limit | splits a larger deletion |
 ///
 /// Each read of a client takes a [`Consistency`], while `get`, `list` and `scan` of a service are
 /// always linearizable.
@@ -157,8 +157,9 @@ impl Clone for HandleCount {
 
 impl Drop for HandleCount {
     fn drop(&mut self) {
-        // The thread that drops a handle may be about to end the process. This hook makes it wait
-        // at its exit until the client has sent its last requests.
+        // The thread that drops a handle may be about to end the process. The hook makes the main
+        // thread wait briefly at its exit, so that the client can send its last requests, such as
+        // the release of a lock.
         #[cfg(feature = "tcp")]
         exit::install();
         let Some(handles) = &self.0.handles else { return };
@@ -239,7 +240,8 @@ impl Client {
     }
 
     /// Opens a session. `is_reopening` is whether it replaces a session that a service has closed
-    /// for being unused, in which case a full disk does not prevent it.
+    /// for being unused, in which case a full disk does not prevent it, because the service needs a
+    /// session for its deletes.
     pub(crate) fn open_or_reopen_session(
         &self,
         ttl: Duration,
@@ -358,8 +360,8 @@ impl Client {
     /// the result stops the waiting, but not a promotion that has been submitted.
     ///
     /// After the timeout, the call fails with the last refusal of [`promote`](Self::promote). An
-    /// attempt that is in progress then is still awaited, which takes the request timeout if there
-    /// is no leader.
+    /// attempt that is in progress at the timeout is still awaited, which takes the request timeout
+    /// if there is no leader.
     pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
         let client = self.clone();
         self.run_cancellable_write(async move {
@@ -431,7 +433,8 @@ impl Client {
     /// Activates the rules of the new release without waiting for
     /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay).
     ///
-    /// Fails while any member lacks those rules. Afterwards, none can be downgraded past them.
+    /// Fails while any member lacks those rules. After a success, no member can be downgraded past
+    /// them.
     pub fn finish_upgrade(&self) -> Completion<()> {
         self.change(Request::FinishUpgrade)
     }

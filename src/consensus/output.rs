@@ -131,7 +131,8 @@ impl Consensus {
         if self.ended.is_some() { Vec::new() } else { write.held }
     }
 
-    /// Passes a durable barrier back to raft, and then the changes that had to wait for it.
+    /// Passes a durable barrier back to raft, and then the membership changes that were applied
+    /// while the barrier was in flight.
     fn barrier_persisted(&mut self, barrier: Barrier) {
         let Barrier { ready, entries, install } = barrier;
         let light_ready = self.call("persisted", |raw| {
@@ -301,9 +302,11 @@ impl Consensus {
             return None;
         }
         let meta = convert::snapshot_from_raft(ready.snapshot().get_metadata());
+        // raft takes its membership from the snapshot, which includes all changes up to this index.
         self.snapshot_members_index = self.snapshot_members_index.max(meta.index);
         self.staged = None;
-        // The snapshot may cover changes of the voters, which end the confirmation for a tie-break.
+        // The snapshot may cover changes of the voters, which void the confirmation: the log entry
+        // that names the two voters that may try a tie-break.
         self.forget_confirmation();
         let members = Members { voters: meta.voters.clone(), learners: meta.learners.clone() };
         Some((meta, members))

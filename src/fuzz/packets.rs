@@ -6,8 +6,9 @@
 //! transaction of several operations.
 //!
 //! A `Reader` describes a decoder for the test that measures allocations. It may allocate `times`
-//! bytes for each byte of input, and `beside` bytes in addition. A `Reading` is a prepared run of
-//! the decoder, and a *dense* input has as many small elements as fit.
+//! bytes for each byte of input, and `beside` bytes in addition. Here `beside` is `OPS_BYTES`, the
+//! allowance for the operations of one transaction, which are larger when decoded. A `Reading` is a
+//! prepared run of the decoder, and a *dense* input has as many small elements as fit.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -154,8 +155,8 @@ fn connection(data: &[u8]) -> Reading {
 fn dense_connections(bytes: usize) -> Vec<Reading> {
     let mut streams: Vec<Vec<u8>> = packets(bytes).iter().map(|it| framed(it)).collect();
     let short = [OpCode::Ping, OpCode::WhoAmI, OpCode::Sync, OpCode::Exists].map(|op| {
-        // Each has the xid 0, the path `/` and no watch. The first two requests have no use for
-        // these.
+        // Each has the xid 0, the path `/` and no watch. `Ping` and `WhoAmI` have no use for the
+        // path and the watch flag.
         let packet = [&[0; 4][..], &op.number().to_be_bytes(), b"\0\0\0\x01/\0"].concat();
         let packet = framed(&packet);
         packet.repeat((bytes / packet.len()).max(1))

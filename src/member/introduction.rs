@@ -9,7 +9,8 @@
 //! anchor *applies* to a cluster by adding its nonce to the *applicants* in the anchor's record.
 //!
 //! Earlier releases read the same message, so some fields have older names on the wire: a *place*
-//! is a [`PeerEntry`], and an *opening* is a boot counter.
+//! is a [`PeerEntry`], and an *opening* is a boot counter. The flag `leaves` says that an instance
+//! has asked to be removed.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -81,9 +82,9 @@ pub(super) struct Introduction {
     /// In a response, the address at which another process runs with the member id of the caller,
     /// which is therefore a copy.
     pub(super) original: Option<String>,
-    /// In a request to a founder address that no running member holds, that address. It tells the
-    /// receiver that the cluster has reached it at a founder address. The string is empty in other
-    /// requests. The field is `None` in responses, and from releases before 0.6.
+    /// In a request to a founder address that no running member holds, that address. It invites the
+    /// receiver to join as the founder at that address. The string is empty in other requests. The
+    /// field is `None` in responses, and from releases before 0.6.
     pub(super) vacancy: Option<String>,
     /// `None` if the sender has no anchor.
     pub(super) anchored: Option<Anchored>,
@@ -106,7 +107,8 @@ pub(super) struct Anchored {
     /// Whether the sender's latest calls to its anchor have succeeded.
     pub(super) reaches_anchor: bool,
     /// The time that the sender's calls to the anchor take. It is set while the sender asks the
-    /// cluster to pause its writes to a slow anchor, which would keep the sender from applying.
+    /// cluster to pause its renewals, because at a slow anchor the sender's write to apply would
+    /// lose against each of them.
     pub(super) asks_with_call_time: Option<Duration>,
     /// The longest outage of the anchor that the sender is configured to outlast
     /// (`Builder::outlast_anchor_outage`).

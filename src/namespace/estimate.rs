@@ -52,8 +52,9 @@ impl Namespace {
         }
         // Each deletion counts twice, because it is undone if a later operation fails.
         let changes = 2 * (nodes.min(max) + revoked);
-        // A list is charged one znode for every `SKIPS_PER_NODE` that it skips, so the transaction
-        // fails once its lists have skipped this many.
+        // A list is charged one znode for every `SKIPS_PER_NODE` that it skips. That charge may
+        // exceed neither `max` nor `SKIPPED_NODES_MAX`, so the transaction fails once its lists
+        // have skipped `looks_max` znodes.
         let looks_max = max.min(SKIPPED_NODES_MAX) * SKIPS_PER_NODE;
         Unit::Change.time(changes) + Unit::Visit.time(looks.min(looks_max))
     }

@@ -48,7 +48,8 @@ struct Snapshot {
     changes: u64,
     /// The size of the values of this snapshot that those changes replaced.
     replaced_bytes: u64,
-    /// The parts of `replaced_bytes` that earlier snapshots hold too, by the earliest of them.
+    /// The parts of `replaced_bytes` that earlier snapshots hold too. The key is the zxid of the
+    /// earliest snapshot that holds the part.
     shared_bytes: BTreeMap<Zxid, u64>,
 }
 
@@ -175,6 +176,7 @@ impl Scans {
             return None;
         }
         let mut snapshot = Snapshot {
+            // The sessions would keep their cached replies in memory.
             view: namespace.past().at(zxid).ok()?.without_sessions(),
             readers: 0,
             has_uncounted: false,
@@ -191,8 +193,8 @@ impl Scans {
         Some(snapshot)
     }
 
-    /// Returns whether the snapshots hold more than one copy of the largest tree, and
-    /// `SPARE_BYTES`. One scan alone is thus never dropped for its memory.
+    /// Returns whether the snapshots together hold more than the sum of `SPARE_BYTES` and one copy
+    /// of the largest tree. One scan alone is thus never dropped for its memory.
     fn holds_too_much(&self) -> bool {
         let held: u64 = self.snapshots.values().map(Snapshot::held_bytes).sum();
         let tree_bytes = |snapshot: &Snapshot| snapshot.values_bytes() + snapshot.index_bytes();
@@ -333,7 +335,8 @@ impl Snapshot {
         tree.weight.bytes + tree.len() as u64 * VALUE_BYTES
     }
 
-    /// Estimates the memory of the structures that find them: the table and the name sets.
+    /// Estimates the memory of the structures that find znodes: the table from paths to znodes, and
+    /// each znode's set of the names of its children.
     fn index_bytes(&self) -> u64 {
         self.view.tree().len() as u64 * INDEX_BYTES
     }

@@ -2,7 +2,9 @@
 //!
 //! See docs/design/sessions.md for the rules. Each command of a session has a sequence number. Its
 //! reply is cached until the client acknowledges it, so that a retry is answered and not applied
-//! again. The cached replies are the session's *window*, whose count and size are limited.
+//! again. The cached replies are the session's *window*, whose count and size are limited. The
+//! *replicated clock* is the time that log entries advance, and is the same on all members at each
+//! entry.
 //!
 //! Invariants:
 //! - A session caches exactly the replies to the sequence numbers after `acked`, up to `last_seq`.
@@ -52,7 +54,8 @@ pub(super) struct Session {
     /// The zxid of the transaction that opened the session.
     pub(super) opened: Zxid,
     /// The member and boot whose request to open the session has created the current epoch. `None`
-    /// after an attach.
+    /// after an attach. A repeated request from the same opener keeps the epoch, while one from
+    /// another opener needs a new epoch.
     pub(super) opener: Option<Opener>,
     /// `None` for an anonymous client.
     who: Option<Arc<Who>>,
@@ -291,8 +294,8 @@ pub(crate) struct SessionState {
 
 /// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
-    // A reply has one path. An error may name a znode that is not in the request, but then never by
-    // a path that is longer than the limit of the first release.
+    // A reply has one path. An error may name a znode that is not in the request, but such a path
+    // has at most `FIRST_PATH_BYTES_MAX` bytes, the limit of release 0.1.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
     // The results of reads, or of several operations, may take up to half of the window.
     let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };

@@ -215,8 +215,10 @@ pub struct Node {
     order: Order,
     /// Whether a `Host` drives the node, instead of the application's own loop. A host:
     ///
-    /// - reports when its input has arrived, so more than one tick of a gap counts against leases;
-    /// - takes shared lists of events and late refusals, for which a bare node has no interface;
+    /// - reports when its input has arrived, so a long gap between two ticks may count against
+    ///   leases as more than one tick interval;
+    /// - takes a list of events that several watches share, without a copy for each watch;
+    /// - takes the refusals of requests that `submit` has deferred, which no `Output` can carry;
     /// - withholds credit and acknowledgements on behalf of slow clients, which is no [`Mistake`].
     is_hosted: bool,
     /// The evidence of mistakes in the application's loop.
@@ -292,10 +294,11 @@ impl Node {
     /// pass. [`Now::mono`] must advance from one call to the next, also in a test, so do not round
     /// it; see [`Mistake::FrozenClock`].
     ///
-    /// A driver that was delayed calls this once, and does not replay the missed ticks. Elections
-    /// allow for the delay. Leases age by at most one interval, because the node cannot know when
-    /// in that time its input has arrived, so a slow loop makes them expire late. A
-    /// [`Host`](crate::driver::Host) knows, and counts up to two election timeouts.
+    /// A driver that was delayed calls this once, and does not replay the missed ticks. Raft's
+    /// timers make up for them, unless the gap is so long that the process was probably paused.
+    /// Leases age by at most one interval, because the node cannot know when in that time its input
+    /// has arrived, so a slow loop makes them expire late. A [`Host`](crate::driver::Host) knows,
+    /// and counts up to two election timeouts.
     ///
     /// # Errors
     ///
@@ -337,7 +340,8 @@ impl Node {
         // On the leader, this lets the elapsed time count against leases.
         self.count_time(now.mono);
         debug_assert!(self.clock.now.mono >= previous, "the clock has gone back");
-        // An entry after this index keeps the host from sleeping through the next tick.
+        // An idle host may defer ticks, but not the first one after a new entry, which may have
+        // renewed a lease. `idle_ticks` detects such an entry by this index.
         self.clock.last_index = self.consensus.last_index();
 
         self.tick_freshness(previous);
@@ -391,7 +395,8 @@ impl Node {
     }
 
     /// Repairs split frames once per [link tick](Config::link_ticks), and tells Raft which links
-    /// are congested.
+    /// are congested. A link tick has a minimum length, because a shorter tick interval does not
+    /// make the network faster.
     fn tick_fragments(&mut self) {
         let tick = self.clock.tick;
         if self.config.link_ticks(tick) > self.config.link_ticks(tick - 1) {

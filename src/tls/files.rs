@@ -50,6 +50,7 @@ impl PemFiles {
     /// `old`, the configuration in use. If they refuse both, nothing is lost by taking the new one.
     pub(super) fn read_successor(&self, old: &Current) -> Result<Current, TlsError> {
         let names = self.member_names.lock().clone();
+        // Only a configuration that was not loaded from files has no `chain`.
         let defect = |current: &Current| current.chain.as_ref()?.check(names.as_ref()).err();
         self.read_if(|new| match defect(new) {
             Some(why) if defect(old).is_none() => Err(self.unusable(format!("it {why}"))),

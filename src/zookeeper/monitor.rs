@@ -47,7 +47,8 @@ impl Monitor {
         if self.is_established.load(Ordering::Acquire) { Ok(()) } else { Err(NOT_ESTABLISHED) }
     }
 
-    /// Returns the text of `mntr`, even without a leader, or `None` after `timeout`.
+    /// Returns the text of `mntr`, even without a leader. Returns `None` after `timeout`, or sooner
+    /// if too many requests are queued or the listener cannot answer.
     pub fn values(&self, timeout: Duration) -> Option<String> {
         let (sender, response) = crossbeam_channel::bounded(1);
         self.requests.try_send(sender).ok()?;

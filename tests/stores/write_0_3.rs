@@ -13,6 +13,7 @@ fn main() -> Result<()> {
     common::write(Contents {
         release: Release { major: 0, minor: 3 },
         configure: |config| config,
+        // This hook is for the operations that were added after 0.3.
         use_later_operations: |_, _, _| Ok(()),
     })
 }

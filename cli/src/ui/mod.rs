@@ -42,6 +42,7 @@ pub(crate) struct Ui {
 impl Ui {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let token = self.token_file.as_deref().map_or_else(Token::random, Token::read)?;
+        // A fleet is the command's own client, and further ones for particular members.
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let failed = |error| Failure::failed(format!("cannot listen on {}: {error}", self.listen));
         let listener = http::bind(self.listen).map_err(failed)?;
@@ -90,7 +91,8 @@ fn answer(request: &Request, token: &Token, state: &State) -> Response {
     }
 }
 
-/// The page uses only its own files, cannot be framed, and leaves its URL and data nowhere.
+/// The page uses only its own files, and cannot be framed. The browser neither caches it nor sends
+/// its URL, which contains the token, as a referrer.
 const HEADERS: &str = "Content-Security-Policy: default-src 'none'; style-src 'self'; \
     script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
     frame-ancestors 'none'\r\nX-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n\

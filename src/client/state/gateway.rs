@@ -34,9 +34,10 @@ pub enum GatewayRequest {
     /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
     ///
     /// A client may attach its own session again to replace its identities. That fails with
-    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile,
-    /// unless the member has already sent [`GatewayAnswer::Over`]. An adapter must therefore wait
-    /// for the response before it sends the client's next write, and discard that write on `Over`.
+    /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile. Once
+    /// the member has sent [`GatewayAnswer::Over`], however, the request counts as that of a new
+    /// client, and takes the session back. An adapter must therefore wait for the response before
+    /// it sends the client's next write, and discard that write on `Over`.
     Attach {
         /// The session.
         session: SessionId,
@@ -86,9 +87,9 @@ pub enum GatewayAnswer {
     /// The client's attachment has ended.
     Over(Detach),
     /// Whether automatic recovery may [replace](crate::member::Builder::recover_after) this cluster
-    /// with another, as soon as the session may have expired. While this is `true`, send the client
-    /// nothing that lets it trust its session beyond the last [`Renewed`](Self::Renewed). Assume
-    /// `false` until this is first sent.
+    /// with another. The replacement can come as soon as the session may have expired. While this
+    /// is `true`, send the client nothing that lets it trust its session beyond the last
+    /// [`Renewed`](Self::Renewed). Assume `false` until this is first sent.
     Replaceable(bool),
 }
 
@@ -96,7 +97,7 @@ pub enum GatewayAnswer {
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum GatewayEvent {
-    /// A response for the client with this number.
+    /// A response for the client with this number, which the adapter has sent with its request.
     Guest(u64, GatewayAnswer),
     /// The changes of one transaction by any client. They precede every response that reflects
     /// them.

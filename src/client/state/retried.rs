@@ -8,7 +8,7 @@ use crate::client::Error;
 
 /// The latest retried refusal, with its time on the client's clock. Contenders and followers have
 /// no timeout, so their callers see no error. The warnings about a call that makes no progress name
-/// this one as the likely cause. No decision depends on it.
+/// this refusal as the likely cause. No decision depends on it.
 #[derive(Debug, Default)]
 pub(crate) struct RetriedRefusal(Mutex<Option<(Duration, Error)>>);
 

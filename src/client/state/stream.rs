@@ -32,8 +32,9 @@ pub struct Changes {
     pub events: Vec<Event>,
 }
 
-/// [`Changes`] that have not reached their reader. The watches of one member share the event list
-/// of a large transaction until then, so the copy is made on the reader's thread.
+/// [`Changes`] that have not reached their reader. Until then, the watches of one member share the
+/// event list of a large transaction. `into_changes` makes each watch's own copy on the reader's
+/// thread, and not on the host's.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub(crate) zxid: Zxid,

@@ -32,6 +32,7 @@ fn with_joiner() -> Cluster {
         let applied = cluster.node(node).applied_index();
         cluster.node(node).compact(applied);
     }
+    // Node 4 starts with an empty log.
     cluster.add(4, nothing());
     cluster.change(1, MembershipChange::AddLearner(id(4)));
     cluster.tick_all(3);
@@ -140,7 +141,8 @@ fn the_defaults_of_raft_are_not_used() {
     assert_eq!(config.priority, 0);
     assert_eq!(config.max_size_per_msg, 1 << 16);
     assert_eq!(config.max_uncommitted_size, 1 << 20);
-    // raft applies this limit to each of three calls whose entries end up in one batch.
+    // raft applies this limit to each of three calls whose entries end up in one batch: before,
+    // with and after a `Ready`.
     assert_eq!(config.max_committed_size_per_ready, (1 << 16) / 3);
     assert_eq!(config.max_inflight_msgs, 16);
     // Pre-vote: a campaign that cannot be won does not raise the term.
@@ -171,7 +173,7 @@ fn the_defaults_of_raft_are_not_used() {
     assert!(batches >= 3, "{batches}");
 }
 
-/// Hazard L4.
+/// Hazard L4: raft may never leave a joint configuration, so only single changes are used.
 #[test]
 fn members_change_one_at_a_time() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -264,7 +266,7 @@ fn a_learner_that_lags_is_not_promoted() {
     assert!(cluster.node(1).voters().contains(&id(4)));
 }
 
-/// Hazard L5.
+/// Hazard L5: raft accepts a forced election from any peer.
 #[test]
 fn elections_are_forced_only_by_the_leader_of_the_term() {
     let not_the_leader = Err(Rejected::Ignored(Ignored::NotTheLeader));
@@ -289,7 +291,7 @@ fn elections_are_forced_only_by_the_leader_of_the_term() {
     assert_eq!((node.role(), node.term()), (Role::Candidate, 3));
 }
 
-/// Hazard L5.
+/// Hazard L5: raft can lose a leadership transfer.
 #[test]
 fn the_leadership_moves_and_a_transfer_that_fails_ends() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[4]);

@@ -38,7 +38,7 @@ pub(in crate::driver) struct Queue {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Bounded by the node's writes in flight and the log's outstanding chores.
+    /// Bounded by the node's writes in flight and the log's outstanding chores (background work).
     jobs: Vec<Job>,
     /// Whether `jobs` is a single small write of an otherwise idle member.
     is_lone: bool,
@@ -83,7 +83,7 @@ impl Queue {
         state.is_lone = is_lone && state.jobs.is_empty();
         state.jobs.push(job);
 
-        // Any other job ends the standby, and wakes the disk thread.
+        // A job that is not a lone write ends the standby, and wakes the disk thread.
         if !state.is_lone {
             state.stands_by = false;
         }
@@ -278,7 +278,7 @@ impl Writer {
 }
 
 /// The number of the standby's checks in one tick. A stalled write blocks the loop for at most two
-/// check intervals, which is then a small part of a tick.
+/// check intervals, and so for at most a fifth of a tick.
 const CHECKS_PER_TICK: u32 = 10;
 /// The longest check interval. It is higher in unit tests, which also use a long tick, so that they
 /// get lone writes even on a busy machine.

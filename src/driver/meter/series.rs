@@ -23,7 +23,8 @@ pub(super) struct Series {
     gauges_before: BTreeSet<Key>,
 }
 
-/// Gauges that keep their last values until they are retired.
+/// Gauges that keep their last values until they are retired. They can outlive their host, and then
+/// show that its node has ended until the node is replaced.
 #[derive(Debug, Default)]
 pub(in crate::driver) struct Gauges(BTreeSet<Key>);
 
@@ -110,7 +111,8 @@ impl Series {
         counter.increment(total.saturating_sub(before));
     }
 
-    /// Sets the baseline of a counter, so that only later increases are published.
+    /// Sets the baseline of a counter, so that only later increases are published. A transport's
+    /// totals may include the traffic of an earlier host.
     pub(super) fn set_baseline(
         &mut self,
         name: &'static str,

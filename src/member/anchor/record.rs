@@ -28,10 +28,12 @@ pub(crate) struct Record {
     pub(crate) state: State,
     /// The cluster that the record describes, followed by its predecessors, newest first.
     pub(crate) lineages: Vec<Lineage>,
-    /// The number of leading entries of `lineages` whose data the cluster continues. It is reset
-    /// to 1 before an empty tree serves, so that older data does not count in a rescue.
+    /// The number of leading entries of `lineages` whose data the cluster continues. A rescue uses
+    /// only their data. The number is reset to 1 before an empty tree serves, because an older tree
+    /// would bring back data that users know to be gone.
     pub(crate) generations: usize,
-    /// The highest zxid that any writer of the record has known of.
+    /// The highest zxid that any writer of the record has known of. The next cluster starts above
+    /// it, so that fencing tokens keep growing.
     pub(crate) zxid: u64,
     /// The time for which the record must stay the same before an instance may found a cluster in
     /// its place. `None` is endless.
@@ -48,7 +50,8 @@ pub(crate) struct Record {
     /// A random number that changes with every write, except one that only adds an applicant or an
     /// address. A change shows that the cluster is alive, and restarts the wait.
     pub(crate) renewal: u64,
-    /// A random number that changes with every write, so that no text is written twice.
+    /// A random number that changes with every write, so that no text is written twice. It does not
+    /// name a process.
     pub(crate) nonce: u64,
     /// The time since the Unix epoch at which jobs could last run, in whole milliseconds.
     pub(crate) active_at: Option<Duration>,
@@ -70,11 +73,14 @@ pub(crate) struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Offer {
     pub(crate) id: OfferId,
-    /// The boot nonce of the member that has claimed the offer, or `None` while it is open.
+    /// The random number that identifies the boot of the member that has claimed the offer, or
+    /// `None` while the offer is open.
     pub(crate) winner: Option<u64>,
 }
 
-/// A pause of the renewals, in which only the invited processes may apply.
+/// A pause of the renewals, in which only the invited processes may add themselves to the
+/// applicants. At a slow anchor, their writes would otherwise lose against every renewal, or win
+/// and cost the leader its permit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Invitation {
     /// The longest time for which the renewals pause, in whole seconds.
@@ -86,7 +92,8 @@ pub(crate) struct Invitation {
 /// The state of the cluster that a record describes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// The record was missing, and no cluster has replaced this one yet.
+    /// An empty instance has written this record in place of a missing one. It describes no
+    /// cluster.
     Blank,
     /// An instance has won the right to found the cluster.
     Founding,
@@ -468,7 +475,8 @@ fn escape(cluster: &str) -> String {
 }
 
 /// The wait of an automatic mark, in which the survivors compare their data and a living leader can
-/// cancel the recovery. It is the last part of the wait of the record that was marked.
+/// cancel the recovery. The mark is written this long before the end of the record's own wait, so
+/// it does not delay the recovery.
 pub(super) const MARK_WAIT: Duration = Duration::from_secs(5);
 /// The longest pause of an invitation.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);

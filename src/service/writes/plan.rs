@@ -3,8 +3,8 @@
 //! The *rules* are the version of the replicated state machine, and a cluster under older rules
 //! refuses newer operations with `NeedsRelease`. Under the 0.3 rules, `put` and `delete` are one
 //! operation each. A cluster under earlier rules gets the older operations, with which a `put` can
-//! take several steps. Likewise, `create` is one transaction from the 0.5 rules on, and several
-//! before.
+//! take several steps. Likewise, `Service::create`, whose plan is `PutIfAbsent`, is one transaction
+//! from the 0.5 rules on, and several before.
 //!
 //! An *unwritten container* is a znode that exists only as the parent of a lock or an election, and
 //! has never been given data.
@@ -51,6 +51,7 @@ pub(in crate::service) enum Plan {
 
 impl Plan {
     pub(in crate::service) fn create(path: Path, data: Bytes, mode: CreateMode) -> Self {
+        // The last argument is the mode of the missing parents.
         Self::Create(Creation::new(path, data, mode, CreateMode::Persistent))
     }
 
@@ -108,6 +109,7 @@ impl Plan {
                 *self = Self::create(path.clone(), data.clone(), CreateMode::Persistent);
             }
             Self::Create(creation) => {
+                // The creation has steps of its own while parents are missing.
                 if creation.advance(result) {
                     return true;
                 }
@@ -133,8 +135,9 @@ impl Plan {
                 let mzxid = stat.map(|stat| stat.mzxid);
                 *self = Self::PutIfUnchanged { path: path.clone(), data: data.clone(), mzxid };
             }
-            // The znode has changed, so inspect it again. If the failed guard was a term's fence
-            // instead, the inspection fails too, which ends the write.
+            // The znode has changed, so inspect it again. The failed guard may instead be the fence
+            // that a job's term adds to each transaction. The inspection then fails too, which ends
+            // the write.
             Self::PutIfUnchanged { path, data, .. }
                 if error.and_then(Error::failed_guard).is_some() =>
             {

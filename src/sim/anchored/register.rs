@@ -20,7 +20,7 @@ use crate::{
     sim::{Rng, builder::CLUSTER},
 };
 
-/// The position of a pod, and the start count of its process.
+/// The index of a pod, and the start count of its process.
 pub(super) type Caller = (usize, u64);
 
 /// The anchor of one environment. Scenarios inject its faults by setting its fields.
@@ -145,16 +145,18 @@ impl Register {
         match record {
             // A write that is no renewal does not restart the wait.
             Some(record) if Some(record.renewal) == renewal => {}
+            // A founder waits for 2 % and one second more than the record says. A fast clock can
+            // use up only the 2 %, so the second remains.
             Some(Record { state: State::Running, idle: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + Duration::from_secs(1));
             }
-            // A mark shortens the wait. The instance that wrote it may have a fast clock. A founder
-            // waits for one second more than the record says, which makes up for that.
+            // A mark shortens the wait. The founder adds the same second.
             Some(Record { state: State::Rescuing { .. }, wait: Some(wait), .. }) => {
                 let end = now + wait + Duration::from_secs(1);
                 self.replaceable_at = self.replaceable_at.map(|at| at.min(end));
             }
-            // The leader may have a slow clock, for which the protocol allows 2 %.
+            // The leader measures its permit on a clock that may be slow by 2 %, so its leases can
+            // last that much longer than the wait.
             Some(Record { state: State::Founding | State::Running, wait: Some(wait), .. }) => {
                 self.replaceable_at = Some(now + wait + wait / 50);
             }

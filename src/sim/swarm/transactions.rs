@@ -160,6 +160,7 @@ fn data(value: u64) -> Bytes {
 
 /// Converts an outcome into a result of the model.
 fn done(outcome: &Outcome) -> Option<Told> {
+    // Data that is not a number becomes a value that was never written, so the check fails.
     let number = |data: &[u8]| String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX);
     let seen = |outcome: &Outcome| match outcome {
         Outcome::Set { stat: Stat { version, .. } } => Seen::Set(*version),

@@ -54,6 +54,7 @@ fn watched_deletion(has_costs: bool, watches: u32) -> Duration {
 fn a_deletion_takes_time_for_its_znodes_but_hardly_any_for_its_watches() {
     let free = watched_deletion(false, 1);
     let one = watched_deletion(true, 1);
+    // The margin is a microsecond for each of the 10,000 znodes.
     assert!(one > free + Duration::from_millis(10), "{one:?} and {free:?}");
     let many = watched_deletion(true, 500);
     assert!(many < 2 * one, "{many:?} and {one:?}");

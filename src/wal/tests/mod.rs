@@ -11,9 +11,10 @@
 //! - The *local record* is a member's own unreplicated data.
 //! - A log is *poisoned* after an error that leaves the disk in doubt. It refuses all writes.
 //!
-//! `MemoryFs` is a disk in memory. `arm` sets its faults, whose number selects the operation that
-//! is hit, counted from 1. `crash` loses unsynced data as `Keep` says, `fork` copies the disk, and
-//! after `record`, `recorded` returns a copy (a *moment*) from after each change.
+//! `MemoryFs` is a disk in memory. `arm` sets its faults: `FailSync(n)`, for example, fails the
+//! `n`th sync after that call, counted from 1. `crash` loses unsynced data as `Keep` says, `fork`
+//! copies the disk, and after `record`, `recorded` returns a copy (a *moment*) from after each
+//! change.
 
 mod chores;
 mod crash;

@@ -71,6 +71,7 @@ impl World {
         let ids: Vec<NodeId> = (1..=members).filter_map(NodeId::new).collect();
         let mut hosts = ids.iter().map(|&id| {
             let config = Config::founding(ClusterId::named("zk"), id, ids.clone());
+            // `found_at_once` skips the seconds in which founders listen for an existing cluster.
             let config = config.limits(limits.clone()).found_at_once(true).build().expect("valid");
             let inbox = Inbox::new();
             let line = board.connect(id, inbox.clone());

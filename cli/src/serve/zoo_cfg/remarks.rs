@@ -1,5 +1,5 @@
-//! Remarks about the keys of a `zoo.cfg` that have no effect. None of them restricts access:
-//! `security.rs` has already read those.
+//! Remarks about the keys of a `zoo.cfg` that have no effect. The keys that restrict access never
+//! get here, because `security.rs` has already read them.
 
 /// Returns the remarks about `keys`.
 pub(super) fn about(keys: impl Iterator<Item = String>) -> Vec<String> {

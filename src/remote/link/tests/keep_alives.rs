@@ -3,11 +3,12 @@
 //! A *move* attaches a session to the next member. The *short TTL* is one below the cluster's
 //! minimum, for a fast takeover, which needs version 4 of the protocol.
 //!
-//! The tests play the member, and `tell` the link its messages. `connect` fails over to the next
-//! member, and `run_for` returns the requests that the link sends meanwhile. The session has the id
-//! 7, the epoch 1 and a `TTL` of 6 s. The last number of `session_write` and `close` is a sequence
-//! number. The *slack* is the extra time that a member gets for slow commits: 1.5 times the last
-//! measured one.
+//! The tests play the member, and `tell` the link its messages, each with the number of the request
+//! that it answers, or 0 if it is unsolicited. `connect` fails over to the next member, and
+//! `run_for` returns the requests that the link sends meanwhile. The session has the id 7, the
+//! epoch 1 and a `TTL` of 6 s. The last number of `session_write` and `close` is a sequence number.
+//! The *slack* is the extra time that a member gets to confirm a keep-alive if commits are slow:
+//! three times the duration of the last measured commit.
 
 use super::{fixtures::*, *};
 use crate::id::LeaseId;
@@ -192,12 +193,14 @@ fn a_member_that_does_not_confirm_a_keep_alive_is_left_when_a_move_can_help_most
         // but not before the member has had 0.6 s for the leader's next batch of renewals, and
         // twice the time of a commit,
         (6_000, 500, 3_000, 4_600),
-        // nor if a move would take too long, or the lease has already ended.
+        // and the member gets all of the slack if a move would take more than a sixth of the TTL,
+        // or the lease has already ended.
         (6_000, 1_200, 2_000, 6_600),
         (6_000, 500, 6_500, 9_000),
     ];
     for (ttl, commit_time, sent_at, expected) in cases {
-        // The fast commit of the first member must not count on the second.
+        // The first member opens the session without any delay. The link must judge the second
+        // member only by that member's own `commit_time`.
         let mut link = connected_link();
         let session = open(&mut link, 7, ttl * MS);
         let began = 10 * SECOND;
@@ -253,7 +256,7 @@ fn keep_alives_that_share_the_confirmation_of_a_later_one_are_forgotten() {
         link.begin_turn(second * SECOND);
         link.maintain_leases();
     }
-    // The link forgets an unconfirmed keep-alive after 60 s.
+    // The link forgets an unconfirmed keep-alive after 60 s, so about 60 of the 200 remain.
     assert!(link.renewals.len() < 100, "{}", link.renewals.len());
 }
 

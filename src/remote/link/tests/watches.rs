@@ -5,9 +5,10 @@
 //! `count` events. After a failover, the new member *replays* the missed events, with a credit of
 //! at most 1,024 that shrinks to an eighth with each failed replay.
 //!
-//! The tests play the member, and `tell` the link its messages. `establish` registers a watch at
-//! zxid 5, and `armed`, `progress` and `see` take a zxid. `connect` fails over to a member at the
-//! zxid `APPLIED`, and returns what the link sends to it.
+//! The tests play the member, and `tell` the link its messages, each with the number of its watch,
+//! or 0 if it is unsolicited. `establish` registers a watch at zxid 5, and `armed`, `progress` and
+//! `see` take a zxid. `connect` fails over to a member at the zxid `APPLIED`, and returns what the
+//! link sends to it.
 
 use std::num::NonZeroU32;
 
@@ -52,7 +53,8 @@ fn requests_wait_after_a_failover_until_no_watch_can_deliver_missed_events() {
         |link, number| link.unwatch(WatchId(number)),
         |link, number| tell(link, number, ServerPayload::WatchEnded(WatchEnd::Detached)),
         |link, number| tell(link, number, changes(8, 9)),
-        // The application keeps up, but the watch has needed its whole buffer.
+        // The watch still has credit, but has replayed 10 events, as many as its buffer holds. It
+        // may never catch up with the load.
         |link, number| {
             link.credit(WatchId(number), 1);
             tell(link, number, changes(8, 9));
@@ -109,6 +111,7 @@ fn only_the_progress_that_the_application_wants_is_reported_and_charged_to_it() 
     let number = establish(&mut link, node_watch(10));
     let watch = WatchId(number);
     let notice = |zxid| LinkEvent::Output(Output::Progress { watch, zxid: Zxid::new(zxid) });
+    // The response to a write shows zxid 9, so the requested notice must reach that zxid.
     see(&mut link, 9);
     link.progress(watch);
     assert_eq!(payloads(&mut link), [ClientPayload::Progress]);
@@ -167,6 +170,7 @@ fn only_consecutive_replays_that_have_begun_count_as_failed() {
 fn a_member_hears_only_of_the_watches_that_it_was_asked_for() {
     let mut link = connected_link();
     let [kept, cancelled] = [(); 2].map(|()| WatchId(establish(&mut link, node_watch(2))));
+    // The member of this new connection has not reported its state, so it was asked for no watch.
     link.connected();
     link.credit(kept, 8);
     link.progress(kept);
@@ -255,6 +259,7 @@ fn a_refusal_fails_a_new_watch_but_ends_an_established_one_only_if_its_events_ar
 fn the_number_of_watches_is_bounded() {
     let mut link = link();
     let watch = node_watch(1);
+    // This is the link's `WATCHES_MAX`.
     for _ in 0..65_536 {
         link.watch(watch.clone()).unwrap();
     }

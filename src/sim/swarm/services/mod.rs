@@ -13,18 +13,18 @@
 //! - `service writes`: An acknowledged `put` is applied, a refused one is not, and none is applied
 //!   twice. A term's write is applied only while its lock exists.
 //! - `service order`: The writes of a service and its terms take effect in call order.
-//! - `service values`: A value disappears only through a deletion that follows it, and through a
-//!   term's only while its lock exists.
+//! - `service values`: A value disappears only through a deletion that follows its write. A
+//!   deletion by a term counts only while that term's lock exists.
 //! - `service reads`: `get` is linearizable, and sees the service's earlier writes.
-//! - `service followers`: A follower shows versions of the model in order. None is older than its
-//!   start or than an acknowledged write of its process.
+//! - `service followers`: A follower shows versions of the model in order. None is older than the
+//!   follower's start or than an acknowledged write of its process.
 //! - `service registry`: A registration has a znode when it is returned, never has two, and has
 //!   none after `close`.
 //! - `service locks`: Tokens grow, and no job starts before the last deadline of another job that
 //!   still runs under the same lock, or while the term of a candidate is held.
 //! - `service terms`: A write fails with `TermLost` only if the lease ran out or the lock was lost.
-//! - `service shutdown`: `close` ends the term of a leader at once, leaves that of a lock, and
-//!   waits for running jobs.
+//! - `service shutdown`: `close` ends the term of a leader at once, lets the term of a lock
+//!   continue, and waits for running jobs.
 //! - `service results`: A call fails only with its own refusal or a transient error.
 //! - `answers`: At the end, every call has a result, and all followers and registrations are up to
 //!   date.
@@ -103,7 +103,8 @@ pub(in crate::sim) struct Summary {
     pub(in crate::sim) jobs: u64,
     /// The results and jobs of recipes that were checked.
     pub(in crate::sim) recipes: u64,
-    /// Whether the history had no gap, so that results could be compared with it.
+    /// Whether the history had no gap, so that results could be compared with it. A gap arises if
+    /// one step applies more changes than a member retains.
     pub(in crate::sim) is_decided: bool,
 }
 
@@ -151,6 +152,7 @@ impl Workload {
             let users = self.users.borrow();
             let settled = settled.iter().filter_map(|node| users.get(node)?.upgrade());
             let settled: Vec<_> = settled.map(|user| user.borrow().process()).collect();
+            // For each write, this has the earliest version of the history that can include it.
             let positions = calls::check(&log, &settled)?;
             followers::check(&log, &positions)?;
         }
