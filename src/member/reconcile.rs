@@ -49,7 +49,7 @@ pub(super) struct Membership<'a> {
     /// The desired number of voters, or 0 if the leader knows no founders.
     pub(super) founder_count: usize,
     /// Whether the upgrade to release 0.3, which added demotions, is finished, and all reachable
-    /// voters list the same founders. Otherwise the next leader could undo a demotion.
+    /// voters list the same founders. A later leader with another list could undo a demotion.
     pub(super) may_demote: bool,
     /// Whether the cluster was restored from a backup, and does not serve until a majority of the
     /// founders vote. That keeps two restores of one backup from both serving.
@@ -523,6 +523,7 @@ mod tests {
             Membership { lacks_stand_in, awaits_restored_voters, ..cluster(&[other]) }.changes()
         };
         assert_eq!(vacant(true, false, learner(4, "x")), [Promote(id(4))]);
+        // A vacancy that no stand-in has left is kept for a founder.
         assert_eq!(vacant(false, false, learner(4, "x")), [], "as after a rescue");
         assert_eq!(vacant(true, true, learner(4, "x")), [], "after a restore");
         assert_eq!(vacant(true, false, silent(learner(4, "x"), REPLACED_SILENCE_MAX)), []);

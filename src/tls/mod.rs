@@ -13,7 +13,7 @@
 //! |---|---|
 //! | files | PEM, with the certificate first, followed by any intermediates |
 //! | keys | unencrypted; ECDSA with P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits |
-//! | certificates | X.509 version 3, which OpenSSL before 3.2 creates only with extensions |
+//! | certificates | X.509 version 3, which OpenSSL before 3.2 creates only if you add an extension |
 //! | extended key usage of a member | none, or both `serverAuth` and `clientAuth` |
 //!
 //! A member verifies its own certificate at its start. If its peers would refuse it, the member
@@ -224,8 +224,8 @@ impl MemberCertificates {
     /// Also accepts a certificate as that of a member if it is valid for one of `hosts`, which are
     /// DNS names or IP addresses. Other strings are skipped, because no certificate can match them.
     ///
-    /// The trusted CAs must not issue certificates for these hosts to clients. Outgoing connections
-    /// of certificates from [`Certificates::from_configs`] are not affected.
+    /// The trusted CAs must not issue certificates for these hosts to clients. With
+    /// [`Certificates::from_configs`], this method affects only incoming connections.
     #[must_use]
     pub fn accept_hosts<T: AsRef<str>>(mut self, hosts: impl IntoIterator<Item = T>) -> Self {
         let name = |host: T| ServerName::try_from(host.as_ref().to_owned()).ok();
@@ -235,8 +235,8 @@ impl MemberCertificates {
 
     /// Accepts every certificate of the trusted CAs as that of a member, regardless of its names.
     ///
-    /// The trusted CAs must issue certificates to members only. Outgoing connections of
-    /// certificates from [`Certificates::from_configs`] are not affected.
+    /// The trusted CAs must issue certificates to members only. With
+    /// [`Certificates::from_configs`], this method affects only incoming connections.
     #[must_use]
     pub fn accept_any_name(mut self) -> Self {
         self.names.any = true;

@@ -63,14 +63,16 @@ pub(super) struct Recovered {
     pub(super) last_index: u64,
     /// The latest hard state and local record (the member's own unreplicated data).
     pub(super) carried: Carried,
-    /// The offset and raw bytes of the last batch in the active segment.
+    /// The offset and raw bytes of the last batch in the active segment. Opening writes them again,
+    /// because a failed fsync of the previous process may have left them only in the page cache.
     pub(super) last_batch: Option<(u64, Vec<u8>)>,
     /// The offsets of the sectors of a truncated batch in the active segment.
     pub(super) cut_sectors: Vec<u64>,
     /// Whether the truncated batch may have been acknowledged.
     pub(super) is_cut_ambiguous: bool,
     /// Whether the node has written its local record since the truncation that the manifest records
-    /// in `tail_cut_lsn`. That record then says whether the member may vote.
+    /// in `tail_cut_lsn`. A member must not vote after such a loss, and from that write on, the
+    /// local record remembers the loss in place of the manifest.
     pub(super) local_after_cut: bool,
 }
 

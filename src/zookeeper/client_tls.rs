@@ -47,7 +47,7 @@ impl ClientTls {
 }
 
 impl PacketCursor {
-    /// Writes the beginning of `output`, and returns its length.
+    /// Writes as much of `output` as the stream accepts, and returns the number of bytes written.
     pub(super) fn write(&mut self, stream: &mut Stream, output: &[u8]) -> io::Result<usize> {
         let count = stream.write_records(self.parts(output))?;
         self.advance(output, count);

@@ -37,9 +37,9 @@ pub struct ConnectionOptions {
     /// lock, or a `reconfig` if the listener [allows](ListenerOptions::allows_reconfig) that.
     /// Default: `false`.
     ///
-    /// ACLs still apply to reads at and below `/quorate`. Only the superuser may then write there,
-    /// set a quota there, or write directly to `/zookeeper/config`. ACLs also stay in force for
-    /// the handles of this crate, including remote ones.
+    /// With this option, ACLs still apply to reads at and below `/quorate`, and only the superuser
+    /// may write there, set a quota there, or write directly to `/zookeeper/config`. ACLs also stay
+    /// in force for the handles of this crate, including remote ones.
     #[doc(alias = "skipACL")]
     pub skips_acls: bool,
 }
@@ -68,8 +68,9 @@ pub struct ListenerOptions {
     pub connection: ConnectionOptions,
     /// The maximum number of open connections. Default: 12,000.
     ///
-    /// Beyond it, and while about three quarters of the process's limit of open files are in use, a
-    /// new connection is closed unless it sends a four-letter word. The member logs a warning.
+    /// Beyond this limit, or while about three quarters of the process's limit of open files are in
+    /// use, a new connection is closed unless it sends a four-letter word. The member logs a
+    /// warning.
     ///
     /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
     /// there are free places, so that a host that leaks connections cannot lock out the others.

@@ -156,6 +156,7 @@ impl Run {
     ) -> Outcome {
         let expected = self.etcd.txn(when, then, otherwise)?;
         self.compare_events().await?;
+        // This must follow `compare_events`, which maps the new revision to its zxid.
         let expected = self.etcd.responses(&expected, [then, otherwise]);
         assert_eq!(result, expected, "if {when:?} then {then:?} else {otherwise:?}");
         Ok(())

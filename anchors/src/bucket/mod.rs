@@ -57,8 +57,8 @@ pub struct BucketObject {
     /// dropped, so that the probe or slow handshakes can finish. A `Link` normally keeps a
     /// connection too, but here the store's client owns those.
     link: Link<()>,
-    /// The record of the latest response, with which a write needs no read of its own. It may be
-    /// stale, because the store compares its version.
+    /// The record of the latest response, with which a write needs no read of its own. A stale one
+    /// does no harm, because the store refuses a write with an outdated version.
     known: Known,
 }
 
@@ -76,11 +76,11 @@ impl BucketObject {
     /// The credentials must allow reading and writing all objects whose names start with `path`.
     /// Build the store for this anchor alone:
     ///
-    /// - A shared store has a pool of idle connections. If they die silently, each of them costs a
-    ///   call of 5 s.
-    /// - Set `RetryConfig::retry_timeout` to 2 s. That outlasts a conflict, and Google's limit of
-    ///   one write a second. With the default of three minutes, the member drops a failing call,
-    ///   and reports a timeout in place of the cause.
+    /// - A shared store has a pool of idle connections. If they die silently, each of them makes
+    ///   one call wait for the member's timeout of 5 s.
+    /// - Set `RetryConfig::retry_timeout` to 2 s. That outlasts a conflict with a concurrent write,
+    ///   and Google's limit of one write a second. With the default of three minutes, the member
+    ///   drops a failing call, and reports a timeout in place of the cause.
     ///
     /// # Errors
     ///
@@ -158,8 +158,9 @@ impl Anchor for BucketObject {
                 }
                 Ok(true)
             }
-            // This can also be the client's own repetition of a write whose response was lost. The
-            // member then finds its record with the next read.
+            // The store's client may have repeated a successful write whose response was lost, and
+            // the store refuses that repetition. The member then finds its record with the next
+            // read.
             Outcome::Refused(_) => Ok(false),
         }
     }

@@ -139,6 +139,7 @@ fn ctrl_c_reaches_the_job_once_and_ends_lead_whoever_has_the_terminal() {
         );
         shell.step(&format!("$Q lead /a -- sh -c '{job}' 2>log\n"), "started");
         shell.step(if first == "true" { "" } else { "line\n" }, "ready");
+        // `lead` exits with 0, because a signal is the normal way to end it.
         let output = shell.step(CTRL_C, "[0]");
         assert!(output.matches("interrupted").count() == 1 && output.contains("over"), "{output}");
     }
@@ -187,6 +188,7 @@ fn ctrl_z_stops_the_job_and_fg_continues_it_whoever_has_the_terminal() {
     let is_stopped =
         || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap().contains(") T ");
     wait::until("a stopped job", is_stopped);
+    // `fg` prints the command that it continues.
     shell.step("fg\n", "sleep 100");
     wait::until("a running job", || !is_stopped());
     shell.step(CTRL_C, "[130]");
@@ -229,6 +231,8 @@ fn a_job_gets_the_terminal_even_if_its_command_does_not_stop_for_it() {
 fn a_job_that_stops_its_own_group_is_suspended() {
     let server = Server::start();
     let mut shell = Shell::start(&server);
+    // The job sleeps first, because a SIGSTOP just after it has got the terminal is not taken for a
+    // request to suspend it. The supervisor then stops the holder with SIGTSTP, hence `[148]`.
     let job = "echo ready; read line; sleep 1; kill -STOP 0; echo continued";
     shell.step(&format!("$Q lock /a --ttl 100s -- sh -c '{job}'\n"), "ready");
     shell.step("line\n", "[148]");
@@ -265,6 +269,7 @@ fn jobs_fits_the_terminal_and_shows_problems_first_and_in_colour() {
     server.say(&["set", "/vacant/last", "12345678"]);
     server.say(&["set", "/held/a-lock-0000000001", ""]);
     let piped = server.say(&["jobs"]);
+    // Without a terminal, the problem is not moved to the top, and there is no colour.
     assert!(piped.find("/held") < piped.find("/vacant") && !piped.contains('\x1b'), "{piped}");
 
     let mut shell = Shell::start(&server);

@@ -91,6 +91,7 @@ impl Runners {
             Machine::Contender(_) => {
                 if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                     let session = contention.session.id();
+                    // A pending release fails with the same error as a pending acquire.
                     let released = Err(error.clone());
                     let mut contender = contention.end(&error, released);
                     contender.handle(retry);

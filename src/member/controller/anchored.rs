@@ -41,6 +41,7 @@ impl Controller {
         if anchor.lists_applicant(nonce) && !had_applied {
             self.peers.make_all_due();
         }
+        // An idle controller skips its turns, but the protocol needs one to act on the reply.
         self.report.is_idle = false;
     }
 
@@ -60,8 +61,9 @@ impl Controller {
         let facts = self.facts(anchor.addresses(), now);
         let decision = anchor.turn(&facts);
         let lineage = match &self.lifecycle {
-            // A node that has not started yet must know the latest commit in the record before its
-            // first tick, so that it cannot lead with an outdated store.
+            // The record has the cluster's latest recorded Raft commit. A node that has not started
+            // yet must know that commit before its first tick, so that it cannot lead with an
+            // outdated store.
             Lifecycle::Verifying(check) => Some(check.lineage),
             _ => self.member_status().map(|status| status.lineage),
         };
@@ -158,6 +160,8 @@ impl Controller {
         // Such a learner counts as ready, or a rolling update would wait for the whole probation.
         let has_sole_voter = lasting_voters == 1 && voters(status).count() == 1;
         let leader_anchor = leader.and_then(|leader| leader.anchored.as_ref());
+        // Tie-breaks need the rules of release 0.8, and a leader that reaches the anchor. A leader
+        // that has not introduced itself yet is assumed to reach it.
         let breaks_ties = status.release >= Release::V0_8
             && leader_anchor.is_none_or(|anchored| anchored.reaches_anchor);
         let has_probation = has_sole_voter && !breaks_ties;
@@ -209,8 +213,8 @@ impl Controller {
         };
         answer.lists_caller = anchor.lists_applicant(caller.nonce);
 
-        // The leader's copy of the record may predate the application. Each caller causes only one
-        // extra read, because it may be of another environment and call forever.
+        // The leader may have read the record before the caller applied. Each caller causes only
+        // one extra read, because a caller may be of another environment and call forever.
         let had_applied_before =
             self.peers.introductions().any(|peer| peer.nonce == caller.nonce && peer.has_applied());
         if caller.has_applied() && !answer.lists_caller && !had_applied_before && is_leader {
@@ -307,6 +311,7 @@ impl Controller {
             is_isolated: node.leaderless_since.is_some_and(|since| now >= since + ISOLATION_MAX),
             is_last_voter: status.role == Role::Leader
                 && voters(status).eq([status.id])
+                // No change of the membership, which could add a voter, may be in progress.
                 && node.leader.knows_membership(),
             successor: self.successor_progress(status, now),
         }

@@ -124,6 +124,7 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
     assert!(left.is_ok(), "it has an heir: {:?}", second.client().status().wait());
     until("one votes", || (members(&second).0 == 1).then_some(()));
     assert!(first.leave(Duration::ZERO).is_ok(), "a repeated call has the same result");
+    // The last voter has no heir. It stops all the same, so a repeated call fails without waiting.
     assert!(matches!(second.leave(Duration::from_secs(1)), Err(MemberError::StillNeeded)));
     assert!(matches!(second.leave(Duration::MAX), Err(MemberError::StillNeeded)), "it has stopped");
 }
@@ -268,6 +269,7 @@ fn messages_name_peers_by_address() {
     drop((second, third));
     let is_about_voters = |reason: &String| reason.contains("no leader can be elected without");
     assert_names(until("it waits", || first.waiting().filter(is_about_voters)), &at[1..]);
+    // On a busy machine, the member may not answer in time. That reason names no peer.
     let is_response = |reason: &String| *reason != Unhealthy::Unresponsive.to_string();
     let not_ready = || first.health().ready.expect_err("it is alone");
     assert_names(until("a response", || Some(not_ready()).filter(is_response)), &at[1..]);
@@ -366,6 +368,7 @@ fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     until("three vote", || (members(&all[0]) == (3, 3)).then_some(()));
     let read = all[2].client().get(&path, Consistency::Linearizable).wait().expect("it is there");
     assert_eq!(&read.0[..], b"1");
+    // The only warning that is tolerated is the one about a port without a secret.
     let log = log.text();
     assert!(
         log.lines().all(|line| line.contains("unauthenticated")),
@@ -411,7 +414,8 @@ fn an_instance_keeps_working_when_its_node_is_replaced() {
 fn a_value_followed_before_the_bootstrap_is_available_after_it() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
-    // With the default timeouts, the first wait is longer than that of a request.
+    // The second `configure` replaces `patient`, so the default timeouts apply. The test can then
+    // show that `follow` waits for the cluster for longer than the timeout of a request.
     let start = |index: usize| {
         let builder = world.builder(&index.to_string(), &at[index]).configure(|config| config);
         builder.start().expect("the options are right")

@@ -57,8 +57,9 @@ impl Membership {
         }
     }
 
-    /// Returns the error for a change that is known to be invalid in this membership. Each kind of
-    /// change can fail for only a few reasons, so its last arm is the one that remains.
+    /// Returns the error for a change that is known to be invalid in this membership. An arm need
+    /// not check its reason in full: a removal of a member, for example, can only be invalid
+    /// because that member is the last voter.
     pub(crate) fn refusal(&self, change: MembershipChange) -> MembershipError {
         match change {
             MembershipChange::AddLearner(id) if self.removed.contains(&id) => {

@@ -37,8 +37,9 @@ pub(crate) struct KeepAlives {
     /// one renewal interval, the time between its entries with keep-alives, and an election timeout
     /// allows for the commit.
     commit_timeout: Duration,
-    /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. Until then, a
-    /// request for one is left out of the log, because an earlier release would not apply it.
+    /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. While it does
+    /// not, keep-alives omit the request for such a TTL, because a member of an earlier release
+    /// would not apply that request.
     allows_short_sessions: bool,
 }
 
@@ -210,6 +211,7 @@ impl KeepAlives {
         for (&key, renewals) in &mut self.renewals {
             if let Some((number, _)) = renewals.uncommitted.back_mut() {
                 renewals.number += 1;
+                // The submission time stays, because the guaranteed lifetime counts from it.
                 *number = renewals.number;
                 // A keep-alive that is no longer resent is old, and its client may have died.
                 if renewals.resend_at.is_some() {

@@ -64,7 +64,7 @@ impl Affinity {
                 };
                 // The predecessors are listed newest first, and the cluster has kept the tree of
                 // only the first `inherited` ones. Only a cluster that was founded with automatic
-                // recovery enabled reports that count.
+                // recovery enabled reports that count. Any other successor is accepted.
                 let lacks_tree = member.inherited.is_some_and(|count| position >= count as usize);
                 // A successor without the tree proves only that it has read the anchor's record.
                 // Another environment, such as staging, with a copy of that record recovers in the

@@ -24,9 +24,9 @@ use crate::{
 /// The data of `/quorate/sessions/<id>`: a header, and then one fact in each line. A reader ignores
 /// the lines that it does not know.
 ///
-/// It names no path, because more clients may be allowed to read it than the recipes. A claim is
-/// identified by the czxid of its znode. Each age is measured at the time of the write, which is
-/// the znode's mtime.
+/// It names no path, because a client that may not read a recipe's znodes may still be allowed to
+/// read this record. A claim is identified by the czxid of its znode. Each age is measured at the
+/// time of the write, which is the znode's mtime.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SessionRecord {
     /// The name of the instance.
@@ -47,16 +47,17 @@ pub struct SessionRecord {
     /// granted at once. A claim there that `held` lacks has therefore just been granted, however
     /// old its znode is.
     pub contended: BTreeSet<u32>,
-    /// The times since the jobs of leaders returned, by their claims. The calls of these jobs have
-    /// ended.
+    /// The times since the jobs of leaders returned, by their claims. This tells an election whose
+    /// job has finished from one that nobody runs.
     pub finished: BTreeMap<Zxid, Duration>,
     /// The ages of the scheduled runs in progress, by the claim of their leader.
     pub running: BTreeMap<Zxid, Duration>,
-    /// The times for which async jobs have been blocking their threads.
+    /// The times for which async jobs have been blocking their threads, by their claims.
     pub stalled: BTreeMap<Zxid, Duration>,
     /// The latest failures of leaders' and partitions' jobs.
     pub failures: Vec<RecentFailure>,
-    /// Whether `held` lacks some claims.
+    /// Whether `held` may lack claims, because there are too many to list, or because a waiting
+    /// call is not being polled and so does not notice its grant.
     pub is_truncated: bool,
 }
 

@@ -62,7 +62,8 @@ impl Recovery<'_> {
         self.write(cluster)?;
         let write_after = cluster.now() - healed;
         self.await_votes(cluster)?;
-        // A corrupt state may be detected and replaced only now.
+        // A cluster that has rotted is not calm: it may detect and replace the corrupt state during
+        // these checks.
         if self.excluded.is_empty() && !cluster.has_rotted() {
             // The fixed limits of `responsiveness` hold only on short links and fast disks.
             if self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX {
@@ -95,6 +96,7 @@ impl Recovery<'_> {
         self.records.borrow_mut().close();
         self.services.stop();
         self.progress.borrow_mut().stop();
+        // This is the time within which the abandoned sessions (orphans) expire.
         let orphans_max = self.records.borrow().orphans_max();
         cluster.run_for(orphans_max)?;
         self.agree(cluster)?;
@@ -137,6 +139,8 @@ impl Recovery<'_> {
             machine.heals() && self.stays(machine.id) && (machine.wiped || !machine.destroyed)
         };
         cluster.run_until(self.limit(HEALING_MAX), |cluster| {
+            // `reference` is the status of the leader, or of the most advanced member. `wiped` is
+            // cleared once the machine runs a member with a new id.
             let reference = cluster.reference()?;
             let mut founders = cluster.machines[..cluster.founders].iter().filter(must_vote);
             founders.all(|founder| !founder.wiped && founder.votes_in(&reference)).then_some(())

@@ -231,6 +231,7 @@ fn a_multi_is_all_or_none_and_says_which_part_failed() {
     assert_eq!(world.ask(id, &check("/m", 0)), -103);
     assert_eq!(world.ask(id, &check("/none", 0)), -101);
     // A check of a version takes two operations, for existence and version, so 64 fill the limit.
+    // The two largest multis are merely far above it, and fail in the same way.
     for (parts, error) in [(64, 0), (65, -8), (4_096, -8), (4_097, -8)] {
         let multi = Request::Multi(vec![check("/m", 1); parts]);
         assert_eq!(world.ask(id, &multi), error, "{parts} parts");
@@ -298,8 +299,8 @@ fn a_session_is_had_back_with_its_password_alone() {
     assert_eq!(connected(&mut world, session, &secret).1, 0, "a closed one is gone");
 }
 
-/// Authentication attaches a session anew. On the old connection it must not, or the write behind
-/// it could overwrite a later one from the new connection.
+/// Authentication attaches a session anew. On the old connection, it must not take the session
+/// back, or the write that follows it there could overwrite a later one from the new connection.
 #[test]
 fn auth_on_the_previous_connection_does_not_take_a_resumed_session_back() {
     let mut world = World::new();

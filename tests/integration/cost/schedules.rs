@@ -40,8 +40,9 @@ fn schedules_spread_over_instances_that_start_in_turn_and_then_stay() {
             world.run(gap_seconds);
             runs
         });
-        // Eight periods let the schedules spread. Counting takes time too, so the further seconds
-        // make it start midway between two due times.
+        // Eight periods let the schedules spread. The further seconds make the measured period
+        // start midway between two due times, because `cost` lets some virtual time pass before and
+        // after its action, and must not include a further run.
         world.run(8 * PERIOD_SECONDS + 4);
         let before = runs.each_ref().map(Count::get);
         let cost = world.cost(|world| world.run(PERIOD_SECONDS));

@@ -1,7 +1,8 @@
 //! Writes the results of every operation, list option and guard that the rules of 0.4 add, below
 //! `/ranges`.
 //!
-//! This module may only use the API of release 0.4.0.
+//! This module may only use the API of release 0.4.0, because `write_0_4.rs` compiles it in a
+//! checkout of that release.
 
 use std::time::Duration;
 

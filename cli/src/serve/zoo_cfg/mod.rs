@@ -71,6 +71,7 @@ impl ZooCfg {
         let mut values = keys.unread().clone();
         let overridden = unused::overridden_keys(&cfg.options);
         cfg.read_directories(&mut keys)?;
+        // These are the hosts of all `server.N` lines.
         let hosts = cfg.read_ensemble(&mut keys)?;
         // The keys `quorate.*` are quorate's own. ZooKeeper takes an unknown key for a system
         // property, so it can still read the file.

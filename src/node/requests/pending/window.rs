@@ -151,8 +151,9 @@ impl Window {
         self.release(position);
     }
 
-    /// Starts over for a new leader, with only `bytes` in flight. The other commands will be sent
-    /// again.
+    /// Starts over for a new leader, with only `bytes` in flight. These are the commands without a
+    /// session that may still commit from the earlier leader's log, and so cannot be sent again
+    /// yet. The other commands will be sent again.
     pub(super) fn restart(&mut self, bytes: usize) {
         self.released = self.sent.saturating_sub(bytes as u64);
         self.released_work = self.sent_work;

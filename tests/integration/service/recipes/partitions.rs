@@ -155,6 +155,7 @@ fn a_blocking_job_keeps_its_partition_until_it_returns() {
             member.partitions_blocking("/ingest", options.clone(), |_, term| {
                 running.fetch_add(1, Ordering::SeqCst);
                 wait_until(|| !term.is_held());
+                // The job lingers, so that a partition that moved too early would be noticed.
                 thread::sleep(Duration::from_millis(100));
                 running.fetch_sub(1, Ordering::SeqCst);
             })
@@ -189,7 +190,8 @@ fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
         });
         let _other = join(&mut sim, &service, "b", &starts);
         let plan = sim.wait(service.follow("/ingest/plan")).unwrap();
-        // A second line in the plan shows that the other member has planned for two.
+        // The plan has one line for each member, so a second line shows that the other member has
+        // planned for two.
         sim.run_until(|| plan.latest().unwrap().contains(&b'\n'));
         // `shares` counts only the names `a` to `c`, so the unnamed stalled member still has all.
         assert_eq!(shares(&routes.latest()), [0; 3], "it keeps what it has claimed");
@@ -220,6 +222,7 @@ fn a_late_panic_of_a_blocking_job_reaches_the_caller() {
         Partitioning::new(1).notice(Duration::ZERO),
         |_, _| {
             drop(member.close());
+            // The sleep lets the shutdown end the term, so that the panic comes after the notice.
             thread::sleep(Duration::from_millis(200));
             panic!("after the notice");
         },
@@ -242,6 +245,7 @@ fn a_shutdown_lets_a_job_finish_its_work_under_a_permit() {
         sim.wait(service.close()).unwrap();
         assert_eq!(sim.join(member), Err(Error::ServiceClosed));
         // The work under the permit has finished during the notice, with the partition still held.
+        // The outer `Ok` is the semaphore's, and the inner one is that of `sleep`.
         assert_eq!(results.entries(), [(Ok(Ok(())), true)]);
     });
 }
