@@ -99,6 +99,8 @@ fn print_facts(facts: Vec<(&str, String)>, cluster: &Cluster) -> Result<(), Fail
 /// no lock file.
 fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let path = dir.join(LOCK);
+    // On Windows, `when_unused` retries while another program, such as a virus scanner, blocks the
+    // file.
     let file = match platform::file::when_unused(|| File::open(&path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(|error| Failure::io(&path, error))?,
@@ -155,7 +157,8 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     if is_store {
         return Ok(files);
     }
-    // With a zoo.cfg, the store is in this subdirectory of `dataDir`, which users often name.
+    // With a zoo.cfg, the store is in this subdirectory of `dataDir`. Users often pass `dataDir`
+    // itself.
     let below = dir.join("quorate");
     let dir = dir.display();
     Err(Failure::failed(if below.join(MANIFEST).exists() {

@@ -120,7 +120,8 @@ impl<T> Completion<T> {
     ///
     /// Panics after 10 s on the thread that turns the [`Host`](crate::Host), because the result
     /// needs a turn. In a simulation (`sim`), it panics at once if the result is not ready. Use
-    /// [`try_take`](Self::try_take) in both cases. All blocking calls without a timeout do this.
+    /// [`try_take`](Self::try_take) in both cases. All other blocking calls without a timeout panic
+    /// in the same cases.
     pub fn wait(mut self) -> Result<T, Error> {
         self.block(None);
         self.try_take().unwrap_or(Err(Error::Taken))
@@ -309,7 +310,8 @@ pub(crate) enum Failure<'a> {
 
 impl Failure<'_> {
     /// Converts the failure to the error that the caller sees. If the request was `submitted`, a
-    /// timeout or a stopped node leaves its outcome unknown.
+    /// timeout or a stopped node leaves its outcome unknown, as `Error::timed_out` reports.
+    /// Otherwise the error, such as `RequestError::TimedOut`, says that the request had no effect.
     pub(crate) fn into_error(self, submitted: bool) -> (Error, Option<UnreadRefusal>) {
         match self {
             Self::Refused(error, unread) => (error, unread),

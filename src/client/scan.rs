@@ -36,9 +36,9 @@ use crate::{
 /// those of finished scans, and then the least recently used. A member without the snapshot, such
 /// as the next one after a failover, rebuilds it from its history.
 ///
-/// The scan fails with [`OpError::ScanExpired`] if too many writes have followed for it to be
-/// rebuilt, if it fails over to a member of an earlier release, or if the caller loses the
-/// permission to read a descendant whose children are being scanned or come next.
+/// The scan fails with [`OpError::ScanExpired`] if its snapshot must be rebuilt and the history no
+/// longer reaches back to it, if the scan fails over to a member of an earlier release, or if the
+/// caller loses the permission to read a descendant whose children are being scanned or come next.
 pub struct Scan {
     source: Arc<PageSource>,
     /// The number of children within the bounds, if the list has asked for it.
@@ -245,7 +245,7 @@ impl PageSource {
 }
 
 /// The request of a page in flight holds a reference to the source, so the snapshot is released
-/// only after that page has been read.
+/// only after the member has served that page.
 impl Drop for PageSource {
     fn drop(&mut self) {
         self.release();

@@ -4,7 +4,7 @@
 //! these:
 //!
 //! - a *handle* of the application in this process, which waits for a `Promise`;
-//! - a *runner*, which drives a contender or an observer (`contenders`);
+//! - a *runner*, which drives a contender, or the observer of an election's leader (`contenders`);
 //! - a *group of followers*, which are local copies of the same path (`follows`);
 //! - a *connection*, which is a client in another process. The host's server takes its outputs.
 //!
@@ -83,7 +83,8 @@ pub(crate) enum Waiter {
     Queued(QueuedWrite),
     /// The followers that wait for a linearizable read, which shows that the tree is current.
     Barrier,
-    /// The periodic check for hidden changes of the group of followers with this id.
+    /// The periodic read by which the group of followers with this id finds the changes that an ACL
+    /// has hidden from its watch.
     Check(u64),
     /// A call that opens a session.
     Opened(Promise<Session>, Secret, Identities),
@@ -317,6 +318,7 @@ impl Routes {
         for (_, owner) in watches {
             match owner {
                 WatchOwner::Handle(stream, _) => {
+                    // A watch changes nothing, so its error must not report an unknown outcome.
                     let was_submitted = false;
                     stream.end(gone.error(was_submitted));
                 }
@@ -372,8 +374,9 @@ impl Waiter {
         }
     }
 
-    /// Returns whether the application reads the result of this write directly. That is not so for
-    /// the writes of a runner or of a service's queue.
+    /// Returns whether the application reads the result of this write directly, so that a refusal
+    /// can hold back the session's later writes until it is read. That is not so for the writes of
+    /// a runner or of a service's queue.
     pub(super) fn is_read_by_application(&self) -> bool {
         match self {
             Self::Reply(reply) => reply.has_completion(),

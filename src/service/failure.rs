@@ -28,8 +28,8 @@ use crate::{client::Error, path::Path, task::guarded};
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
 /// [`Service::with_failure_policy`].
 ///
-/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). The job of a partition
-/// also fails if it returns without notice. The delay doubles with each
+/// A job fails if it panics or calls [`Term::fail`](super::Term::fail). The job of a partition also
+/// fails if it returns although it was not asked to stop. The delay doubles with each
 /// [consecutive failure](JobFailure::failures), by default [from 100 ms to 30 s](Self::delays).
 ///
 /// ```
@@ -148,7 +148,8 @@ impl FailurePolicy {
     }
 
     /// Sets the delay after the `first` failure, which doubles with each further one up to
-    /// `longest`. Default: 100 ms and 30 s. `first` is raised to 1 ms, and `longest` to `first`.
+    /// `longest`. Default: 100 ms and 30 s. A `first` below 1 ms counts as 1 ms, and a `longest`
+    /// below `first` counts as `first`.
     ///
     /// This applies to every kind of job. For a schedule, a new leader waits for the rest of the
     /// delay too, so the restarts of a deployment do not use up the [attempts](Self::run_attempts).
@@ -171,9 +172,9 @@ impl FailurePolicy {
     /// no limit. Other jobs are not affected.
     ///
     /// At the timeout the term ends, and an async job is dropped. The job may be blocked, or have
-    /// work on another thread, so the schedule continues only after the last deadline that the
-    /// job's term has reported. That takes up to one TTL. While a job blocks its thread, only other
-    /// instances can continue.
+    /// work on another thread, that relies on the last deadline which the term has reported to it.
+    /// The schedule therefore continues only after that deadline, which takes up to one TTL. While
+    /// a job blocks its thread, only other instances can continue.
     pub fn run_timeout(self, timeout: Duration) -> Self {
         Self { run_timeout: Some(timeout), ..self }
     }

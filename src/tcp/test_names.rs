@@ -9,7 +9,7 @@ static NAMES: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::ne
 
 /// Returns a new `host:port` that resolves to `addresses`.
 pub(crate) fn name_of(addresses: &[String]) -> String {
-    // The port number only serves to make the name unique.
+    // No socket uses the number from `port()`. It only makes the host name unique.
     let name = format!("name-{}.invalid:1", testkit::ports::port());
     point(&name, addresses);
     name

@@ -32,8 +32,9 @@ impl Administration {
         let before = self.znodes.config().to_owned();
         self.znodes.tick(now);
         if self.znodes.config() != before {
-            // A real listener calls `notice` when its watch on the tree reports the change, so that
-            // the configuration is compared with the members again.
+            // A real listener calls `notice` when its watch on the tree reports a change of the
+            // znode, so that the configuration is compared with the members again. There is no such
+            // watch here, so a change of the cached text takes its place.
             self.znodes.notice(&Path::new(CONFIG).expect("it is a valid path"));
         }
         for (_, result) in self.reconfigs.poll() {

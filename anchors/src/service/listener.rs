@@ -90,6 +90,7 @@ mod tests {
 
     #[test]
     fn the_address_of_a_pod_is_never_that_of_all_interfaces() {
+        // The last value is a list of addresses, which is rejected with the same error.
         for ip in ["0.0.0.0", "::", "10.0.0.7,fd00::7"] {
             assert!(http(&[("POD_IP", ip)]).contains("must be the pod's"), "{ip}");
         }

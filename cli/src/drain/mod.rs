@@ -1,10 +1,11 @@
 //! The `drain` and `undrain` commands.
 //!
 //! A drained instance gives up its leaderships, schedules and partitions, which are the jobs that
-//! *can move*. A drain is stored as a znode, its *marker*, which names the instance and whose place
-//! gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the jobs that are
-//! open to all clients (docs/design/operating.md, "The authority for a drain"). A *claim* is the
-//! znode with which an instance holds or waits for a job, and its session's *record* has its name.
+//! *can move*. A drain is stored as a znode, its *marker*, which names the instance. The place of
+//! the marker gives its *scope*. A marker below `/quorate/drained` covers the jobs that are open to
+//! all clients, and any other covers the subtree of its parent (docs/design/operating.md, "The
+//! authority for a drain"). A *claim* is the znode with which an instance holds or waits for a job.
+//! The *record* of a session is a znode with the name of its instance.
 //!
 //! A *survey* is one reading of all jobs in a subtree, with their claims, the records and the
 //! markers. `Survey::hidden` counts the znodes that ACLs hide from it. `Survey::settled` first

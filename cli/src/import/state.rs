@@ -70,9 +70,11 @@ impl<'a> State<'a> {
             };
             match self.add(&path, znode, lifetime) {
                 Ok(()) => self.tally.count(Outcome::Made),
-                // A store cannot do without its root, so this loss cannot be accepted.
+                // The user can accept the loss of other znodes, but a store needs its root.
                 Err(cause) if path == "/" => return Err(format!("/: {cause}").into()),
                 Err(cause) => {
+                    // This reports the znode, which is left out with its descendants. The import
+                    // fails in the end, unless the user has accepted such losses.
                     self.tally.abandon(self.policy, &path, &cause, || tree.descendants(&path));
                     left_out = Some(path);
                 }

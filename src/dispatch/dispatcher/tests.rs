@@ -79,9 +79,11 @@ impl Host {
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let reading = Arc::clone(&now);
         let clock = Clock::new(move || *reading.lock());
+        // The mailbox holds 64 calls, which no test reaches.
         let shared = Arc::new(share(Arc::new(Mailbox::new(64)), clock));
         let mut host = Self {
             dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(|| Ok([1; 16]))),
+            // The closure is the source of random bytes, and `None` says that it has none.
             link: Link::new(LinkOptions::DEFAULT, Duration::ZERO, || None),
             client: Client::new(shared, Identities::none()),
             now,
@@ -214,6 +216,7 @@ fn reply(result: Result<Outcome, OpError>) -> ServerPayload {
 
 /// Returns the response that attaches `SESSION` with `epoch`.
 fn attached(epoch: u64) -> ServerPayload {
+    // The deadline is not sent. The link computes it on its own clock.
     let until = Duration::ZERO;
     ServerPayload::Attached(Attachment {
         session: SESSION,
@@ -294,6 +297,7 @@ fn a_lock_is_granted_only_once_its_claim_is_checked_and_its_session_is_held() {
     host.set_time(TTL);
     host.tell(claim, PRESENT);
     assert!(acquire.try_take().is_none(), "the session is suspended");
+    // The grant is deferred, and is tried again at a tick.
     assert!(host.dispatcher.waits_for_a_tick());
 
     let keep_alive = host.keep_alive();
@@ -301,7 +305,8 @@ fn a_lock_is_granted_only_once_its_claim_is_checked_and_its_session_is_held() {
     host.dispatcher.tick(&mut host.link);
     host.turn();
     let guard = acquire.try_take().unwrap().unwrap();
-    // The claim is checked again after each failover.
+    // The claim is checked again after each failover, and a repeated result must not disturb the
+    // guard.
     host.tell(claim, PRESENT);
     assert!(matches!(guard.state(), State::Held { .. }));
 }
@@ -441,6 +446,7 @@ impl WriteQueue for RecordingQueue {
         let queue = Arc::downgrade(&self);
         let txn = Txn::new(Op::Exists { path: path("/a") });
         submit(self.session.cell(), txn, QueuedWrite { queue, position: 0 }).unwrap();
+        // This is the number of writes that have failed.
         0
     }
 
@@ -455,6 +461,7 @@ impl WriteQueue for RecordingQueue {
 fn a_queue_learns_the_outcome_of_its_write_however_late() {
     let (mut host, session) = Host::with_session();
     let queue = Arc::new(RecordingQueue { session, successes: Mutex::default() });
+    // The result is the number of writes that were submitted.
     assert_eq!(host.dispatcher.send_writes(vec![queue.clone()], &mut host.link), 1);
     let number = host.sent().pop().unwrap().number;
     host.set_time(60 * SECOND);

@@ -17,8 +17,9 @@ use crate::{
 const TTL: Duration = Duration::from_secs(3);
 /// One tick.
 const STEP: Duration = Duration::from_millis(10);
-/// The least time for which a lease must always be guaranteed. If a failed keep-alive were not
-/// repeated, less than a third of the TTL would be left before the next one is confirmed.
+/// The least time for which a lease must always be guaranteed: a little over a third of the TTL. If
+/// a failed keep-alive were not repeated, less than a third would be left before the next one is
+/// confirmed.
 const LEFT_MIN: Duration = Duration::from_millis(1_100);
 
 /// Opens a session on member `n`, and returns a lease of it. Both have the TTL `TTL`, so their
@@ -49,6 +50,7 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
         .renewal_interval(10 * STEP);
     let clock = Arc::clone(&now);
     let host = Host::manual(config.build().expect("valid"), MemoryStore::new()).expect("it opens");
+    // The bytes stand in for randomness. They and the wall time below are arbitrary.
     let mut host = host.simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16]);
     // The disk makes progress only when this writer works.
     let mut writer = host.simulated_writer().expect("it has a store");
@@ -75,7 +77,8 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     let granting = session.grant_lease(TTL);
     step(false);
     let lease = granting.wait().expect("granted");
-    // The stalls repeat after 99 ticks and the keep-alives after 100, so each phase occurs.
+    // The stalls repeat after 99 ticks and the keep-alives after 100, so over 100 repetitions a
+    // keep-alive falls due in every tick of a stall.
     for _ in 0..110 {
         drop(client.set(&Path::root(), "", None));
         // A stall of 13 ticks exceeds the election timeout of 10.
@@ -110,6 +113,7 @@ fn a_keep_alive_that_is_lost_on_its_way_to_the_leader_is_repeated() {
     run_renewed(&mut testbed, &lease, 20 * STEP);
     testbed.board.heal();
     run_renewed(&mut testbed, &lease, TTL);
+    // A member resends its keep-alives to a new leader, so an election would void the test.
     assert_eq!(testbed.leader(), leader, "a new leader would have been sent it anyway");
 }
 

@@ -96,7 +96,8 @@ fn the_history_is_bounded_by_the_data_that_it_keeps() {
     for _ in 0..30 {
         fixture.plain(set("/a", "", None));
     }
-    // One more large value was replaced, and two old ones made room for it and the small changes.
+    // The first of these writes has replaced one more large value. The two oldest large values were
+    // dropped to make room for that one, and for the fixed costs of the 30 small changes.
     assert_eq!(kept(&fixture.ns), 90_000 - 2 * 10_000 + 10_000);
 }
 
@@ -209,8 +210,9 @@ fn watches_can_pass_the_largest_recent_transaction_until_it_is_old() {
     (0..3).for_each(|_| _ = write(&mut fixture, 3));
     assert_eq!(kept(&fixture.ns), 110);
     assert!(fixture.ns.changes_after(first).is_none());
-    // The arguments are the current tick and the ticks for which an allowance lasts. The one of 100
-    // changes thus ends at tick 10, and the one of 20 changes, which follows, at tick 15.
+    // The arguments are the current tick and the ticks for which an allowance lasts, and the result
+    // has the dropped changes, if any. The allowance of 100 changes dates from tick 0, and so ends
+    // at tick 10. That of the 20 changes below ends at tick 15.
     assert!(fixture.ns.expire_overflow(5, 10).is_none());
     write(&mut fixture, 20);
     // There is room for 110 changes, so the large transaction has gone, and 9 + 20 remain.
@@ -255,7 +257,8 @@ fn watches_can_pass_a_transaction_that_replaces_much_data_until_more_is_replaced
 fn the_changes_of_a_large_transaction_expire_even_if_the_history_has_grown_to_their_size() {
     let mut fixture = Fixture::with(Parameters { history_count_max: 10, ..parameters() });
     let large = fixture.plain(Txn::all(vec![put("/a", "x"); 20])).zxid;
-    // The default limits have room for the 20 changes, which have already left the history.
+    // The default limits have room for the 20 changes, which have already left the history. The
+    // origin, which identifies the request, is arbitrary.
     fixture.ns.apply(Command::SetLimits { origin: origin(9), limits: parameters() });
     assert_eq!(fixture.ns.expire_overflow(10, 10).map(|changes| changes.len()), Some(20));
     assert_eq!(fixture.ns.watch_floor(), large);

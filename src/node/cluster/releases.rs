@@ -134,6 +134,7 @@ impl Node {
         // A cluster gets its lineage with its first commands. A new one has no upgrade to roll
         // back, so it does not wait.
         let is_new = self.namespace.lineage() == Lineage::NONE;
+        // The first leader proposes the limits directly after the upgrade, whose rules they need.
         if let Some(limits) = limits {
             leadership.propose_founding(target, &limits);
         } else if is_new || tick - since_tick >= self.config.upgrade_delay_ticks() {

@@ -24,7 +24,7 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Recorded {
     pub(crate) offer: RecordedOffer,
-    /// The latest commit of this cluster in any record so far.
+    /// The latest committed entry of this cluster that any version of the record has named so far.
     pub(crate) commit: crate::consensus::Commit,
 }
 
@@ -132,7 +132,8 @@ impl Node {
         self.consensus.claimable_offer()
     }
 
-    /// Returns whether a tie has just begun, so that its owner should hurry.
+    /// Returns whether a tie has begun within the last election timeout. The owner of the node then
+    /// runs at shorter intervals, so that it claims the offer sooner.
     #[cfg(feature = "tcp")]
     pub(crate) fn has_new_tie(&self) -> bool {
         let Some((_, since_tick)) = self.ties.tie else { return false };
@@ -151,8 +152,8 @@ impl Node {
     /// Returns whether this member cannot expect to commit together with `partner`.
     fn is_lost(&self, partner: Partner) -> bool {
         let running = self.process_of(partner.member).map(|process| process.boot_nonce);
-        // `partner.boot_nonce` is the partner's process in the confirmation, and is `None` if the
-        // partner has just been promoted.
+        // `partner.boot_nonce` is the partner's process in the confirmation. It is `None` if that
+        // confirmation came with the partner's promotion, which names only the leader's process.
         let has_restarted = partner.boot_nonce.is_some()
             && partner.boot_nonce != running
             && self.is_offer_in_record(partner);

@@ -143,7 +143,8 @@ impl Disk {
     /// Consumes a token, and returns the effects of its write. Fails unless that is the oldest
     /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
-        // The token of another node is dropped without `spend`, which stops that node.
+        // A token that is dropped without `spend` stops the node that has issued it. Here that is
+        // another node, which would otherwise wait for this token forever.
         if (token.node, token.boot) != self.owner {
             self.blocked = None;
             return Err(Misuse::ForeignToken);
@@ -327,8 +328,9 @@ impl Disk {
 
 /// The log space reserved for terms and votes on a full disk.
 const RESERVED_LOG_BYTES: u64 = 16 << 10;
-/// The maximum number of writes in flight. A leader stops proposing long before it is reached,
-/// and by default sends a follower with a slow disk fewer messages than this.
+/// The maximum number of writes in flight. A leader stops proposing long before it has this many. A
+/// follower with a slow disk stays below it too, because by default its leader sends it fewer
+/// unacknowledged messages than this.
 const WRITES_IN_FLIGHT_MAX: usize = 2_048;
 /// The number of commits whose median counts as the usual time for one fsync.
 const COMMITS_KEPT: usize = 8;

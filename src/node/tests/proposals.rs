@@ -32,9 +32,10 @@ fn clock(cluster: &Cluster, at: NodeId) -> Duration {
     Duration::from_micros(cluster.nodes[&at].namespace.clock_us())
 }
 
-/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. For 14
-/// ticks, that entry may still be on its way. With the request timeout of 20 ticks, it delays the
-/// next entry for two ticks (a tenth), and a backlog may be held up for four.
+/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. The
+/// leader waits 14 ticks of 50 ms for the acknowledgement: 300 ms, plus the time of 500,000 bytes
+/// at 10 Mbit/s. With the request timeout of 20 ticks, that entry delays the next one for two ticks
+/// (a tenth), and a backlog may be held up for four.
 fn with_slow_follower() -> (Cluster, NodeId, NodeId) {
     let limits = Limits { request_ticks_max: 20, entry_bytes_max: 1 << 10, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
@@ -66,6 +67,7 @@ fn a_write_waits_for_a_slow_follower_only_while_entries_are_streamed_to_it() {
 #[test]
 fn a_slow_follower_holds_up_a_backlog_for_a_fifth_of_the_request_timeout() {
     let (mut cluster, leader, _) = with_slow_follower();
+    // Each write needs an entry of its own, so several wait at once, which is a backlog.
     let tickets = [(); 8].map(|()| cluster.submit(leader, plain(set_root(40_000))));
     cluster.run(3);
     assert!(cluster.answer(leader, tickets[7]).is_none());
@@ -152,7 +154,8 @@ fn the_clock_waits_while_the_uncommitted_log_has_no_room_for_a_renewal() {
     assert_eq!(last_index(&cluster, leader), before);
 }
 
-/// The commands fit into the uncommitted log, but their entry does not.
+/// The commands fit into the uncommitted log, but their entry, which adds bytes of its own, does
+/// not.
 #[test]
 fn the_commands_of_a_refused_entry_are_proposed_again() {
     let (mut cluster, leader) = with_short_uncommitted_log();
@@ -162,6 +165,7 @@ fn the_commands_of_a_refused_entry_are_proposed_again() {
     // Size the next command so that it exactly fills the rest of the uncommitted log.
     let room = 4_096 - cluster.disks[&leader].entries.last().unwrap().data.len();
 
+    // This copy of the next command only measures its encoding. It has the next ticket.
     let origin = cluster.node(leader).origin_id(Ticket(2));
     let command = Command::PlainTxn { origin, identities: Identities::none(), txn: set_root(room) };
     let overhead = command.encode().len() - room;
@@ -194,6 +198,7 @@ fn a_write_follows_all_the_time_before_it_although_one_entry_cannot_carry_that_m
 fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
+    // Only a node that a `Host` drives counts more than one tick of a gap against leases.
     cluster.node(at).set_hosted();
     cluster.run(12);
     cluster.open_session(at, 1, 40 * TICK);
@@ -205,6 +210,7 @@ fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
     cluster.run(1);
     assert_eq!(clock(&cluster, at) - opened_at, 45 * TICK);
     assert_eq!(cluster.node(at).status().sessions, 1, "its keep-alive may be about to arrive");
+    // The stall postpones expiries for two election timeouts, which are 20 ticks.
     cluster.run(22);
     assert_eq!(cluster.node(at).status().sessions, 0);
 }
@@ -212,12 +218,14 @@ fn a_stall_of_a_host_counts_for_the_clock_and_postpones_expiries() {
 /// Makes `node` regard its link to `peer` as congested. It sends a frame in pieces of 8,000 bytes,
 /// of which the peer gets only one, and requests the others.
 fn congest(node: &mut Node, peer: NodeId) {
+    // The arguments are the size limit of the transport, and an arbitrary nonce for frame ids.
     let mut receiver = Fragments::new(None, 0);
     let mut pieces = Vec::new();
     node.fragments = Fragments::new(Some(8_000), 0);
     node.fragments.send(Message::new(peer, vec![7; 200_000].into()), &mut pieces);
     let mut requests = Vec::new();
     receiver.receive(node.config.id, pieces[0].bytes.clone(), &mut requests).unwrap();
+    // In this time the receiver requests the missing pieces. It would drop the frame at 40 ticks.
     for _ in 0..30 {
         receiver.tick(&mut requests);
     }

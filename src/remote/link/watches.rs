@@ -2,15 +2,15 @@
 //! (docs/design/remote.md, "Rules", rule 5).
 //!
 //! To *arm* a watch is to request it from the member. *Credit* is the number of events that may
-//! still be delivered: the application gives it to the link, which grants it to the member. The
-//! watch of a follower begins with its *content*, which is the znodes that it covers.
+//! still be delivered: the application gives it to the link, which grants it to the member. A
+//! *follower* keeps a local copy of some znodes. Its watch begins with those znodes, its *content*.
 //!
 //! After a failover, an established watch *lags* until the new member has replayed the events that
 //! it has missed. No request is sent meanwhile, so that events still precede responses.
 //!
-//! A *follower* keeps a local copy of some znodes. A *progress notification* says that a watch has
-//! delivered all events up to a zxid. It costs one credit, and is also how the link learns that a
-//! replay has ended. Watches are identified by the link's numbers for them.
+//! A *progress notification* says that a watch has delivered all events up to a zxid. It costs one
+//! credit, and is also how the link learns that a replay has ended. Watches are identified by the
+//! link's numbers for them. To *leave* a member is to close the connection and find another member.
 
 use std::num::NonZeroU32;
 
@@ -57,8 +57,8 @@ pub(super) struct LinkWatch {
     cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
     is_replaying: bool,
-    /// The number of consecutive connections that have ended during a replay. A member closes one
-    /// whose events are too large for it.
+    /// The number of consecutive connections that have ended during a replay. A member closes a
+    /// connection for which too many bytes of events are queued.
     failed_replays: u32,
     /// The number of further events after which a lagging watch stops holding back requests. Under
     /// a steady load, it might otherwise never catch up.
@@ -270,7 +270,8 @@ impl Link {
         let lags = state.is_established && state.target_credit() > 0;
         if lags {
             self.lagging_watches.insert(number);
-            // This member cannot check the claim. The replay shows whether it was removed.
+            // This member's release is too old to check a claim, so only the replay shows whether
+            // the claim was removed.
             if let Some(claim) = &state.claim {
                 self.unchecked_claims.insert((claim.session, number));
             }
@@ -331,6 +332,7 @@ impl Link {
         let late = self.arming_watches.iter().filter(|(_, since)| **since <= cutoff);
         for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
             self.end_watch(watch);
+            // If connections have failed meanwhile, the error names their addresses and errors.
             let tried = self.failed_addresses.clone();
             let tried = tried.unwrap_or_else(|| "the watch request timed out".to_owned());
             self.link_events
@@ -428,6 +430,8 @@ impl Link {
         if let Some(state) = self.watches.get_mut(&number) {
             state.first_events.extend(events);
         }
+        // The response to a probe, the link's periodic check of its member, may be queued behind
+        // these events, so their arrival extends the wait for it.
         self.restart_probe_timeout();
     }
 
@@ -484,7 +488,8 @@ impl Link {
         let Some(state) = self.watches.get_mut(&number) else { return };
         state.advance_cursor(zxid, lineage);
         match state.content {
-            // This is from the watch that a reload replaces.
+            // This notification comes from the old watch, which a reload is about to replace. It
+            // does not show that the follower has caught up.
             Some(Load::Pending) => return,
             Some(_) => state.content = Some(Load::Done),
             None => {}

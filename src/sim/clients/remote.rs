@@ -40,8 +40,9 @@ pub(in crate::sim) struct RemoteClient {
     client: Client,
     dialer: Dialer,
     rng: Rng,
-    /// Whether the client's only address is that of a load balancer. Such a client stays with a
-    /// silent member for longer, and so receives responses that are much delayed.
+    /// Whether the client's only address is that of a load balancer. A client with one address
+    /// waits longer before it leaves a silent member, and so receives responses that are much
+    /// delayed.
     is_balanced: bool,
     dials: BTreeMap<SocketId, Dial>,
     connections: BTreeMap<SocketId, Connection>,
@@ -157,6 +158,7 @@ impl RemoteClient {
 
     /// Wakes the client, because the application may have made a request.
     pub(super) fn wake(&mut self, now: Duration) {
+        // `false` says that the host is not blocked by a disk, so that every call counts as work.
         if self.client.signal().has_work(false) {
             self.turns_at = self.turns_at.min(now + HOP);
         }
@@ -302,7 +304,8 @@ impl RemoteClient {
     fn accept(&mut self, socket: SocketId, to: NodeId, life: u64, world: &mut Environment<'_>) {
         self.last_number += 1;
         let number = self.last_number;
-        // The id of the queue is unique across machines.
+        // The id of the queue must be unique across machines, so its top bits are the position of
+        // the client's machine.
         let queue_id = (world.position as u64) << 48 | number;
         let pipe = || {
             Pipe::new(world.cluster.network.links.bandwidth_of((world.own, to)), world.latency(to))
@@ -398,6 +401,8 @@ impl RemoteClient {
 
     /// Queues the member's responses, or closes the connection if the member would.
     fn take_responses(&mut self, connection: &mut Connection, world: &Environment<'_>) {
+        // A member closes a connection once its host has ended the queue of responses, or the
+        // backlog has too many messages or too many bytes of events.
         let is_served = connection.is_accepted(world)
             && !connection.remote_queue.outgoing.is_over()
             && !(connection.backlog.is_overlong() || connection.backlog.has_too_many_events());
@@ -450,7 +455,8 @@ impl RemoteClient {
             };
             connection.requests.write(world.now, frame, delay);
             if connection.closes_at.is_none() && self.rng.chance(world.cluster.break_ppm) {
-                // A break matters most while a request or its response is in flight.
+                // A break matters most while a request or its response is in flight, so it happens
+                // within two round trips.
                 connection.closes_at = Some(world.now + self.rng.between(HOP, 4 * delay));
                 self.breaks += 1;
             }

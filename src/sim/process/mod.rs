@@ -1,7 +1,8 @@
 //! The process on a machine: its member, its clients and its application.
 //!
 //! A process has no threads. It keeps the virtual time at which each of its parts has to run next,
-//! and `Machine::next_at` reports the earliest. `shown` is the time on the machine's own clock.
+//! and `Machine::next_at` reports the earliest. `shown` is the time on the machine's own clock. A
+//! *dial* is an attempt to connect to a peer.
 
 mod host;
 #[cfg(feature = "tcp")]
@@ -64,7 +65,7 @@ pub(super) struct Process {
     poll_at: Duration,
     /// The time until which the member's thread computes or waits for the disk.
     busy_until: Duration,
-    /// The time until which it computes.
+    /// The time until which the member's thread computes, without the wait for the disk.
     working_until: Duration,
     /// The number of consecutive turns that have done no work, and asked for another at once.
     pub(super) futile_turns: u32,
@@ -88,6 +89,7 @@ impl Machine {
         if up.host.as_mut().is_some_and(|host| host.finish_write(now)) {
             up.turn_by(now);
         }
+        // A *dark* disk is one whose power has failed.
         if up.turn_due() > now || self.disk.is_dark() {
             return None;
         }
@@ -102,7 +104,8 @@ impl Machine {
         let before = Spent::now();
         let turn = host.turn(now, shown, &self.disk, &mut up.line, &mut up.rng);
         let after = Spent::now();
-        // A factor of 0 makes work take no time.
+        // `slowdown` multiplies the time of all work, as on a part of a core. A factor of 0 makes
+        // work take no time.
         let slowdown = if has_costs { self.slowdown } else { 0 };
         let cost = |spent: Spent| spent.since(before) * slowdown;
         up.working_until = now + cost(after);
@@ -120,6 +123,7 @@ impl Machine {
         if turn.told {
             up.poll_by(up.working_until);
         }
+        // A message departs after the waits for the disk and the work that preceded it in the turn.
         let sent = up.line.take().into_iter();
         let sent = sent.map(|sent| (now + sent.waited + cost(sent.spent), sent.message)).collect();
         Some(TurnOutput { sent, ended: turn.ended })
@@ -209,7 +213,8 @@ impl Process {
         &self.client
     }
 
-    /// Returns the time of its next action.
+    /// Returns the earliest time at which any part of the process has to run, or its disk completes
+    /// a write.
     pub(super) fn next_at(&self) -> Duration {
         let written = self.host.as_ref().and_then(HostLoop::written_at);
         let outside = self.outside.as_ref().map(Outside::next_at);

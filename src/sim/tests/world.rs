@@ -111,6 +111,8 @@ fn learners_come_and_go_until_the_cluster_is_healed() {
     assert_eq!(cluster.voters(), machines[..3]);
     let members = cluster.members();
     assert!(cluster.agree(&members));
+    // A machine is *dead* once its member has stopped for good, as a removed learner does. About 13
+    // learners should have left, so 5 is a loose bound for the random arrivals.
     let departed = machines.iter().filter(|node| cluster.is_dead(**node).is_some());
     assert!(departed.clone().all(|node| !members.contains(node)));
     assert!(departed.count() >= 5, "{machines:?}");

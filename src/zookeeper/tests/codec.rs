@@ -103,7 +103,7 @@ fn a_create_has_the_bytes_of_other_clients() {
 
 /// Each part has a header of 9 bytes: its operation, a flag for the end of the list, and its error
 /// code. The operations are 2 for a delete, 5 for a write, and -1 for a failed part, whose body
-/// repeats its code. A header with the flag ends the response.
+/// repeats its code, here an arbitrary -2. A header with the flag ends the response.
 #[test]
 fn the_answer_to_a_multi_has_the_bytes_of_other_servers() {
     let parts = vec![

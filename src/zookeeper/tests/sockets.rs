@@ -68,7 +68,7 @@ fn an_address_that_opens_all_it_can_leaves_room_for_others() {
     settle(&driver);
     let address = listener.local_addr();
     let leaked: Vec<_> = std::iter::from_fn(|| try_session(address, NEVER)).collect();
-    // The last two places are kept for other addresses.
+    // The last sixteenth of the places, here two, is kept for other addresses.
     assert_eq!(leaked.len(), 30);
     let mut others = [2, 3].map(|host| testkit::ports::connect_from([127, 0, 0, host], address));
     for other in &mut others {
@@ -107,6 +107,7 @@ fn a_drain_closes_the_port_at_once_and_does_not_wait_for_an_abandoned_resume() {
     let address = listener.local_addr();
     let mut socket = dial(address);
     socket.write_all(&resume_and_ping(0)).unwrap();
+    // This response shows that the listener has had a turn since the handshake was sent.
     assert_eq!(word(address, "ruok"), "imok");
     #[expect(clippy::disallowed_methods, reason = "`stop` blocks until the drain has ended")]
     let stop = std::thread::spawn(|| listener.stop());
@@ -136,12 +137,14 @@ fn more_notifications_than_fit_into_a_turn_all_arrive() {
         // Mode 0 is a persistent watch.
         ask(socket, &Request::AddWatch(WatchRequest { path: "/a", kind: 0 }), &mut Vec::new());
     }
-    // A turn of the listener is *busy* after 65,536 notifications. After 32 more, a
-    // connection *lags*: its further notifications are queued for later turns.
+    // A turn of the listener is *busy* after 65,536 notifications in all. A connection that then
+    // gets 32 more *lags*: its further notifications are queued for later turns. With 40 more for
+    // each connection, some are queued.
     let changes = 65_536 / sockets.len() + 40;
     let put = |_| Op::Put { path: Path::new("/a").unwrap(), data: Bytes::new() };
     driver.client().txn(Txn::all((0..changes).map(put))).wait().unwrap();
     for socket in &mut sockets {
+        // All notifications have the same size, plus a length prefix of 4 bytes.
         let length = 4 + receive(socket).len();
         socket.read_exact(&mut vec![0; (changes - 1) * length]).expect("the other notifications");
     }

@@ -1,8 +1,9 @@
 //! The position of a schedule, which the anchor's record carries from one tree to the next
 //! (docs/design/schedules.md, "A lost tree").
 //!
-//! The *anchor* is a record outside the cluster. If all members are lost, it lets an instance
-//! *found* the next cluster, with an empty tree.
+//! The *anchor* is storage outside the cluster. If all members are lost, it lets an instance
+//! *found* the next cluster, with an empty tree. In the rest of this file, the *record* is the
+//! schedule's `Record` of its progress, and not the value in the anchor.
 //!
 //! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
 //! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
@@ -140,8 +141,9 @@ impl Scheduler {
         let Commands { pauses, request, rerun } = &position.commands;
         let mut znodes = Vec::new();
         if !pauses.is_empty() {
-            // Empty data pauses the schedule. A resumption stays until the record has passed its
-            // pauses.
+            // The znode `paused` pauses the schedule if it is empty, and resumes it if it has
+            // `RESUME`. A resumed schedule keeps that znode until the record has skipped the due
+            // times of its pauses.
             let command = if pauses.is_open() { Bytes::new() } else { Bytes::from_static(RESUME) };
             znodes.push((self.paths.paused.clone(), command));
             znodes.push((self.pauses_path.clone(), pauses.encode()));

@@ -4,7 +4,8 @@
 //! `run_event` takes a script with a name for its failures, the number of pods (simulated
 //! instances) and the seed. The pods outlast an outage of their anchor for `OUTAGE`, 60 s.
 //! `outlast` checks that neither the leader nor the application's lock moves meanwhile. A *trap* is
-//! a script that breaks a guarantee if one rule is missing.
+//! a script that breaks a guarantee if one rule is missing. An *event* is the script of an ordinary
+//! incident, such as the loss of a voter, and is played with each number of pods in `REPLICAS`.
 
 use super::*;
 
@@ -15,7 +16,8 @@ fn two_voters_outlast_an_anchor_that_hangs() {
 
 #[test]
 fn distant_voters_with_slow_disks_join_at_a_slow_anchor_and_outlast_its_outage() {
-    // `FARTHEST` has the longest supported round trips and commits. The seed is 0.
+    // `FARTHEST` has the longest supported round trips and commits. The seed is 0. Each call of the
+    // anchor will take `time`, which is that of the slowest anchor in `latencies`.
     let mut world = Deployment::outlasting(Conditions::FARTHEST, Faults::none(), 0);
     let time = seconds(3);
     world.scale_to(1).unwrap();
@@ -49,7 +51,8 @@ fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
 #[test]
 #[ignore = "slow"]
 fn no_trap_or_event_breaks_a_guarantee() {
-    // The first seeds play the scripts. The documentation of `run_outages` names these ranges.
+    // The first seeds play the scripts, and the next ones the latencies. The documentation of
+    // `run_outages` has these counts, as the seeds 43 and 443, and must change with them.
     let scripted = TRAPS.len() + EVENTS.len() * REPLICAS.len();
     assert_eq!([scripted, latencies::cases().len()], [43, 400], "see `run_outages`");
     let mut failures = Vec::new();

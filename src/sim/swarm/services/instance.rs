@@ -104,8 +104,8 @@ impl ServiceUser {
         if let Some(unsettled) = self.recipes.as_ref().and_then(RecipeUser::unsettled) {
             return Some(unsettled);
         }
-        // The remaining checks compare with the history, which is useless if it has missed a
-        // transaction.
+        // The remaining checks compare with `history`, the log's record of the tree's states, which
+        // is useless if it has missed a transaction.
         if !log.history.is_complete() {
             return None;
         }
@@ -332,7 +332,8 @@ impl Caller {
             _ => Form::Candidate,
         };
         let path = self.item_path(if form.is_election() { "/leader" } else { "/lock" });
-        // A guard that outlasts its service is the case in which its promise is hardest to keep.
+        // A guard must keep its lock even if its service is closed. That is the hardest case for
+        // it, and so is drawn more often.
         let closing_ppm = if matches!(form, Form::Guard { .. }) { 160_000 } else { 80_000 };
         let closes_service = self.rng.chance(closing_ppm);
         // A job that blocks its thread keeps its call from being polled.
@@ -371,6 +372,7 @@ impl Caller {
         if self.followers.len() >= FOLLOWERS_MAX {
             return;
         }
+        // `Living` follows the list of the instances that are registered at `REGISTRY`.
         let target = match self.rng.below(8) {
             0..4 => Target::Value(self.value_path()),
             4 | 5 => Target::Tree(self.item_path("")),
@@ -379,6 +381,8 @@ impl Caller {
         };
         let schedule = self.schedule_of_handle();
         let call = self.add_call(Request::Follow, Expect::Success);
+        // A reader that keeps each value until the next prevents the follower from updating it in
+        // place.
         let keeps_values = self.rng.chance(500_000);
         let reader = Reader::start(&self.log, &self.service, call, target, keeps_values);
         self.followers.spawn(call, schedule, reader);

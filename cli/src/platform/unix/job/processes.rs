@@ -47,8 +47,9 @@ impl Processes {
         processes.keep_sentinel();
         if is_interactive {
             if let Some(terminal) = &mut processes.terminal {
-                // Put the job in the foreground now, if the holder runs as a shell's simple
-                // command. Some programs fail if they start in the background.
+                // Put the job in the foreground now, if the holder leads its process group, and so
+                // probably shares the terminal with no other process. Some programs fail if they
+                // start in the background.
                 terminal.lend_if_unshared();
             }
         }
@@ -128,7 +129,7 @@ impl Processes {
     }
 
     /// Passes a signal from the keyboard on to the holder, which gets none while the job has the
-    /// terminal.
+    /// terminal. The signal is sent, and becomes an echo, only if the terminal is lent to the job.
     fn interrupt_holder(&mut self, signal: Option<Signal>) {
         let Some((signal, terminal)) = signal.zip(self.terminal.as_ref()) else { return };
         if terminal.interrupt_holder(signal) {
@@ -153,7 +154,8 @@ impl Processes {
         self.signal_group(Signal::TSTP);
     }
 
-    /// Continues the job, because the holder runs again.
+    /// Continues the job, because the holder runs again. `has_holder_stopped` is `false` if the
+    /// kernel has discarded the holder's stop, which shows that the holder has no shell.
     pub(super) fn resume(&mut self, has_holder_stopped: bool) {
         let terminal = self.terminal.as_mut();
         if terminal.is_some_and(|terminal| !terminal.holder_resumes(has_holder_stopped)) {

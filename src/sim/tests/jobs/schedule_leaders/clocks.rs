@@ -1,9 +1,11 @@
 //! The comparison of clocks.
 //!
-//! A leader asks other candidates, its *witnesses*, for the time by writing their znodes, so
-//! `count_candidate_writes` counts comparisons. Clocks within 10 s of each other agree. A *glitch*
-//! is a wrong time that is corrected within 4 s. `set_skew` takes a machine and its error in
-//! seconds, and machine 2 is the Raft leader (docs/design/schedules.md, "Clocks").
+//! The *leader* of a schedule is the instance that runs it. It asks the other candidates, its
+//! *witnesses*, for the time by writing their znodes, so `count_candidate_writes` counts
+//! comparisons. Clocks within 10 s of each other agree. A *glitch* is a wrong time that is
+//! corrected within 4 s. `set_skew` takes a machine and its error in seconds. `Scene::new` has
+//! three machines, of which machine 2 is the Raft leader, and `Scene::single` has one
+//! (docs/design/schedules.md, "Clocks").
 //!
 //! Without a majority of agreeing clocks, the schedule runs by the earliest, and the Raft leader's
 //! counts too. A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds
@@ -75,7 +77,7 @@ fn a_clock_that_steps_again_during_a_glitch_must_be_steady_anew() {
     let mut scene = Scene::single();
     let _call = scene.call_on(0, from_5_every(1).max_delay(10 * SECOND));
     // Each wrong time lasts 3 s. Together they outlast the 4 s, but the second starts the wait
-    // again.
+    // again. If the schedule accepted one of them, `max_delay` would make it record missed times.
     for (from, skew) in [(5, 1_000), (8, 2_000), (11, 0)] {
         scene.run_to(from);
         scene.fleet.set_skew(0, skew);
@@ -88,8 +90,8 @@ fn a_clock_that_steps_again_during_a_glitch_must_be_steady_anew() {
 fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_connected() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     scene.abandon(from_5_every(1));
-    // The stored progress is a day ahead. The schedule sets it back only if two machines confirm
-    // the time.
+    // The stored progress is a day ahead, so nothing runs until the schedule sets it back. The
+    // schedule does that only if two machines confirm the time.
     scene.put("last", millis(86_400).to_be_bytes().to_vec());
     let call = scene.call_on(0, from_5_every(1));
     scene.run_to(10);
@@ -101,8 +103,8 @@ fn a_clock_of_a_remote_client_is_confirmed_by_the_raft_leader_to_which_it_is_con
 #[ignore = "slow"]
 fn a_clock_of_the_leader_dates_a_command_if_the_raft_leader_has_none() {
     let mut scene = Scene::new();
-    // This puts the Raft leader's clock before 1970, so the znode of the pause gets no usable
-    // times.
+    // A command such as a pause is normally dated by the times of its znode, which come from the
+    // Raft leader's clock. This puts that clock before 1970, so those times are unusable.
     scene.fleet.set_skew(2, -2_000_000_000);
     let _call = scene.call_on(0, from_5_every(1));
     scene.run_to(5);
@@ -118,7 +120,8 @@ fn a_candidate_answers_a_question_for_the_time_only_once() {
     let mut scene = Scene::of(Cluster::builder().nodes(1).outside(true));
     let names = Log::new();
     // The first instance's clock is confirmed, so it asks only when it wants to hand over, after
-    // its run of 5 s. The second has other times, so the handover does not happen.
+    // its run of 5 s, at 10 s. The second has other due times, so the handover does not happen. The
+    // writes for that question and its answer must then have ended by 10.5 s.
     let _first = scene.call_named(0, 'a', from_5_every(3_600), 5 * SECOND, &names);
     let _other_times = scene.call_named(0, 'b', from_5_every(1_800), MS, &names);
     scene.run_to(10);
