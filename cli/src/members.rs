@@ -107,6 +107,8 @@ fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
         let (role, state) = role_and_state(status, id);
         let address = statuses.address(id);
         if cluster.json {
+            // The table omits the address of a standalone server, which would only repeat
+            // `--connect`. JSON has it all the same.
             let address = statuses.names.address(id);
             let line = json!({
                 "id": id.as_u64(),
@@ -124,7 +126,8 @@ fn list(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Returns the role and the state of member `id`, as the member with this `status` sees them. The
-/// state `asked` marks that member itself. It is empty if the transport reports no connections.
+/// state `asked` marks that member itself. The state of any other is empty if the transport reports
+/// no connections.
 pub(crate) fn role_and_state(status: &Status, id: NodeId) -> (&'static str, &'static str) {
     let role = match status.members.get(&id) {
         _ if status.leader == Some(id) => "leader",
@@ -282,8 +285,8 @@ fn transfer(client: &Client, to: NodeId, names: &MemberNames) -> Result<(), Fail
     retry(TIMEOUT, || client.transfer_leader(to).wait()).map_err(|error| {
         Failure::of_superuser("a leadership transfer", error).reworded(|why| names.annotate(why))
     })?;
-    // An accepted request is not repeated if the transfer fails, because the leader accepts no
-    // writes while it waits for `to`.
+    // A transfer that was accepted but then fails is not requested again. The leader accepts no
+    // writes while it waits for `to`, so each attempt would pause the cluster.
     let start = Instant::now();
     while client.status().wait()?.leader != Some(to) {
         if start.elapsed() >= TRANSFER_TIMEOUT {

@@ -214,7 +214,8 @@ impl Namespace {
     fn dispatch(&mut self, command: &Command) -> Applied {
         if matches!(command, Command::PlainTxn { .. } | Command::OpenSession { .. }) {
             // A cluster that was restored from a backup waits for its voters before it serves
-            // clients. These commands come from a client, so the wait is over.
+            // clients. These commands come from a client, which shows that the cluster has begun to
+            // serve, so the wait is over.
             self.state.ancestry.awaited_voters = None;
         }
         match *command {
@@ -285,6 +286,7 @@ impl Namespace {
                 self.state.allows_short_sessions |= self.state.release >= Release::V0_5;
                 Applied::Nothing
             }
+            // This command changes the cluster wait, the replicated `recover_after`.
             Command::SetRecovery(wait) => {
                 self.set_recovery(wait);
                 Applied::Nothing
@@ -496,9 +498,10 @@ impl Namespace {
     /// Returns the path and `czxid` of up to `max` znodes that can be reaped at `clock_us`,
     /// earliest deadline first.
     ///
-    /// The result only decides which commands the leader proposes, so members need not agree on it.
-    /// Unlike `reap_node`, this can therefore add the safety margin of one tick under the rules of
-    /// every release.
+    /// A znode is due one tick after its deadline, because the replicated clock may have lagged by
+    /// that much when the deadline was set. The result only decides which commands the leader
+    /// proposes, so members need not agree on it. Unlike `reap_node`, this can therefore add that
+    /// margin under the rules of every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
         let Frozen { tree, parameters, .. } = &self.state;
         let with_czxid = |(_, path): &(u64, Arc<str>)| {
@@ -549,8 +552,9 @@ impl Namespace {
         self.state.history.after(zxid)
     }
 
-    /// Sets new limits, but keeps the cluster's intervals, and the cap on TTLs if it has an anchor.
-    /// Existing state that exceeds the limits is kept, except that the history is trimmed.
+    /// Sets new limits, but keeps the cluster's timing intervals, which never change, and the cap
+    /// on TTLs if it has an anchor. Existing state that exceeds the limits is kept, except that the
+    /// history is trimmed.
     fn set_limits(&mut self, limits: &Parameters) {
         self.state.parameters = limits.with_intervals_of(&self.state.parameters);
         self.limit_ttls();
@@ -611,6 +615,7 @@ impl Namespace {
             }
         }
         let zxid = state.zxid.next();
+        // These are the limits with the lower cap on TTLs that automatic recovery needs.
         let parameters = state.lease_parameters();
         let opened = state.sessions.open(secret, opener, ttl_us, (base_us, zxid), &parameters)?;
         state.zxid = zxid;

@@ -99,7 +99,8 @@ impl Replica {
             acked: 0,
             short_ttl_us: None,
         };
-        // The clock advances by a microsecond, so that each renewal moves a deadline.
+        // The replicated clock advances by a microsecond, so that each renewal moves a deadline.
+        // The 0 is the wall-clock time, which affects no decision.
         self.namespace.begin_entry(1, 0);
         match self.apply_command(&Command::KeepAlives(sessions.iter().map(item).collect())) {
             Applied::KeepAlives { accepted, .. } => accepted.len(),

@@ -184,7 +184,8 @@ fn checksum(key: u64, parts: &[&[u8]]) -> u32 {
 
 pub(super) const HEADER_KEY: u64 = 0;
 pub(super) const LOCAL_KEY: u64 = 1;
-/// The key of an entry is the start of this range plus its index. The end fits in an `i64`.
+/// The key of an entry is the start of this range plus its index. The end fits in an `i64`, because
+/// `Store` promises its implementations keys below 2^63.
 pub(super) const ENTRIES: Range<u64> = 1 << 62..(1 << 62) + INDEX_END;
 /// The exclusive upper bound of log indexes.
 pub(super) const INDEX_END: u64 = (1 << 62) - 1;

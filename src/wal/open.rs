@@ -73,7 +73,7 @@ pub(super) fn open(
         manifest.write(&*fs, dir)?;
     } else if recovered.local_after_cut {
         // The node has written its local record (its own unreplicated data) since an earlier cut.
-        // That record says whether it may vote, so the manifest can drop its mark.
+        // That record says whether it may vote, so the manifest need not remember the cut.
         manifest.tail_cut_lsn = 0;
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
@@ -91,6 +91,7 @@ pub(super) fn open(
     let (staged, spares) = remove_unreferenced(&*fs, dir, &manifest, &names, sizing)?;
 
     let mut restored = Restored::new(manifest.store, manifest.boot);
+    // `carried` has the latest hard state and local record that recovery has found in the log.
     restored.hard_state = recovered.carried.hard_state;
     restored.local = recovered.carried.local.clone();
     restored.snapshot = snapshot;
@@ -150,6 +151,7 @@ fn new_manifest(
         cluster,
         node,
         store: StoreId::from_bytes(random_bytes(options, "store", 0)?),
+        // This is the key of the stamps, by which each sector names the batch that wrote it.
         key: u64::from_le_bytes(random_bytes(options, "key", 0)?),
         boot: Boot { counter: 0, nonce: 0 },
         // Segments and batches are numbered from 1. There is no active segment yet.

@@ -47,10 +47,11 @@ use crate::{
 /// Calls fail with [`ErrorKind::NotFound`] while the table is missing. It is never created here,
 /// because an instance with the wrong database would then found a second cluster.
 ///
-/// The anchor has one connection. It connects at the first call, and again after a lost
-/// connection, an error or a dropped call. Connecting may take up to 30 s, even if the call is
-/// dropped, and the next call makes a second attempt meanwhile. After that, each call is one round
-/// trip. Behind a pooler, the anchor needs a pool that the application does not use.
+/// The anchor has one connection. It connects at the first call, and again after a lost connection,
+/// an error or a dropped call. Connecting may take up to 30 s, even if the call is dropped, and the
+/// next call makes a second attempt meanwhile. Once connected, each call is one round trip. Behind
+/// a pooler, the anchor needs a pool that the application does not use, because a call fails if it
+/// waits for 5 s behind the application's queries.
 ///
 /// **The row must never return to an earlier value**, so a standby that can be promoted must be
 /// synchronous. Writes use `synchronous_commit = on`, whatever the server's default is.
@@ -83,8 +84,9 @@ impl PostgresRow {
     /// Uses the row `name`, which all instances of one cluster must share, and no others.
     ///
     /// `tls` is any connector that [`Config::connect`] accepts. Of several hosts in `config`, the
-    /// first that accepts writes is used. A host that hangs delays the others by at most 2 s, and
-    /// so does an address of a host. The default of `connect_timeout` is 2 s.
+    /// first that accepts writes is used. A host that hangs delays the other hosts by at most 2 s,
+    /// and an address that hangs delays the other addresses of its host by as much. The default of
+    /// `connect_timeout` is 2 s.
     ///
     /// If the password can change or expire, use [`from_fn`](Self::from_fn).
     pub fn new<T>(config: Config, tls: T, name: impl Into<String>) -> Self

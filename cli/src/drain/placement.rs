@@ -132,7 +132,8 @@ impl<'a> Placement<'a> {
                 return Ok(Some((index, cause)));
             }
         }
-        // Every instance must be able to read a marker. Who may delete it depends on its parent.
+        // Every instance must be able to read a marker. The right to delete the marker comes from
+        // the ACL of its parent, so none is granted here.
         let everyone = Grant { principal: Principal::World, rights: Rights::READ };
         let acl = Acl::new([everyone]).expect("one entry is a valid ACL");
         let mut ops = Vec::new();
@@ -163,7 +164,8 @@ impl<'a> Placement<'a> {
         let directory = drain_markers();
         for path in directory.parent().into_iter().chain([directory]) {
             // A creation is refused without the permission, even if the znode exists. It is
-            // therefore tried only if the znode is known to be missing.
+            // therefore tried only if the znode is known to be missing, and not after a failed
+            // read.
             if self.client.exists(&path, quorate::Consistency::Linearizable).wait() != Ok(None) {
                 continue;
             }
@@ -187,6 +189,8 @@ impl<'a> Placement<'a> {
         let cause = match &self.last_refusal {
             Some(cause) => cause.to_string(),
             None => {
+                // Without a refusal, `is_obeyed` has ruled out every scope: the caller may not read
+                // an ACL, or the job's instances may not read that of the scope.
                 "permission denied: its ACL is hidden, or keeps its instances from reading".into()
             }
         };

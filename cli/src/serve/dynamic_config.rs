@@ -268,7 +268,8 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
     staged.push(".new");
     let staged = PathBuf::from(staged);
     let rename = || {
-        // A file that is left over may be a link to another.
+        // A leftover file of this name is removed and not overwritten, because it may be a link to
+        // another file.
         let _ = fs::remove_file(&staged);
         let mut new = File::create_new(&staged)?;
         new.set_permissions(permissions)?;

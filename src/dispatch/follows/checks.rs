@@ -212,7 +212,8 @@ impl Checks {
 }
 
 impl GroupCheck {
-    /// Creates the state for a new cell, or for one of the member's previous node.
+    /// Creates the state for a cell. A cell that an earlier node of this member has handed back
+    /// keeps its denial.
     pub(super) fn new(cell: &FollowedCell) -> Self {
         Self {
             denial: cell.denial(),

@@ -149,8 +149,9 @@ impl StoreDir {
         self.fs.sync_dir(&self.path)
     }
 
-    /// Describes the open store of `server`. Only the caller can know of other data that a new,
-    /// empty cluster would hide, such as ZooKeeper's, so `hides_data` is `false`.
+    /// Describes the open store of `server`. `hides_data` is `false`, because only the caller can
+    /// know whether the server has other data, such as ZooKeeper's, that its clients would no
+    /// longer see if it founded an empty cluster.
     pub fn facts(&self, store: &OpenStore, server: NodeId) -> StoreFacts {
         // The subdirectory `REMOVED` proves a removal even while it is empty. It is created before
         // the store is moved, so that no crash leaves a data directory in which a founder would

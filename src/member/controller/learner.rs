@@ -72,7 +72,8 @@ impl Controller {
             .map(|(id, location)| (id, location.clone()))
             .collect();
         let has_news = entries.iter().any(|entry| !self.announced_entries.contains(entry));
-        // Without parked peers, every change is announced, including the removal of an entry.
+        // With parked peers, an entry also leaves `entries` when its peer is parked, so only a new
+        // or changed entry counts. Without any, the removal of an entry is announced too.
         if has_news || self.parked.is_empty() {
             self.peers.make_all_due();
         }

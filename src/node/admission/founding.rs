@@ -206,14 +206,15 @@ impl Admission {
         let recorded_store = frame.body.hello().and_then(|hello| hello.receiver);
         let report = match recorded_store {
             Some(_) => Report::Data,
+            // The empty string stands for the sender's founders, which are not known here.
             None if is_empty_founder => Report::OtherFounders(String::new()),
             None => Report::Unknown,
         };
         self.report_to_check(cx, None, from, store, report);
         if let Some(recorded) = recorded_store {
             if recorded != self.identity.own.store && self.verify_rejecter(cx, from, store, out) {
-                // A trusted cluster knows this id with another store, so this member has lost its
-                // disk.
+                // The sender knows this id with another store, and `verify_rejecter` has found that
+                // its word counts. This member has therefore lost its disk, and stops.
                 self.end_wiped(cx, recorded, out);
             }
         }
@@ -314,8 +315,9 @@ impl Admission {
             return true;
         }
         // If all other servers have taken new ids since their bootstrap, no founder is left to
-        // report a different list. But a bootstrap can have included this store only if this store
-        // has pinned every founder.
+        // report a different list. Such a cluster shows as a member at a configured address that is
+        // no founder. Its bootstrap can have included this store only if this store has pinned
+        // every founder.
         let founders = self.identity.awaited_founders();
         let is_left_out = founders.iter().any(|id| self.identity.pin(*id).is_none());
         is_left_out && self.reached_members(cx).iter().any(|(id, _)| !self.identity.is_founder(*id))
@@ -378,9 +380,10 @@ impl Admission {
         self.log_new_objection(cx.config, previous_wait.as_ref());
 
         if !cx.config.found_at_once {
-            // Another founder may have confirmed long before this one has finished listening, and
-            // have met a cluster since. Its confirmation therefore counts only while it keeps
-            // sending. `found_at_once` skips the listening, and so leaves no such gap.
+            // A founder *confirms* that it has seen this one agree to the bootstrap. It may have
+            // done so long before this one has finished listening, and have met a cluster since.
+            // Its confirmation therefore counts only while it keeps sending. `found_at_once` skips
+            // the listening, and so leaves no such gap.
             for founder in self.identity.awaited_founders() {
                 if !cx.is_responsive(founder) {
                     self.identity.withdraw_confirmation(founder);
@@ -487,10 +490,13 @@ impl Admission {
         let Body::PeerProbe(mut probe) = frame.body else { return };
         let store = frame.incarnation.store;
         if store == self.identity.own.store {
-            // The transport also probes this process, which must not object to its own bootstrap.
+            // A process that only joins keeps founders from bootstrapping. The transport also
+            // probes this process, which must not object to its own bootstrap in that way.
             probe.only_joins = false;
         }
 
+        // An answer shows which store and cluster a configured address leads to. A caller with data
+        // is recorded only so that the reason for a wait can name it.
         let asked = match source {
             PresenceSource::Asked(member) => {
                 self.note_reached(cx, store, probe.lineage, out);

@@ -53,8 +53,8 @@ pub(super) struct Reporter {
     /// The session and key of each job that has waited for its claim. Its znode was created when
     /// the wait began, so the record must state the job's age even if the job has not changed.
     late_starters: Mutex<BTreeSet<(SessionId, u64)>>,
-    /// The session, recipe checksum and key of each job whose recipe has a queue. The record lists
-    /// the jobs of the contended recipes.
+    /// The session, recipe checksum and key of each job whose recipe has a queue of waiters: a
+    /// lock, an election or a schedule. The record lists the jobs of the contended recipes.
     by_recipe: Mutex<BTreeSet<(SessionId, u32, u64)>>,
     /// The latest failure of each job, oldest first.
     failures: Mutex<Vec<NotedFailure>>,

@@ -94,6 +94,8 @@ impl SessionSlot {
         // Calls take the session under this lock, so none gets it between the check and the close.
         let mut state = self.state.lock();
         if self.unused_session(&state) == Some(id) {
+            // This lets the next session be opened even on a full disk, because the service would
+            // otherwise still have had one.
             self.was_closed_unused.store(true, Ordering::Relaxed);
             let last_handle = mem::replace(&mut *state, SlotState::Empty);
             // Dropping a session calls wakers, which must not happen under the lock.

@@ -44,7 +44,7 @@ impl Run {
     pub(super) fn ask_to_stop_without_a_spare_voter(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
         let first = self.any_founder();
-        // As many voters fail as the quorum allows, so that it needs `first`.
+        // Half of the voters fail, rounded down, so that the rest are no quorum without `first`.
         for offset in 1..=founders / 2 {
             let at = (first + offset) % founders;
             if self.rng.below(2) == 0 {

@@ -85,7 +85,8 @@ impl Contender {
         }
     }
 
-    /// Describes the pending request, if any.
+    /// Describes what the contender still waits for, if anything. At the end of a run, every
+    /// contender must come to rest, so a holder waits for "its leave", the release.
     pub(super) fn awaited(&self) -> Option<&'static str> {
         match self.stage {
             Stage::LockWanted(_) => Some("a lock"),
@@ -97,7 +98,7 @@ impl Contender {
     }
 
     /// Returns whether the contender has a guard. If not, it cannot hold the lock before its next
-    /// poll.
+    /// poll, so its workload need not have the holders compared.
     pub(super) fn may_hold(&self) -> bool {
         matches!(self.stage, Stage::Holds(..))
     }

@@ -64,7 +64,8 @@ fn a_snapshot_window_crosses_a_saturated_link_without_loss() {
         let link = Link { delay: Duration::ZERO, pause: Duration::from_millis(5) };
         sender.transport.connect(node(2), relay(&receiver, link)).expect("a valid address");
         until("connected", || sender.peer(2).connected);
-        // These are 10 MiB, which take over 3 s at 16 KiB per 5 ms.
+        // These 10 MiB exceed a *snapshot window*, the at most 8 MiB of a snapshot that are in
+        // flight. They take over 3 s at 16 KiB per 5 ms.
         for number in 0..160 {
             sender.send(2, vec![number; 64 << 10]);
         }
@@ -96,6 +97,8 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
     let far = member(2, options("far"));
     answer_requests(&far);
     let (sender, responses) = mpsc::channel();
+    // `near` gets no requests, and needs a handler only for the response. `ANY_NODE` is the
+    // receiver id that marks a connection as a discovery request.
     near.transport.handle().set_discovery_handler(DiscoveryHandler {
         receiver: ANY_NODE,
         answer: Box::new(|_, _| Vec::new()),
@@ -135,6 +138,7 @@ fn contact_repeats_an_unanswered_attempt_only_after_a_long_round_trip() {
     // The attempt must have begun when the peer makes contact.
     thread::sleep(Duration::from_millis(300));
     peer.dial(&dialer);
+    // The abandoned attempt counts as a failure. With no timeout, it cannot fail otherwise.
     until("the attempt is repeated", || dialer.peer(2).failures == 1);
     // An attempt counts as stale after 600 ms, twice the longest supported round trip.
     assert!(start.elapsed() >= Duration::from_millis(600));

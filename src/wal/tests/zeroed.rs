@@ -56,7 +56,8 @@ fn a_zeroed_last_block_is_corruption() {
 fn a_zeroed_last_batch_is_an_ambiguous_truncation() {
     let store = Store::new();
     store.zero(SEGMENT, 8192 - 512, 512);
-    // The second open ignores the watermark, which is then from an earlier boot.
+    // The second open ignores the watermark, which is then from an earlier boot. It still reports
+    // the truncation, because the first open has recorded that in the manifest.
     for _ in 0..2 {
         let (_, restored) = store.open().expect("only the last batch is gone");
         assert!(restored.tail_cut);
@@ -72,7 +73,7 @@ fn a_watermark_from_another_store_is_ignored() {
             OsFs.remove(&store.0.path().join(name)).expect("it is removed");
         }
     }
-    // Other entropy gives the new store another id.
+    // Other entropy gives the new store another id. 8192 is the size of a segment.
     let options = WalOptions { entropy: Some([8; 32]), ..options(8192) };
     for _ in 0..2 {
         let opened =

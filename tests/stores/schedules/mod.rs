@@ -74,6 +74,7 @@ fn configs() -> Result<Vec<Config>> {
 async fn leave_records(service: &Service) -> Result<()> {
     let converted = async {
         pause_twice(service, "/converted").await?;
+        // This leader converts the pauses. Its job hangs, so the schedule does not move past them.
         hang(service, "/converted", 10, [101, 105]).await
     };
     let backdated = async {
@@ -87,11 +88,14 @@ async fn leave_records(service: &Service) -> Result<()> {
         run(service, "/untried", 20, [41, 65]).await?;
         run(service, "/untried", 1_000, [67, 71]).await.map(drop)
     };
-    // A change is in progress until the overdue times of the old schedule have run.
+    // A change is in progress until the overdue times of the old schedule have run, so a job that
+    // hangs keeps it in progress. Here the old time 90 s hangs. The new time 110 s has passed
+    // before the change, and takes the place of the old time 120 s, so that run is lost.
     let dropped = async {
         run(service, "/dropped", 30, [41, 65]).await?;
         hang(service, "/dropped", 110, [113, 117]).await
     };
+    // The time 100 s of the second interval hangs, so the change back stays in progress.
     let rolled_back = async {
         run(service, "/rolled-back", 20, [41, 65]).await?;
         run(service, "/rolled-back", 100, [67, 71]).await?;

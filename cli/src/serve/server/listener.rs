@@ -22,7 +22,8 @@ impl Options {
         let mut options = ListenerOptions::default();
         let connection = &mut options.connection;
         let tick = self.tick_ms.unwrap_or(TICK);
-        // As in ZooKeeper, a session timeout is between 2 and 20 of its ticks by default.
+        // As in ZooKeeper, a session timeout is between 2 and 20 of its ticks by default. These
+        // defaults must also be within the range of timeouts that the cluster grants.
         let ticks = |count| tick.saturating_mul(count).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         connection.timeout_min = self.session_min_ms.unwrap_or(ticks(2));
         connection.timeout_max = self.session_max_ms.unwrap_or(ticks(20));
@@ -35,6 +36,7 @@ impl Options {
             self.connections_of_address.unwrap_or(options.connections_of_address_max);
         // These are the enabled four-letter words, ZooKeeper's monitoring commands.
         options.words = self.words.clone().unwrap_or(options.words);
+        // Unlike in ZooKeeper, `reconfigEnabled` is `true` by default.
         options.allows_reconfig = self.reconfig.unwrap_or(true);
         options.drain_max = DRAIN_MAX;
         options.data_dir = Some(std::path::absolute(self.data()?)?);

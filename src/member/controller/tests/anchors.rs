@@ -25,6 +25,7 @@ fn newcomer() -> Harness {
     let mut cluster = Harness::anchored(&MEMBERS, 3);
     cluster.controller = empty(anchored_settings());
     let members = vec!["b:1".to_owned()];
+    // The zxid 7 is arbitrary. In the text of a record, "a" is the name of the cluster.
     let record = Record { members, ..Record::new(State::Running, vec![OWN], 7) };
     cluster.record = Some(record.to_text("a"));
     cluster.peer("b:1").anchored = Some(Anchored { leader: Some(id(2)), ..Anchored::default() });
@@ -56,7 +57,8 @@ fn a_former_member_waits_before_it_rejoins_but_not_before_it_leaves() {
     let former_member = || {
         let mut cluster = newcomer();
         cluster.controller.directory().set_lineage(OWN);
-        // The instance has given up its store, and may look for its cluster from second 3 on.
+        // The instance has given up its store but remembers that it has met a cluster (`true`). It
+        // may look for that cluster from second 3 on.
         cluster.controller.store_absent(true, at(3));
         assert!(!joins(&cluster.run(2)));
         cluster
@@ -145,6 +147,7 @@ fn a_voter_that_lags_is_replaced_although_it_responds_and_a_learner_is_kept() {
 #[test]
 fn a_leader_that_leaves_hands_over_to_a_synced_voter_even_if_no_probe_reaches_that() {
     let mut cluster = Harness::anchored(&MEMBERS[..2], 2).leading();
+    // No probe reaches member 2, the other voter, but the node still reports it as synced.
     cluster.peers.remove("b:1");
     cluster.controller.leave_within(Patience::exactly(at(40)), at(0));
     assert_eq!(cluster.next_change(1), Some(Change::HandOver(id(2))));
@@ -214,7 +217,8 @@ fn a_newcomer_starts_no_empty_tree_beside_a_process_that_is_still_starting() {
     let mut cluster = newcomer();
     cluster.peers.clear();
     let state = State::Rescuing { allows_empty: true };
-    // A wait of 5 s identifies the mark of an automatic recovery.
+    // An automatic recovery writes its mark with a wait of 5 s. An operator's mark has the same
+    // state, but a longer wait.
     cluster.record = Some(Record { state, wait: Some(at(5)), ..record(&cluster) }.to_text("a"));
     // The process at the address in the record has not read its directory yet, and may have data.
     cluster.starting = Some("b:1");
@@ -232,7 +236,8 @@ fn a_restarted_leader_does_not_resume_on_the_word_of_a_peer_that_still_follows_i
         cluster.controller = Controller::new(anchored_settings());
         cluster.controller.directory().set(id(2), Location::at("b:1"));
         // Member 1 restarts with its store. The record is unusable, so only a peer's report of a
-        // leader can show that the cluster still exists.
+        // leader can show that the cluster still exists. A peer that names member 1 has not noticed
+        // the restart yet, and so proves nothing.
         cluster.controller.store_found(id(1), OWN, at(0));
         cluster.record = Some("no record that it can use".to_owned());
         cluster.peer("b:1").anchored.as_mut().unwrap().leader = Some(id(leader));

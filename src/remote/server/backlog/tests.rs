@@ -244,8 +244,9 @@ fn other_flows_pass_large_values_but_no_value_passes_an_event() {
     answer(&mut backlog, 3, 7, MIB);
     answer(&mut backlog, 4, 7, 1);
     answer(&mut backlog, 5, 8, 1);
-    // The two events go first. The small response 5 of session 8 passes the second large value of
-    // session 7, whose own small response 4 keeps its place.
+    // The two events go first. Large values and other messages then share the connection equally,
+    // starting with a value. The small response 5 of session 8 thus passes the second large value
+    // of session 7, whose own small response 4 keeps its place.
     assert_eq!(sent(&mut backlog), [1, 1, 2, 5, 3, 4]);
 }
 
@@ -306,7 +307,8 @@ fn the_events_of_a_session_keep_their_place_among_its_large_values() {
     assert_eq!(own, [9, 4, 9, 5]);
     assert_eq!(others, [2, 3]);
 
-    // With its values sent, a session's small responses pass those of others again.
+    // With its values sent, a session's small responses pass those of others again. The last value
+    // has used up the turn of the values, so 7 and 8 both pass 6.
     answer(&mut backlog, 6, 0, MIB);
     answer(&mut backlog, 7, 8, 1);
     answer(&mut backlog, 8, 7, 1);
@@ -359,7 +361,8 @@ fn is_edited(backlog: &mut Backlog, number: u64, data: &Bytes) -> bool {
     matches!(all_messages(backlog).pop(), Some(ServerPayload::EditedEvent { .. }))
 }
 
-/// Registers the follower `number` of a value, and sends `data` as its content.
+/// Registers the watch `number` of a *follower*, a client's copy of a value, and sends `data` as
+/// its initial content.
 fn follow(backlog: &mut Backlog, number: u64, wants_edits: bool, data: &Bytes) {
     let mut request = watch_of(Caller::world());
     if let ClientPayload::Watch { takes_edits, .. } = &mut request {
@@ -415,6 +418,8 @@ fn long_paths(mebibytes: usize) -> Vec<Event> {
 
 #[test]
 fn a_client_that_takes_no_parts_gets_a_transaction_whole_and_has_no_exemption_for_data() {
+    // For such a client, the paths of a transaction count as at most an eighth of the limit, but
+    // its data counts in full.
     let mut backlog = Backlog::default();
     let what = ServerPayload::Events { zxid: Zxid::new(1), events: long_paths(40).into() };
     backlog.push(ServerMessage { number: 1, what });

@@ -42,17 +42,17 @@ pub(super) struct Outcomes {
     pub(super) restored_at: u64,
     /// Whether the old times of a changed schedule had more overdue than the record could list.
     pub(super) has_unlisted_times: bool,
-    /// Whether the change in progress loses a run, because its old time had not come yet, and its
-    /// new time had passed.
+    /// Whether the change in progress loses a run. For example, a daily time that is moved from
+    /// 10:00 to 8:00 at 9:00 comes too late for the new time of that day, and cancels the old one.
     pub(super) has_dropped_run: bool,
     /// Whether the change in progress undoes an earlier change, none of whose times has run. All
-    /// times of the restored schedule since that earlier change are then missed.
+    /// times that the original schedule would have had since that earlier change are then missed.
     pub(super) is_rollback: bool,
     /// Whether the times have changed, and none of the new ones has been run yet.
     pub(super) is_change_untried: bool,
     /// Whether the schedule's progress is earlier than the creation of its znode on purpose: an
-    /// operator has set it back, or it comes from a lost cluster. That otherwise indicates a wrong
-    /// clock.
+    /// operator has set it back, or it comes from a lost cluster. Without this flag, such early
+    /// progress indicates a wrong clock.
     pub(super) is_backdated: bool,
 }
 
@@ -197,6 +197,8 @@ impl Outcomes {
             }
         }
         self.until = time;
+        // The times after `time` start afresh, so an earlier restore does not make them `Unknown`
+        // if they are skipped.
         self.restored_at = self.restored_at.min(time);
     }
 
@@ -382,8 +384,8 @@ pub(super) fn outcome_of_last_attempt(run: &Run) -> ScheduleOutcome {
 /// recent `runs`.
 pub fn schedule_entries(outcomes: &[u8], runs: &[Run]) -> Vec<ScheduleEntry> {
     let Some(mut outcomes) = Outcomes::parse(outcomes) else { return Vec::new() };
-    // A failure without a policy ends the call before it can write the outcome. The next leader
-    // will enter it, so show it already.
+    // Without a failure policy, a job that fails ends its call of `Service::schedule` before that
+    // can write the outcome. The next leader will enter the outcome, so show it already.
     if let Some(outcome) = outcomes.result_of_open_run(runs) {
         outcomes.close(outcome);
     }

@@ -133,8 +133,9 @@ impl Turn<'_> {
 
         let mut counts = self.share.counts().lock();
         let ends = if self.share.is_heavy() && counts.heavy_calls > 1 {
-            // Each run of a heavy schedule ends its turn. If all left for that reason, they would
-            // move to the same successor together, so only their share counts.
+            // Each run of a heavy schedule ends its turn. If several left for that reason, they
+            // would move to the same successor together, so one leaves only if its host leads more
+            // than its share of them. A single heavy schedule follows the usual rule.
             counts.heavy_leaders > counts.heavy_calls.div_ceil(candidates.max(1))
         } else {
             let has_excess = counts.leaders > counts.calls.div_ceil(candidates.max(1));
@@ -169,8 +170,8 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// The number of runs after which a turn is over. One regular and one early handover in that many
-/// runs cost less than one write for each run.
+/// The number of runs after which a turn is over. A handover takes up to 13 writes, so one regular
+/// and one early handover in that many runs cost less than one write for each run.
 const TURN_RUNS: u64 = 32;
 /// The time in runs after which a turn is over, because the job then costs more than a handover.
 const TURN_RUN_TIME: Duration = Duration::from_secs(5);

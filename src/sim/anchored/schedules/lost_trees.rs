@@ -43,7 +43,7 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
     for (recovers, stop) in [(false, 29), (true, 31)] {
         let mut scene = Scene::new(recovers);
         scene.run_to(stop);
-        // A schedule with a position ignores this.
+        // A schedule with a position ignores `look_back`, so the time 30 must not run twice.
         scene.shared.lock().look_back = Duration::from_secs(10 * MINUTE);
         scene.stop_pod();
         scene.run_to(95);
@@ -54,6 +54,7 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
         let view = scene.world.cluster.machines[scene.pod].node().unwrap().view();
         let inherited = view.stat(&Path::new(StoredPosition::PARENT).unwrap()).unwrap().unwrap();
         assert_eq!(inherited.children, 0, "a position is used only once");
+        // The paths of both schedules begin with `/at-`. The record has only their hashes.
         assert!(!scene.world.anchor().text().unwrap().contains("/at-"), "it has no path");
     }
 }
@@ -96,9 +97,12 @@ fn a_cluster_that_dies_before_its_schedules_start_passes_their_positions_on() {
         scene.world.run_for(Duration::from_secs(10)).unwrap();
         scene.world.kill(pod);
         scene.run_to(91);
+        // The schedules of the last pod run on a remote client, which must get the positions too.
         scene.world.cluster.clients = ClientKind::Remote;
         scene.start_pod();
         scene.run_to(151);
+        // After a kill, the times 30 and 90 may have run. Only the at-least-once schedule runs them
+        // again, and only if it has a position.
         let reported = results(&[150], &[30, 90]);
         let first = if has_positions { results(&[30, 90, 150], &[]) } else { reported.clone() };
         assert_eq!(scene.results(), [first, reported]);

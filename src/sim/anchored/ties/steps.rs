@@ -125,7 +125,7 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
 fn steps_until_effect(loss: Loss) -> usize {
     match loss {
         Loss::Killed | Loss::Crashed | Loss::Frozen | Loss::CutOff => STEPS_IN_FLIGHT,
-        // A member pauses once a write has taken an election timeout.
+        // A member pauses once a write has taken an election timeout, which is 10 steps.
         Loss::HungDisk => STEPS_IN_FLIGHT + 10,
         // The victim goes on for as long as its reserved space lasts.
         Loss::FullDisk => usize::MAX,
@@ -151,6 +151,8 @@ impl Case {
         if is_in_window || may_compete {
             world.run_for(LOSS_TIME)?;
         } else {
+            // A full disk shows only once large writes have used up the space that the log has
+            // reserved.
             let bytes = if self.loss == Loss::FullDisk { LARGE_WRITE_BYTES } else { 0 };
             let result = world.expect_survival(survivor, bytes, LOSS_TIME);
             result.map_err(|why| format!("{why}, {}", world.describe()))?;
@@ -163,11 +165,13 @@ impl Case {
         world.end_losses();
         let is_leaving = world.is_stopping(survivor);
         if !is_in_window && !is_leaving {
+            // `play` with an empty script only checks that the cluster becomes healthy again.
             return world
                 .play(("afterwards", |_| Ok(())))
                 .and_then(|()| ensure(world.lineage() == lineage, "the cluster was replaced"));
         }
-        // A recovery or a rescue follows, unless the victim returns.
+        // A recovery or a rescue follows, unless the victim returns. `end_storm` starts another
+        // pod, and rescues the cluster if it does not become healthy by itself.
         world.end_storm(lineage)?;
         world.play(("afterwards", |_| Ok(())))
     }
@@ -192,11 +196,13 @@ impl Change {
             if self == Self::SecondPromotion { Deployment::single } else { Deployment::pair };
         // Each change has a fixed seed, so that it runs in the same way each time.
         let mut world = create(conditions, Faults::none(), recovers, self as u64)?;
+        // `PRODUCTION` is the environment of all pods here.
         let leader = world.leader(PRODUCTION).ok_or("there is no leader")?;
         match self {
             Self::None => {}
             Self::Offer => world.delete_the_record_now(),
             Self::Claim => world.isolate(0),
+            // Each pod holds a lock of its own, which it must keep if it is the survivor.
             Self::SecondPromotion | Self::ThirdPromotion => drop(world.start_with_own_lock()),
             Self::ShutdownOfLeader => world.stop(leader),
             Self::ShutdownOfFollower => world.stop(1 - leader),
@@ -223,7 +229,8 @@ impl Change {
             moments.last().and_then(|last| last.pods[survivor]).is_some_and(|view| !view.leads);
         match self {
             Self::None => Duration::ZERO,
-            // A member notices the deletion with its next read, and the leader with its own.
+            // A member notices the deletion only at its next read of the record, and the leader
+            // makes a new offer only after its own next read. The design allows 7 s for that.
             Self::Offer => seconds(7),
             // The winner is exposed between its claim and the reply. The loser stays dependent.
             Self::Claim if has_lost => Duration::MAX,
@@ -234,6 +241,7 @@ impl Change {
             Self::ShutdownOfLeader | Self::ShutdownOfFollower if !is_leaving => Duration::ZERO,
             // From the proposal of its removal until it has stopped.
             Self::ShutdownOfLeader | Self::ShutdownOfFollower => seconds(1),
+            // The design allows up to two commits, and the measurement can be off by a step.
             Self::ThirdPromotion | Self::ShutdownOfThird => 2 * ROUND_TRIP + STEP,
         }
     }

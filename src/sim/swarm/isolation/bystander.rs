@@ -42,8 +42,9 @@ pub(super) async fn jobs(client: Client, machine: NodeId, scenario: Scenario, sh
         };
         campaigns.push(job.campaign(service, machine, shared, work));
     }
-    // Some offenses need a client that follows the offender's writes. The roles are assigned once
-    // the cluster has a leader.
+    // Some offenses need a client that follows the offender's writes, and `shared.follower` names
+    // its machine. The parent module sets that before `shared.offender`, once the cluster has a
+    // leader.
     let follow = async {
         while shared.offender.get().is_none() {
             sleep(&client, INTERVAL).await;

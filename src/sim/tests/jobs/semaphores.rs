@@ -202,7 +202,8 @@ fn a_waiter_fails_if_the_limit_is_changed_to_one_that_it_cannot_use() {
 fn a_waiter_creates_the_parent_of_the_permits_again() {
     let mut test = Taken::new(Layout::Curator);
     drop(test.holder.take());
-    // Curator holds the mutex without a permit, so the cluster may delete their empty parent.
+    // A client of Curator holds the mutex while it has no permit yet. `leases` may then be empty,
+    // and be deleted by the cluster. The test takes both steps itself.
     let mutex = test.fleet.wait(test.service.lock("/slots/locks").acquire()).unwrap();
     let _waiter = test.add_waiter();
     test.fleet.wait(test.service.delete("/slots/leases")).unwrap();
@@ -228,8 +229,9 @@ fn a_waiter_in_the_layout_of_kazoo_sees_the_release_of_the_mutex() {
 #[test]
 fn a_waiter_does_not_pass_a_hidden_place() {
     let mut test = Taken::new(Layout::Curator);
-    // The copy detects a hidden place by a gap in the sequence numbers, which it knows from the
-    // second place on.
+    // The copy detects a hidden place by a gap in the sequence numbers. It takes the first creation
+    // that it sees for a gap in any case, so two waiters come first, from which it learns the next
+    // number.
     let earlier = [test.add_waiter(), test.add_waiter()];
     let _owner = test.add_hidden("/slots/locks/x-lock-");
     let _waiter = test.add_waiter();
@@ -246,6 +248,8 @@ fn a_waiter_tries_only_once_for_a_permit_that_is_hidden() {
     let _waiter = test.add_waiter();
     let _owner = test.add_hidden("/slots/leases/x-lease-");
     drop(test.holder.take());
+    // The waiter's copy shows a free permit, so its first attempt falls into this second. The next
+    // second must have no further one.
     test.fleet.run_for(SECOND);
     let before = writes(&test.service);
     test.fleet.run_for(SECOND);
@@ -294,7 +298,8 @@ fn a_waiter_whose_turn_has_come_gets_its_permit_although_that_outlasts_its_timeo
     let remote = add_remote_client(&mut test.fleet);
     let permit = test.fleet.service(remote).semaphore("/slots", 1).timeout(SECOND);
     let mut waiter = Polled::new(permit.acquire());
-    // The waiter has its place after these steps, and over half of its timeout has passed.
+    // The waiter has its place after these steps. At 45 ms each, they also use up over half of its
+    // timeout.
     for _ in 0..12 {
         step(&mut test.fleet, &mut waiter);
     }
@@ -351,6 +356,8 @@ fn distant_waiters_rest_time_out_and_pass_a_dead_waiter() {
     // A waiter that kept listing the queue would make far more requests in this second.
     assert!(requests() - before < 20, "{} requests", requests() - before);
 
+    // The dead waiter blocks only one of the two permits. No event tells the distant waiter that
+    // the others have gone, but it checks the progress of the queue every second.
     drop(holder);
     fleet.expect(Duration::ZERO..=2 * SECOND, || distant.is_finished());
 }

@@ -55,13 +55,15 @@ impl Relay {
         Some(decision)
     }
 
-    /// Returns whether a request to stop awaits its decision.
+    /// Returns whether either process has received a request to stop that has not been decided or
+    /// forgotten yet.
     pub(super) fn is_stop_pending(&self) -> bool {
         self.at_holder.iter().chain(&self.at_supervisor).any(|&(signal, _)| is_stop_request(signal))
     }
 }
 
-/// The time that a service manager may take to signal all processes.
+/// The time that a service manager may take to signal all processes. A signal that only the holder
+/// has received reaches the job this much later.
 pub(super) const BROADCAST_TIME: Duration = Duration::from_millis(200);
 /// The time that the holder may take to report a signal, on a busy machine.
 const HOLDER_DELAY_MAX: Duration = Duration::from_secs(1);
