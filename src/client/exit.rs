@@ -40,7 +40,8 @@ pub(crate) fn register(shared: &Arc<Shared>) {
     install();
 }
 
-/// Installs the hook if this is the main thread.
+/// Installs the hook if this is the main thread. Dropping a handle calls this too, because the
+/// client may have been created on another thread.
 pub(super) fn install() {
     // Where other threads do not run during the exit, the client's thread is killed before the hook
     // runs. The hook would wait in vain for that thread, or for a lock that it held.

@@ -63,8 +63,8 @@ pub(crate) struct Shared {
     /// The session TTL that new services ask for, so that their jobs move soon after a crash.
     /// `None` unless the member is configured with `fast_takeover`.
     pub(crate) fast_takeover: Mutex<Option<Duration>>,
-    /// The name under which an operator sees this instance. `None` until the application sets it,
-    /// or its first use fills in the host name.
+    /// The name under which an operator sees this instance. `None` until the application sets it.
+    /// If the name is needed before that, the host name is filled in.
     pub(crate) name: Mutex<Option<String>>,
     pub(crate) name_changed: Notify,
     logger: Mutex<Logger>,

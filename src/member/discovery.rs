@@ -34,7 +34,8 @@ use crate::{
 pub(super) enum Decision {
     /// Wait, for this reason.
     Wait(String),
-    /// Bootstrap the cluster as the founder with this id.
+    /// Bootstrap the cluster as the founder with this id. The `Permit` is the bootstrap check's
+    /// permission to do so, and is unrelated to a leader's permit to serve.
     Bootstrap(NodeId, Permit),
     Join(Cluster),
 }
@@ -125,6 +126,7 @@ fn is_obsolete(
 fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bool {
     let mut lost = 0;
     for address in &settings.founders {
+        // A founder whose lineage is unknown may have the data, so `may_share` accepts it.
         let lacks_data = peers
             .responder(address)
             .is_some_and(|peer| peer.stage != Stage::Member || !peer.may_share(Some(lineage)));
@@ -165,6 +167,7 @@ pub(super) fn report(
     peer: &Introduction,
     now: Duration,
 ) {
+    // A nonce identifies a process.
     let is_own = peer.nonce == settings.nonce;
     let report = match peer.stage {
         // An instance that reaches itself at a founder address is one of the empty founders.
@@ -350,5 +353,6 @@ pub(super) fn list(addresses: &BTreeSet<String>) -> String {
     Vec::from_iter(addresses.iter().map(String::as_str)).join(", ")
 }
 
-/// The address of a standalone member, which is its own only founder.
+/// The address of a standalone member, which is its own only founder. Its network is within the
+/// process, so no socket has this address.
 pub(super) const STANDALONE_ADDRESS: &str = "standalone:1";

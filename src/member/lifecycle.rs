@@ -70,7 +70,8 @@ pub(super) enum Event {
     Superseded,
     RescueRequested(Rescue),
     RescueRefused(RescueError),
-    /// All checks of the rescue have passed, and the old leases have expired.
+    /// All checks of the rescue have passed. The leases of the old cluster have expired, so none of
+    /// its clients can still believe that it holds a lock.
     RescueApproved,
     /// The first node of the rescued cluster is running.
     RescueCompleted,

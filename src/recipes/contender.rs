@@ -425,7 +425,7 @@ impl Contender {
         let Some(result) = self.resolve_timeout(creation::last_result(result)) else { return };
 
         match (&self.phase, result) {
-            // The phase stays the same, so its request is sent again.
+            // The write had no effect. The phase stays the same, so its request is sent again.
             (_, Err(Failure::NotDone)) => {}
             (_, Err(Failure::Op(OpError::SessionEnded { .. }))) => {
                 return self.session_over(false);
@@ -450,7 +450,8 @@ impl Contender {
             (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
                 self.phase = Phase::Parents(levels + 1);
             }
-            // The delete is guarded by the czxid, so it is safe to retry.
+            // A retry cannot delete another znode, because the czxid or the random id in the name
+            // identifies this one.
             (Phase::Deleting, Err(Failure::Unknown)) => {}
             // The guard needs the read permission, so the delete is repeated without the guard.
             (Phase::Deleting, Err(Failure::Op(OpError::NoAuth { right: Rights::READ, .. })))
@@ -588,8 +589,9 @@ impl Contender {
         let Phase::Listing(listing) = &mut self.phase else { return };
         let Some(own) = &self.own else { return };
         listing.add_page(own.path.name(), zxid, names);
-        // The listing goes on with the next page, or starts over if it may have missed a holder
-        // that changed from a writer to a reader between two pages.
+        // The listing goes on with the next page, or starts over if it may have missed the holder.
+        // A writer of Curator can replace its znode with a reader's between two pages, so that
+        // neither page shows it.
         if (more && !names.is_empty()) || listing.restart_to_confirm(own.path.name()) {
             return;
         }

@@ -72,7 +72,7 @@ pub enum StoreError {
         reason: String,
     },
     /// A record exceeds the [limit](super::Store::record_bytes_max) that the store declares.
-    /// Raise that limit, and lower `Limits::pending_bytes_max` on all members to fit it.
+    /// Raise that limit, or lower `Limits::pending_bytes_max` on all members to fit it.
     #[error(
         "a record of {bytes} bytes is needed, but the store accepts only {max}: raise its limits \
          on records and commits, or lower `Limits::pending_bytes_max` on all members"

@@ -1,8 +1,8 @@
 //! Jute, the encoding of ZooKeeper's records. Integers are big-endian. Strings, buffers and lists
 //! have a length prefix, in which -1 means null.
 //!
-//! Decoding allocates only for lists, and at most four times the input size plus 1 MiB
-//! (`tests/allocation.rs`).
+//! Decoding allocates only for lists. `tests/allocation.rs` holds it to the general bound for the
+//! crate's decoders: four times the input size plus 1 MiB.
 
 use thiserror::Error;
 

@@ -23,7 +23,8 @@ pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result
     // Only the second traversal reports its errors, so that each is counted once.
     let first = read(source, options, |_, _| {});
     let second = read(source, options, |path, error| {
-        // The user may accept the loss of a znode that is itself the cause, as by its ACL.
+        // The user may accept the loss of a znode for a cause that lies in the znode, such as an
+        // ACL that denies reading. A failure of the connection cannot be accepted.
         if error.is_about_znode() {
             tally.abandon(&options.policy, path, &error.to_string(), || source.descendants(path));
         } else {
@@ -46,11 +47,12 @@ fn read(
     options: &Options,
     give_up: impl Fn(&str, Error) + Sync,
 ) -> Result<Tree, Failure> {
+    // The reads below must see every write that has been acknowledged so far.
     source.sync()?;
     let below = &options.below;
     // A tree needs the parent of each znode, and the summary counts a `--skip` subtree only if its
-    // top is in the tree. Empty znodes stand in for the ancestors of the subtree and for the
-    // skipped ones.
+    // top is in the tree. Empty znodes therefore stand in for the ancestors of `below`, and for the
+    // top of each skipped subtree.
     let placeholder = |path: &str| (path.to_owned(), Box::new(Znode::open()));
     let ancestors: Vec<_> = if below == "/" {
         Vec::new()
@@ -65,7 +67,8 @@ fn read(
             lock().0.push(placeholder(path));
             return Ok(Vec::new());
         }
-        // A new store has no chroot, so the destination is the path itself.
+        // This refuses an application's znode that would land in `/zookeeper`, as it can if the
+        // source has a chroot. A new store has no chroot, so the destination is the path itself.
         source.check_destination(path, path)?;
         let Some(mut node) = source.node(path, &options.policy)? else { return Ok(Vec::new()) };
         let children = source.children(&node, path)?;

@@ -13,7 +13,8 @@
 
 use super::*;
 
-/// Returns node 1 of the voters 1, 2 and 3 in term 2. Its log is 2..=4, committed up to 3.
+/// Returns node 1 of the voters 1, 2 and 3 in term 2, in which it has not voted. Its log is 2..=4,
+/// committed up to 3.
 fn without_tail() -> Consensus {
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 3),
@@ -37,13 +38,14 @@ fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     }
     assert_eq!(node.role(), Role::Follower);
     assert_eq!(node.campaign(), Err(CampaignError::MayNotVote));
-    // The old leader still assumes the truncated tail. The node knows that it is missing, and does
-    // not treat it as lost.
+    // The old leader still assumes the truncated tail, so its commit is beyond the node's log. The
+    // node knows of the truncation, and does not treat that as an error.
     node.step(id(2), heartbeat(2, 6)).unwrap();
     let result = node.step(id(2), message(TIMEOUT_NOW, 2));
     assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
     assert!(!node.may_vote());
-    // A new leader's commit of an earlier term may not be the last one of that term.
+    // The new leader's commit is still an entry of term 2, and later entries of that term may be
+    // committed too. Reaching it does not show that the node has caught up.
     node.step(id(3), append(3, (4, 2), 4, vec![])).unwrap();
     flush(&mut node);
     assert!(!node.may_vote());
@@ -74,8 +76,9 @@ fn the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
     assert!(!node.may_vote(), "2 may commit 5 now, by its own copy and the lost one");
     let may_not = Err(Rejected::Ignored(Ignored::MayNotVote));
     assert_eq!(node.step(id(3), vote_request(VOTE, 3, 4, 2)), may_not);
-    // After catching up, node 1 asks for a new term, which resets the leader's progress, and votes
-    // only for node 2.
+    // After catching up, node 1 moves to the next term by itself, so that the leader must be
+    // elected again and forgets that acknowledgement. Node 1 votes only for node 2, which has every
+    // entry that node 1 has acknowledged.
     node.tick();
     let (sent, _) = flush(&mut node);
     assert_eq!((node.term(), sent), (3, vec![]));
@@ -155,6 +158,7 @@ fn a_node_leaves_its_opening_term_only_after_it_has_caught_up_and_outside_a_barr
 
     let mut node = without_tail();
     node.step(id(2), append(2, (4, 2), 4, vec![])).unwrap();
+    // The snapshot at index 9 of term 2 counts as received and verified.
     node.expect_snapshot(Some((9, 2)));
     let snapshot = Some(meta(9, 2, &[1, 2, 3], &[]));
     node.step(id(2), RaftMessage { snapshot, ..message(SNAPSHOT, 2) }).unwrap();

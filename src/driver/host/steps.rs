@@ -32,13 +32,15 @@ impl HandleLoop for Host {
         #[cfg(test)]
         let disk_use = self.shared.test_hooks.disk_use(disk_use);
         self.node.set_disk(disk_use);
+        // This updates the state from which the host decides whether a voter may stop, such as
+        // whether its disk hangs.
         self.sync_stop_permission(now.mono);
 
-        // A node takes a tick only when drained, so a new one is drained here. Until its first
-        // tick, it would date requests at zero, and an application's clock may be far from zero.
-        // `turn_clock` exists while the application supplies the time, and hosts from the builder
-        // set `drains_before_first_tick`, which also covers a simulated clock. `next_tick` is zero
-        // until the first tick.
+        // A node takes a tick only when drained, so a node that has had no tick yet is drained
+        // here. Until its first tick, it would date requests at zero, and an application's clock
+        // may be far from zero. `turn_clock` exists while the application supplies the time, and
+        // hosts from the builder set `drains_before_first_tick`, which also covers a simulated
+        // clock. `next_tick` is zero until the first tick.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
         if self.handle_disk_results() || awaits_first_tick {
@@ -81,7 +83,8 @@ impl HandleLoop for Host {
                 // A call such as that for the status needs only the node.
                 Call::Local(call) => call.answer(&mut self.node),
                 call => {
-                    // The server returns the calls that are not its own.
+                    // `server` is the member's side of remote clients and gateways. It returns the
+                    // calls that do not concern those.
                     let routes = &mut self.dispatcher.routes;
                     if let Some(call) = self.server.call(call, &mut self.node, routes) {
                         self.dispatcher.call(call, &mut self.node);

@@ -85,7 +85,7 @@ pub(crate) struct Leadership {
     awaited_voters: Option<u32>,
     /// The store ids that this leader has proposed to record in the log.
     proposed_pins: SmallMap<NodeId, StoreId>,
-    /// The index of the last state comparison proposed.
+    /// The log index at which this leader last proposed to compare the members' state digests.
     comparison_index: u64,
     /// The target of the leadership transfer that this member requested in order to shut down.
     pub(in crate::node) successor: Option<NodeId>,
@@ -368,6 +368,8 @@ impl Node {
         let Some(leadership) = &mut self.leadership else { return };
         // If the buffer is full, commands stay in the bounded pending queue and need no resend.
         let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
+        // `following.term` is this leader's own term. `reads` is needed because a session's write
+        // may have to wait for the earlier reads of that session.
         let outbox = self.pending.take_outbox(
             self.following.term,
             has_room && is_in_service,
@@ -432,6 +434,7 @@ impl Node {
             // Give the members one renewal interval to send keep-alives to the new leader.
             if leadership.is_past_grace_period(renewal_us) {
                 due = self.namespace.due(clock_us, self.config.limits.expiries_max);
+                // This makes the reaper search for due znodes on every tick, until none is left.
                 leadership.reaper.activate();
             }
             leadership.renew(due);

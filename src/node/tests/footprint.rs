@@ -45,7 +45,7 @@ fn short_history() -> Limits {
 #[test]
 fn the_log_in_memory_is_short_while_no_member_lags() {
     let (mut cluster, leader) = cluster(short_history());
-    // This writes 5 MiB.
+    // This writes 5 MiB. Only the entries beyond 2 MiB are dropped, so the tail is not empty.
     overwrite(&mut cluster, leader, 40);
     assert!(tails(&cluster).iter().all(|bytes| (MIB..=2 * MIB).contains(bytes)));
 }
@@ -79,6 +79,7 @@ fn no_log_is_kept_for_a_member_that_needs_a_snapshot_anyway() {
     cluster.kill(lagging);
     cluster.node(leader).disconnected(lagging);
     overwrite(&mut cluster, leader, 40);
+    // After an election timeout, the member no longer counts as one that is catching up.
     cluster.run(15);
     assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
     cluster.start(lagging);
@@ -166,6 +167,7 @@ fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
     // While the session lives, the leader logs the time once in 10 ticks, which makes 500 entries.
     for _ in 0..50 {
         cluster.run(100);
+        // The bound is the 128 entries, with a small margin.
         assert!(cluster.disks[&id(1)].entries.len() <= 130);
     }
     assert!(cluster.disks[&id(1)].begun >= 4);

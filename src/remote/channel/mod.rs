@@ -98,8 +98,9 @@ impl Channel {
         Ok(None)
     }
 
-    /// Returns the packets that are due. `next_frame` is called only when a frame can begin at
-    /// once, so that waiting messages stay with the caller, where urgent ones can pass them.
+    /// Returns the packets that are due. The closure `next_frame` supplies the next frame to send.
+    /// It is called only when that frame can begin at once, so that waiting messages stay with the
+    /// caller, where urgent ones can pass them.
     pub(crate) fn transmit(
         &mut self,
         now: Duration,

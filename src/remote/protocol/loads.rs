@@ -35,8 +35,8 @@ fn to_record(client: &ClientLoad) -> ClientLoadRecord {
             ClientKind::Gateway => 3,
             ClientKind::Closed => 4,
         },
-        // A connection is identified by the queue of its transport, and by its number in that
-        // queue.
+        // `queue` stands for the transport or gateway that has the connection, and `number` for the
+        // connection within it.
         queue: client.connection.0,
         number: client.connection.1,
         address: client.address.clone(),

@@ -13,8 +13,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// A bounded queue of messages in the node's order. The host adds them in batches, and the
-/// consumer, which may be on another thread, takes all of them at once.
+/// A bounded queue of messages, in the order in which the node has produced them. The host adds
+/// them in batches, and the consumer, which may be on another thread, takes all of them at once.
 pub(crate) struct Outgoing<T> {
     messages: Mutex<Vec<T>>,
     messages_max: usize,
@@ -40,7 +40,8 @@ impl<T> Outgoing<T> {
         *self.wake.lock() = Arc::new(wake);
     }
 
-    /// Moves a batch into the queue. Returns `false` if too many messages are already waiting.
+    /// Moves a batch into the queue. If too many messages are already waiting, returns `false` and
+    /// leaves `batch` as it is.
     pub(crate) fn deliver(&self, batch: &mut Vec<T>) -> bool {
         if batch.is_empty() {
             return true;

@@ -33,9 +33,9 @@ pub enum RunOutcome {
     Failed,
     /// The job has exceeded its timeout.
     TimedOut,
-    /// The job has had notice, or has lost its term.
+    /// The job has been told to stop, or has lost its term.
     Interrupted,
-    /// The due time has had all its attempts.
+    /// The attempts for the due time were used up, so it was skipped without starting the job.
     GivenUp,
 }
 

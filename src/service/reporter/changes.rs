@@ -1,11 +1,9 @@
 //! Tracks the jobs that the reporter's next check has to visit, so that a job at rest costs
 //! nothing.
 //!
-//! A job's *key* is its number in the reporter. Instead of visiting all jobs, the reporter leaves a
-//! waker with each, which adds the key to [`ChangedJobs`].
-//!
 //! The *reporter* logs the stalls and lost claims of a service's jobs, which it finds in a periodic
-//! *check*.
+//! *check*. A job's *key* is its number in the reporter. Instead of visiting all jobs, the reporter
+//! leaves a waker with each, which adds the key to [`ChangedJobs`].
 
 use std::{
     collections::BTreeSet,
@@ -47,8 +45,8 @@ impl ChangedJobs {
         mem::take(&mut self.0.lock())
     }
 
-    /// Marks the job `key` as changed when `term` next changes. Call this before examining the job,
-    /// or a change in between would be missed.
+    /// Marks the job `key` as changed when it is next polled, or the state of its claim changes.
+    /// Call this before examining the job, or a change in between would be missed.
     pub(super) fn subscribe(&self, key: u64, term: &Term) -> JobSubscription {
         let waker = Waker::from(Arc::new(JobWaker { changed: self.clone(), key }));
         term.wake_on_change(&waker);

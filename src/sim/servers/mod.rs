@@ -153,7 +153,7 @@ impl World {
         self.start(machines.clone());
         self.wait_until_ready(machines.clone())?;
         self.write(machines.start, "/data")?;
-        // Every member records the stores of the others.
+        // This gives every member the time to record the store ids of the others.
         self.run_for(SECOND)?;
         Ok(self.required_status(machines.start)?.lineage)
     }

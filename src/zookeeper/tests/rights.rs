@@ -187,5 +187,6 @@ fn who_may_not_delete_children_is_not_told_which_there_are() {
         assert_eq!(world.ask(other, &delete(path)), -102, "{path}");
     }
     assert_eq!(world.ask(owner, &delete("/own/none")), -101);
+    // Without a parent, there is no ACL that could deny the delete.
     assert_eq!(world.ask(other, &delete("/none/below")), -101);
 }

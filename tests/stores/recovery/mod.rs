@@ -19,8 +19,10 @@
 //! | `turned-off` | `running` | has removed the setting, which only its log says |
 //!
 //! Where the record is `running`, `expected` has the status of a node that has opened the store.
+//! The suffix `recovers` makes `FOUNDING` unreadable for release 0.6, which has no recovery.
 //!
-//! This module may only use the API of release 0.7.0.
+//! This module may only use the API of release 0.7.0, because it runs in a checkout of that
+//! release.
 
 use std::{
     fs::{self, File},
@@ -97,7 +99,8 @@ fn restart(stages: &Stages, instance: &str, wait: Option<Duration>) -> Result<Me
 }
 
 fn save_running(stages: &Stages, stage: &str, instance: &str, member: &Member) -> Result<()> {
-    // Lets the leader write its latest setting to the record, and end a change of it.
+    // The leader renews the record every 2 s. This leaves it several renewals to write its latest
+    // setting there, and to complete a change of that setting.
     thread::sleep(Duration::from_secs(8));
     stages.hold(Some("running"));
     stages.save(stage, instance)?;

@@ -95,8 +95,10 @@ impl Server<'_> {
         let mut member = Member::start(options, &mut self.supervisor, logger, stop)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
+        // A raised limit on the size of znodes should already apply to the first clients.
         limits.wait_for_first_update();
-        // The listener binds `found` for plaintext, and the TLS port that its options name.
+        // `found` has the resolved addresses of the plaintext port. The listener binds those, and
+        // the TLS port that its options name.
         let spawn = |found: &[_]| Listener::spawn_on(&client, found, listener_options.clone());
         let listener = match (&options.client, &options.secure_client) {
             (Some(plain), Some(secure)) => {
@@ -129,6 +131,7 @@ impl Server<'_> {
         limits: &mut LimitUpdater<'_>,
     ) -> bool {
         let client = member.driver.client().clone();
+        // `unimported` is set if the member waits because a bootstrap would hide ZooKeeper's data.
         let mut waits = WaitReporter::new(self.options, member.unimported.take(), client.now());
         // This runs the supervisor's membership changes, one at a time.
         let mut membership = Controller::new(client.clone());

@@ -260,6 +260,8 @@ impl Options {
         self.servers().keys().any(|id| Some(*id) != self.id)
     }
 
+    /// Returns whether the member `id` belongs to an observer. A server that has lost its store
+    /// runs a member with another id than its number, so equal ids are not required.
     pub(crate) fn is_observer(&self, id: NodeId) -> bool {
         self.observers.iter().flatten().any(|(observer, _)| numbered::is_same_server(*observer, id))
     }
@@ -355,6 +357,7 @@ fn words(name: &str, text: &str) -> Result<BTreeSet<Word>, String> {
     let mut words = BTreeSet::new();
     for word in text.split([',', ';', ' ']) {
         let unknown = || format!("{name}: no word is `{word}`; use words such as srvr");
+        // `Word::list` expands `*` to all words.
         words.extend(Word::list(word).ok_or_else(unknown)?);
     }
     Ok(words)

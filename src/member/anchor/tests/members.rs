@@ -44,7 +44,7 @@ fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
     learner.run(10);
     assert_eq!(learner.writes, 1);
 
-    // An operator marks the record, and the learner cancels that mark.
+    // An operator marks the record, which changes its `renewal`. The learner cancels that mark.
     learner.record().state = State::Rescuing { allows_empty: false };
     learner.record().renewal = 0;
     learner.run(5);
@@ -154,6 +154,7 @@ fn a_working_cluster_reports_an_unrelated_one_and_replaces_it_only_once_that_has
 fn a_member_gives_way_to_an_unrelated_cluster_only_after_it_has_been_isolated() {
     for state in [State::Running, State::Closed] {
         let mut voter = Instance::voter_with_leader(None);
+        // 7 is the record's zxid, which does not matter here.
         voter.record = Some(Record::new(state, vec![OTHER], 7));
         voter.hear_leader(OTHER);
         assert_eq!(voter.run(3), None, "it may be in an election");
@@ -189,8 +190,8 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
     for (recorded, own) in [(50, 90), (90, 50)] {
         let mut voter = Instance::voter_with_leader(None);
         voter.member().status.zxid = Zxid::new(own);
-        // The mark has no wait here, so the voter founds the next cluster at once. A founding adds
-        // `RESTORE_JUMP` to the zxid.
+        // The record's wait is 0 s, so the voter founds the next cluster as soon as it sees the
+        // mark. A founding adds `RESTORE_JUMP` to the zxid.
         voter.record().state = State::Rescuing { allows_empty: false };
         voter.record().zxid = recorded;
         voter.run(1);
@@ -235,6 +236,7 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
 fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
     // `Restarting` is a member of `OLD` whose node has not started yet. A read may be stale, so
     // only a successful compare-and-set, or a leader, shows that its cluster has not been replaced.
+    // The 0 is the record's wait in seconds.
     let restarted =
         || Instance { position: Position::Restarting, ..Instance::new(State::Running, 0) };
     assert_eq!(restarted().run(1), Some(Step::Resume));

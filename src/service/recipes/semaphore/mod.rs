@@ -156,6 +156,7 @@ impl Semaphore {
             // kazoo stores the bare limit, and creates the permits directly below the semaphore.
             Layout::Kazoo => ("", parse_path(format!("{path}-__lock__"))?, path.clone()),
         };
+        // The parts of a definition are its other znodes, each with its initial data.
         let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
         let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
         // Only in Curator's layout does the cluster delete the znodes of an unused semaphore.
@@ -202,9 +203,11 @@ impl Semaphore {
 
     /// Acquires the permits, at once if they are free, and otherwise by way of a place.
     async fn acquire_permits(&self, attempt: &Attempt) -> Result<Claim, Error> {
-        // The znodes of this service's cancelled calls must not make a call with a timeout give up.
+        // A call with a timeout first waits for the deletion of the znodes of this service's ended
+        // calls, which could otherwise make it give up although permits are free.
         attempt.await_releases(self.path()).await;
-        // A call with a very short timeout fails here if it would have to wait.
+        // A call whose timeout may be over before one write completes can fail here if it would
+        // have to wait, and then creates no place that would hold up others.
         attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
 
         let claim = self.create_or_arrive(attempt).await?;
@@ -315,7 +318,8 @@ impl Semaphore {
         }
     }
 
-    /// Guesses whether the semaphore exists, without a round trip.
+    /// Guesses whether the semaphore exists, without a round trip. A member reads its own tree. A
+    /// remote client has no tree, and goes by the semaphores that its service has recently seen.
     async fn probably_exists(&self, attempt: &Attempt) -> bool {
         let service = attempt.inner();
         if service.client.is_remote() {
@@ -479,7 +483,7 @@ impl Recipe for Semaphore {
     }
 }
 
-/// Returns the number of permits that may be held under `limit`, which only a mutant makes differ.
+/// Returns the number of permits that may be held, which is `limit` unless a mutant is active.
 fn capacity(limit: u32) -> u64 {
     if Mutant::ExtraPermit.active() { u64::from(limit) + 1 } else { u64::from(limit) }
 }

@@ -164,7 +164,7 @@ pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
 }
 
 /// The least distance of a milestone, in places. With a small limit, a waiter would otherwise start
-/// to follow the queue only just before its turn, and leave permits idle while it lists them.
+/// to follow the queue only just before its turn, and leave permits idle while it lists the queue.
 const NEAR_PLACES: u64 = 16;
 /// The demand of a place that states no number of permits. It exceeds every limit.
 const FOREIGN_DEMAND: u64 = 1 << 33;
@@ -217,7 +217,8 @@ mod tests {
             queue.insert(key.clone());
         }
         assert_eq!(settled(&mut queue), places);
-        // One permit and the first place use up the limit. Inserting it again changes nothing.
+        // One permit and the first place use up the limit. Inserting the same permit again changes
+        // nothing.
         for _ in 0..2 {
             queue.insert(Key::new(Part::Permits, "0123").unwrap());
             assert_eq!(settled(&mut queue), []);

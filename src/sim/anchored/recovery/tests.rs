@@ -1,6 +1,9 @@
-//! The scripts as tests, and the guarantees for each kind of client and of call.
+//! Tests of automatic recovery, and of its guarantees for each kind of client and of call.
 //!
-//! `run_event` takes a script with a name for its failures, the number of pods, and the seed.
+//! A *script* is a named sequence of faults and checks. `run_event` takes a script with a name for
+//! its failures, the number of pods, and the seed. `replace` kills pods and starts as many empty
+//! ones, `run_for_up_to` runs for a random time, and `without_recovery` checks that the cluster is
+//! still the same after its steps.
 //!
 //! A *pod* is one simulated instance, and is given by its position, from 0. Its application keeps
 //! taking a lock, and may have further `side_work`. The pods have a `recover_after` of 20 s, which
@@ -48,7 +51,7 @@ fn brief_failures_of_the_anchor_do_not_prevent_a_recovery() {
         world.replace(&world.pods_of(PRODUCTION));
         world.forget_writes(PRODUCTION);
         let token = world.newest_token();
-        // Reads fail more often than the wait of 20 s, so they must not restart the count.
+        // Reads fail every 13 s. If a failure restarted the wait of 20 s, the wait would never end.
         for _ in 0..4 {
             world.run_for(seconds(11))?;
             world.anchor().refuses_reads = true;
@@ -138,7 +141,8 @@ fn a_permit_of_another_term_cluster_or_request_does_not_open_the_gate() {
     let client = world.cluster.client(world.cluster.machines[0].id).unwrap();
     let mut asked = client.on_node(|node| node.request_permit(PermitNeeds::default()));
     let own = world.wait("the node answers", |_| asked.try_take()).unwrap().unwrap().unwrap();
-    // Only the node's own request ends its wait for the anchor.
+    // Only a grant for the node's own request ends its wait for the anchor. `short_wait` is the
+    // pod's `recover_after` of 20 s.
     let commit = Commit { term: own.term() - 1, ..own.commit };
     for (request, waiting) in [
         (PermitRequest { commit, ..own.clone() }, Some(Waiting::Anchor)),
@@ -177,7 +181,8 @@ enum Fault {
 fn no_kind_of_client_trusts_a_lease_beyond_the_wait() {
     use Fault::{HungDisk, Pause};
     for clients in [ClientKind::Local, ClientKind::Remote] {
-        // With the pauses at 14 and 17 s, the port cannot close the connection after its last ping.
+        // A pause at 14 or 17 s keeps the ZooKeeper listener from closing its client's connection
+        // after the last ping.
         for fault in [Fault::None, Pause(3), Pause(14), Pause(17), HungDisk(3), HungDisk(9)] {
             lose_the_anchor_with(clients, fault, None)
                 .unwrap_or_else(|why| panic!("{clients:?}, {fault:?}: {why}"));
@@ -194,7 +199,8 @@ fn each_kind_of_client_keeps_its_lease_through_an_outage_but_not_beyond_the_long
 }
 
 /// Takes the anchor down just after a renewal, and checks that no holder trusts its lease beyond
-/// the record's wait. With an `outage` to outlast, all must also keep their leases for `BOUND`.
+/// the record's wait. `outage` is the option `outlast_anchor_outage`. If it is set, all holders
+/// must also keep their leases for `BOUND`.
 fn lose_the_anchor_with(
     clients: ClientKind,
     fault: Fault,
@@ -207,6 +213,7 @@ fn lose_the_anchor_with(
     let trust = Trust::default();
     let shared = Rc::clone(&trust);
     let mut application = world.pods[&pod].application.borrow_mut();
+    // The pod's usual side work goes on. It checks that a replaced cluster answers no request.
     let check_answers = application.side_work.take().unwrap();
     application.keeps_lock = true;
     application.side_work = Some(Rc::new(move |client| {
@@ -226,6 +233,7 @@ fn lose_the_anchor_with(
         // Only a cluster with two voters gets the longer wait.
         world.start(PRODUCTION);
     }
+    // This exceeds the TTL of 10 s, so only leases that are being renewed are still valid.
     world.run_for(seconds(11))?;
     assert!(trust.borrow().values().all(|until| *until > now(&world)), "{trust:?}");
 
@@ -307,6 +315,7 @@ async fn ping_zookeeper(client: Client, trust: Trust) {
         let mut events = Vec::new();
         gateway.take(&mut events);
         for event in events {
+            // `Guest` is a response for one client of the gateway.
             if let GatewayEvent::Guest(_, answer) = event {
                 connection.answer(answer, &mut watches, now);
             }

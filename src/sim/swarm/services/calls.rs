@@ -108,8 +108,9 @@ fn check_order(
     let mut completed = 0;
     for (index, id) in service.calls.iter().enumerate() {
         let call = &log.calls[id.0];
-        // Without faults, a write is carried out even if its result is dropped. It has been applied
-        // once its process has settled, or once a later write is acknowledged.
+        // Without faults, a write that is expected to succeed is carried out even if its result is
+        // dropped. It has been applied once its process has settled, or once a later write is
+        // acknowledged.
         let is_certain = log.options.is_reliable
             && call.expect == Expect::Success
             && (is_settled || last_acknowledged.is_some_and(|last| index < last));
@@ -172,7 +173,8 @@ fn check_order(
     Ok(())
 }
 
-/// Returns the positions from the call to its result, but none before `earliest`.
+/// Returns the positions from the call until its caller read the result, or until now if there is
+/// none. Positions before `earliest` are left out.
 fn window(history: &History, call: &Call, earliest: usize) -> RangeInclusive<usize> {
     let end = call.answer.as_ref().map_or(history.now(), |answer| answer.read);
     earliest.max(history.before(call.called))..=history.after(end)

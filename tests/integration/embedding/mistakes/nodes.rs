@@ -74,7 +74,7 @@ impl Nodes {
     /// Restarts a node on its store.
     pub(super) fn restart(&mut self, index: usize) {
         let config = config(index, self.members.len()).build().unwrap();
-        // The old log must be closed first.
+        // This drops the old member, and so closes its log before the new one opens the store.
         let store = self.members.remove(index).store;
         self.members.insert(index, Member::open(config, store));
     }

@@ -75,6 +75,9 @@ fn tokens_do_not_fall_when_an_old_release_takes_over() {
         let log = Log::new();
         let leader = run(&mut sim, &first, Schedule::every(SECOND / 10), &log);
         sim.run_for(SETTLE);
+        // This candidate is ahead of the old release in the queue. When it becomes the leader, it
+        // must resign and go behind the old one, whose token would otherwise be below that of its
+        // runs.
         let _next = run(&mut sim, &second, Schedule::every(SECOND / 10), &log);
         sim.run_for(3 * SECOND);
         let old_log = log.clone();
@@ -144,7 +147,8 @@ fn a_shutdown_during_the_record_leaves_the_time_to_the_next_leader() {
     let _call = run(&mut sim, &leaving, schedule.clone(), &log);
     sim.run_until(|| log.entries().len() == 1);
     let due = log.take()[0].0 + 2 * SECOND;
-    // 20 ms after the due time, the write that records the run is still being committed.
+    // An at-most-once run is recorded in the tree before it starts. 20 ms after the due time, that
+    // write is still being committed.
     sim.run_until(|| leaving.system_time() >= due + SECOND / 50);
     sim.wait(leaving.close()).unwrap();
     assert!(log.entries().is_empty(), "a run has begun during the shutdown");
