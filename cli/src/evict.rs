@@ -36,7 +36,7 @@ pub(crate) struct Evict {
     /// id
     #[arg(long, value_name = "NAME")]
     instance: Option<String>,
-    // The wait is the time for which the placeholders keep the next holder out.
+    // The wait in this help text is the time for which the placeholders keep the next holder out.
     /// Wait at least as long as for a holder with this TTL; required if the member runs a release
     /// before 0.6, which does not tell the TTL
     #[arg(long, value_name = "TIME", value_parser = time)]

@@ -33,12 +33,13 @@ pub(super) struct Confirmation {
     pub(super) offer: OfferId,
     /// The leader that has proposed the entry.
     pub(super) leader: Process,
-    /// The other voter, or `None` in the entry that promotes that voter.
+    /// The other voter, or `None` in the entry that promotes that voter. It may still lack entries
+    /// that the leader has committed alone, so it must not go on alone yet.
     pub(super) follower: Option<Process>,
 }
 
 impl Confirmation {
-    /// Returns the nonce of the process of `member` that may claim the offer, if there is one.
+    /// Returns the nonce of the process of `member` that may try to win the offer, if there is one.
     pub(super) fn boot_nonce_of(&self, member: NodeId) -> Option<u64> {
         let mut claimants = [Some(self.leader), self.follower].into_iter().flatten();
         claimants.find(|process| process.member == member).map(|process| process.boot_nonce)

@@ -117,6 +117,7 @@ impl Probes {
             };
             let socket = name.due.pop_first().expect("it has an address that is due");
             let address = socket.map_or_else(|| address.clone(), |socket| socket.to_string());
+            // `receiver` is the special id that marks the connection as a discovery request.
             let peer = Peer::for_request(handler.receiver, address, number, name.request.clone());
             name.in_flight.insert(socket, peer);
         }
@@ -162,7 +163,7 @@ impl Name {
             )
         };
         if let Some(fault) = self.failure.take() {
-            // `silent` means that no process of this cluster is known to run at the name.
+            // A `silent` error gives no evidence that a process of this cluster runs at the name.
             report(None, Err(ProbeError::silent(fault.to_string())));
         }
         let mut next = Duration::MAX;

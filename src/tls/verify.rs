@@ -52,9 +52,9 @@ impl Chain {
 
     /// Checks that peers would accept this chain now, as that of a member if `names` is given.
     ///
-    /// Only members are known to trust the same CAs as this process. For other peers, only the
-    /// validity period is checked. The error is a phrase whose subject is the certificate, such as
-    /// "has expired".
+    /// Only members are known to trust the same CAs as this process. Without `names`, the peers may
+    /// trust others, so only the validity period is checked. The error is a phrase whose subject is
+    /// the certificate, such as "has expired".
     pub(super) fn check(&self, names: Option<&MemberNames>) -> Result<(), String> {
         let leaf = &self.certificates[0];
         let intermediates = &self.certificates[1..];

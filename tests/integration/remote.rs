@@ -140,8 +140,9 @@ fn client_count() -> usize {
 fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
     let data = tempfile::tempdir().unwrap();
     let founders = Founders::new("restarts", 3, data.path());
-    // The fleet has 30 clients with a session each, which connect while the first of 8 temporary
-    // learners are there. `lost` counts the sessions that have ended or lost their znode.
+    // The fleet has 30 clients with a session each. They connect while 8 temporary learners are
+    // members, and so learn addresses that are silent afterwards. `lost` counts the sessions that
+    // have ended or lost their znode.
     let mut fleet = Fleet::start(founders, wait::NEVER, 30, 8);
     assert_eq!(fleet.restart_in_turn().lost, 0);
     assert_eq!(fleet.restart_all(Duration::from_secs(1)).lost, 0);
@@ -197,6 +198,7 @@ fn a_wrong_address_is_refused_and_a_silent_one_named() {
     let read = client.exists(&path("/a"), Consistency::Local).wait();
     let Err(error) = read else { panic!("{read:?}") };
     assert!(error.to_string().contains(&free.to_string()), "{error}");
+    // The error must blame the connection, and not a cluster that the client has never reached.
     assert!(!matches!(error, Error::Request(RequestError::NoLeader)) && error.is_retryable());
 }
 

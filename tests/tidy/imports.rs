@@ -99,6 +99,7 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
     };
     for (path, line) in paths(file, &place) {
         let Some(module) = path.first().map(|name| root.module(name)) else {
+            // Only a glob import of the crate root resolves to an empty path.
             finding(line, "import by name, not everything at the root".to_owned());
             continue;
         };
@@ -187,6 +188,7 @@ pub(super) fn platforms(file: &Source) -> Vec<Finding> {
     {
         return Vec::new();
     }
+    // The first line of the inline test module, from which on nothing is checked.
     let tests = file.inline_tests().map_or(usize::MAX, |(first, _)| first);
     let is_specific = |at: &usize| match file.word(*at) {
         "target_os" | "target_vendor" | "target_family" | "rustix" => true,
@@ -431,6 +433,7 @@ mod tests {
         let count = |path, text| raft(&Source::new(path, text)).len();
         assert_eq!(count("src/node/mod.rs", "use raft::RawNode;"), 1);
         assert_eq!(count("src/node/mod.rs", "use raft;"), 1);
+        // The check misses a path with a leading `::`, which it takes for the rest of another path.
         assert_eq!(count("src/node/mod.rs", "fn f(x: ::raft::Config) {}"), 0);
         assert_eq!(count("src/node/mod.rs", "fn f(x: raft::Config) {}"), 1);
         assert_eq!(count("src/node/mod.rs", "extern crate raft;"), 1);

@@ -132,7 +132,8 @@ fn unknown_and_invalid_operations_are_distinguished() {
     assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
     let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
     assert_eq!(txn_from_record(Some(other(None))), Err(CommandError::UnknownKind));
-    // Non-canonical encodings of operations that have a dedicated record.
+    // These operations have their own variant in `txn_record::Op`. Each transaction must have only
+    // one encoding, so they are invalid inside `Other`.
     for op in [
         Op::Delete { path: path("/a"), version: None },
         Op::Put { path: path("/a"), data: Bytes::new() },
@@ -155,15 +156,16 @@ fn unknown_and_invalid_operations_are_distinguished() {
     let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
     let ttl = record(Some(txn_record::Op::Create(ttl)));
     assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));
-    // A non-canonical encoding of the open ACL, and the `open` flag together with an ACL.
+    // The open ACL must be encoded as the flag `open` alone, so it is invalid as a list, and so is
+    // that flag together with any list.
     for (open, acl) in [(false, Acl::open()), (true, Acl::open()), (true, Acl::creator())] {
         let acl = acl_to_bytes(&acl);
         let listed = proto::CreateRecord { path: "/a".into(), acl, open, ..Default::default() };
         let listed = record(Some(txn_record::Op::Create(listed)));
         assert_eq!(txn_from_record(Some(listed)), Err(CommandError::Field("acl")));
     }
-    // An unexpected lease (mode 1 is ephemeral, and 5 has a TTL), and for the leased mode 7, a
-    // missing lease and an invalid lease id.
+    // A lease with mode 1 (ephemeral) or 5 (TTL), and the leased mode 7 without one (0), are
+    // combinations that a later release may define. A lease id of 2^56 is invalid.
     for (mode, lease, error) in [
         (1, 7, CommandError::UnknownKind),
         (5, 7, CommandError::UnknownKind),

@@ -37,12 +37,15 @@ fn count_panics() {
 /// Returns node 1 as a learner of the voters 2 and 3, with entries 2 to 5 of term 2.
 fn learner() -> Consensus {
     let mut node = Consensus::open(options(1), founding(&[2, 3], &[1])).unwrap();
+    // The arguments of `append` are the term, the index and term of the preceding entry, the commit
+    // index and the entries.
     node.step(id(2), append(2, (1, 1), 4, entries(2, 5, 2))).unwrap();
     flush(&mut node);
     node
 }
 
-/// Like `follower`, after a recovery has truncated its log, so that it may not vote.
+/// Like `follower`, after a damaged tail was cut from its log at the start, so that it may not
+/// vote.
 fn without_tail() -> Consensus {
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 4),
@@ -161,6 +164,7 @@ fn own_input(draw: &mut Random, node: &mut Consensus) {
             };
             let _ = node.propose_change(change, Bytes::new());
         }
+        // The flag says whether the snapshot was delivered.
         14 => node.report_snapshot(id(2), draw.below(2) == 0),
         15 => node.unreachable(id(3)),
         16 => node.compact(draw.below(12)),
@@ -230,18 +234,20 @@ fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
         7 => message.reject_hint = number,
         8 => message.priority = number as i64,
         9 => message.request_snapshot = number,
-        // A context is valid if it is empty or has 16 bytes.
+        // A context is valid if it is empty or has 16 bytes, like the argument of `read_index`.
         10 => message.context = Bytes::from(vec![7; [0, 1, 16, 17][draw.below(4) as usize]]),
         11 => {
             // The last three lists are invalid: empty, unsorted, and with a duplicate.
             let members = [&[1, 2, 3][..], &[2, 3], &[1], &[], &[3, 1], &[1, 1]];
             let voters = members[draw.below(6) as usize];
+            // `meta` takes the index, the term, the voters and the learners.
             message.snapshot = Some(meta(number, draw.below(4), voters, &[4]));
             message.kind = SNAPSHOT;
         }
         12 => {
             let kind = [EntryKind::Normal, EntryKind::Membership][draw.below(2) as usize];
             let data = match draw.below(3) {
+                // These bytes are not a valid membership change.
                 0 => Bytes::from_static(b"\xff\x01"),
                 1 => MembershipChange::Remove(id(draw.below(4) + 1)).encode(Bytes::new()),
                 _ => MembershipChange::AddLearner(id(draw.below(9) + 1)).encode(Bytes::new()),
@@ -261,7 +267,8 @@ fn real_messages() -> Vec<RaftMessage> {
     messages
 }
 
-/// Returns all messages sent during a run on a network with loss and delay.
+/// Returns all messages sent during a run on a network with loss and delay, as encoded frames. The
+/// test of determinism compares them between runs, so the ids in the frames are arbitrary.
 pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
     let mut sent = Vec::new();
     run(seed, 3_000, |from, to, message| {
@@ -284,6 +291,7 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
 /// All members must agree at the end. `saw` gets the sender, the receiver and each message that is
 /// sent.
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
+    // The factor spreads small seeds over all bits. `| 1` avoids 0, which xorshift never leaves.
     let mut draw = Random(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     // The messages in flight, by the tick after which they arrive and a unique number.

@@ -51,6 +51,7 @@ fn the_session_is_recorded_and_stays_locked_while_a_job_can_run() {
     let world = World::new(&at);
     let member = world.builder("1", &at[0]).reclaim_session(true).start().expect("it starts");
     let service = member.service().clone();
+    // The lock makes the service open its session.
     service.with_lock_blocking("/lock", drop).expect("it runs");
     drop(member);
     assert_eq!(service.put("/a", "").wait().err(), Some(crate::Error::ServiceClosed));
@@ -71,7 +72,8 @@ fn the_recorded_session_is_closed_even_if_the_quorum_returns_after_a_timeout() {
     open_file(&world).expect("it is not locked").0.record(session.leave()).expect("it is writable");
     drop((first, second));
 
-    // Requests time out after 20 ticks, which is 1 s. `patient` sets a long election timeout.
+    // Requests time out after 20 ticks, which is 1 s. These limits replace those of `patient`,
+    // which also sets an election timeout that a busy machine does not reach.
     let impatient = crate::Limits { request_ticks_max: 20, ..crate::Limits::default() };
     let first = world.builder("1", &at[0]).reclaim_session(true);
     let first = first.configure(move |config| patient(config).limits(impatient.clone()));

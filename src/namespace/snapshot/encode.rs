@@ -35,7 +35,8 @@ pub(crate) struct Encoder {
     record: Vec<u8>,
     /// The number of changes of the history that have been encoded.
     changes_written: usize,
-    /// The checksum of the first record, which the last record repeats.
+    /// The checksum of the first record, the *head*. The last record carries it to protect the
+    /// membership in the head, which no digest covers.
     head_crc: u32,
 }
 
@@ -107,6 +108,7 @@ impl Encoder {
             }
             Next::Reply(id, seq) => {
                 let session = state.sessions.get(*id);
+                // The fingerprint is a hash of the transaction, by which a retry is recognized.
                 match session.and_then(|session| session.cached(*seq)) {
                     Some((reply, fingerprint)) => {
                         put(out, Kind::Reply(cached_to_record(*id, *seq, reply, fingerprint)));
@@ -117,6 +119,7 @@ impl Encoder {
             }
             Next::Root => match state.tree.get(ROOT) {
                 Some(root) => {
+                    // `metered` is the znode's quota and its usage, if it has a quota.
                     put(out, Kind::Znode(znode_to_record(root, state.tree.metered(ROOT))));
                     Next::Znode(Walk::below(root))
                 }
@@ -180,6 +183,7 @@ pub(super) fn encode_head(
     removed: Bytes,
 ) -> (BytesMut, u32) {
     let head = proto::SnapshotHead {
+        // The format must be one that all members can read under the cluster's rules.
         version: version_under(state.release),
         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
         parameters: Some(state.parameters.to_record()),

@@ -3,9 +3,9 @@
 //! A server is a process with a fixed number. One that *heals* (`Config::heals`) takes a new member
 //! id after it has lost its store, and *applies* to a cluster by itself: it says in a probe that it
 //! waits to be added. Its address may have belonged to a server of another cluster with the same
-//! number, so a *call*, a frame that it has not asked for, is not enough for that. The server must
-//! have *reached* the cluster: a member of it has answered a probe at an address from the server's
-//! own configuration.
+//! number, so it does not apply merely because of a *call*, a frame that it has not asked for. The
+//! server must have *reached* the cluster: a member of that cluster has answered a probe at an
+//! address from the server's own configuration.
 //!
 //! A *probe* is a frame that names the sender's cluster by its lineage, and asks for that of the
 //! receiver. The lineage is `Lineage::NONE` if the sender is *empty*: it has no data of a cluster.
@@ -55,9 +55,11 @@ impl Admission {
         probe: PeerProbe,
         out: &mut Vec<Action>,
     ) {
-        // A transport may return frames on the connection of a caller that it has no address for,
-        // so a response alone proves nothing. A server without any address can only be called, but
-        // that is not known before the first tick, at which the transport reports its addresses.
+        // If the transport has no address for a caller, it may send a probe back on the caller's
+        // own connection, so a response alone proves nothing. `peers` has the configured addresses,
+        // by member id or by server number (`address_of`). A server without any address can only be
+        // called, so it accepts every response. It knows this only after the first tick, at which
+        // the transport reports its addresses.
         let has_address =
             cx.peers.contains_key(&from) || cx.peers.contains_key(&cx.addressing.address_of(from));
         let can_only_be_called = cx.peers.is_empty() && cx.tick > 0;
@@ -67,7 +69,7 @@ impl Admission {
             self.note_caller(cx, from, store, None);
             if !probe.is_response && self.joins_by_itself(cx) {
                 // The caller is probed too. Its lineage is recorded first, because a probe to a
-                // process of unknown lineage says that this server applies to it.
+                // process of unknown lineage would ask that process to add this server.
                 self.record_probe(cx, from, store, probe);
                 self.probe_configured_servers(cx, from, out);
             }

@@ -23,9 +23,9 @@ pub enum Mistake {
     /// A watch has undelivered events, but no credit. This is harmless if the application withholds
     /// credit on purpose, for backpressure.
     NoCredit(WatchId),
-    /// Many calls of `Node::tick` in a row have had the same time, so no lease expires. Until the
-    /// time has advanced once, every call counts as a tick, and shortens the timeouts. After that,
-    /// none of these calls counts.
+    /// Many calls of `Node::tick` in a row have had the same time, so no lease expires. If the time
+    /// has never advanced, every call counts as a tick, which shortens the timeouts. If the time
+    /// has advanced and then stopped, the calls do not count, so no timeout ends.
     FrozenClock,
     /// The time passed to `Host::turn` has gained a second on the machine's clock. As the leader,
     /// this member expires leases early, so a lock can have two holders. Only a host can tell.
@@ -123,7 +123,8 @@ impl Node {
     pub(in crate::node) fn note_rejected(&mut self, from: NodeId, error: &StepError) {
         // The series belongs to the sender that the frame itself names. A transport may give two
         // members one name, and the valid messages of one would otherwise end the series of the
-        // other.
+        // other. `address_of` turns the frame's member id into the name that the transport should
+        // use.
         let sender = match *error {
             StepError::Address { from: sender, .. } => self.addressing.address_of(sender),
             _ => from,

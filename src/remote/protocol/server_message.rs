@@ -74,7 +74,8 @@ pub(crate) enum ServerPayload {
     Events { zxid: Zxid, events: EventList },
     /// A part of a transaction's events. The next message of the watch has more of them.
     FirstEvents { zxid: Zxid, events: EventList },
-    /// The only event of a transaction, with the changed lines in place of its data (see `edits`).
+    /// The only event of a transaction, with the changed lines in place of its data. The module
+    /// `remote::edits` has their format.
     EditedEvent {
         /// The zxid of the watch's previous event or content, to whose data the edits apply.
         base: Zxid,
@@ -121,7 +122,7 @@ pub(crate) struct MemberState {
     /// The lineages that `lineage` continues, newest first.
     pub(crate) predecessors: Vec<Lineage>,
     /// If the cluster was founded with automatic recovery, the number of leading `predecessors`
-    /// whose tree it has inherited.
+    /// whose tree it has inherited. The others may be known only from an anchor's record.
     pub(crate) inherited: Option<u32>,
     /// The reason why the member refuses clients. If there is one, `has_leader` is `false`.
     pub(crate) refusal: Option<String>,
@@ -184,7 +185,8 @@ impl ServerPayload {
                     Detach::Closed => codes::SESSION_CLOSED,
                     Detach::Expired => codes::SESSION_EXPIRED,
                     Detach::Moved => codes::SESSION_MOVED,
-                    // Only a client concludes that there was a rollback.
+                    // `RolledBack` has no code, because a member never reports it: a client
+                    // concludes it when the cluster has lost changes that it has seen.
                     Detach::NodeEnded | Detach::RolledBack => codes::SESSION_NODE_ENDED,
                 },
             }),
@@ -217,7 +219,7 @@ impl ServerPayload {
                 WatchEnd::Detached => {
                     proto::WatchEndRecord { cause: codes::WATCH_DETACHED, resume_at: 0 }
                 }
-                // Only a client concludes that there was a rollback.
+                // As for a session, a member never reports `RolledBack`.
                 WatchEnd::NodeEnded | WatchEnd::RolledBack => {
                     proto::WatchEndRecord { cause: codes::WATCH_NODE_ENDED, resume_at: 0 }
                 }
@@ -439,6 +441,7 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
             page: Some(page.to_record()),
             snapshot: Some(snapshot_to_record(*snapshot)),
         }),
+        // This leaves `Barrier`, the result of a read that returns only its zxid.
         _ => Record::Barrier(true),
     }
 }

@@ -36,9 +36,10 @@ pub(super) struct Definition {
     pub(super) is_shared: bool,
     /// The other znodes, with their initial data.
     pub(super) parts: Vec<(Path, Bytes)>,
-    /// Further znodes with their data, such as the znode that keeps a schedule paused in a cluster
-    /// that has replaced another and lost its tree. They are created in one transaction with
-    /// missing `parts`, but their absence alone does not make `ensure` create them.
+    /// Further znodes with their data. They are created in one transaction with missing `parts`,
+    /// but their absence alone does not make `ensure` create them. An example is the znode that
+    /// pauses a schedule, which must be created again in a cluster that has replaced another and
+    /// lost its tree.
     pub(super) companions: Vec<(Path, Bytes)>,
 }
 
@@ -65,8 +66,8 @@ impl Definition {
     /// Like [`ensure`](Self::ensure), with the fence of `writer` if it has one.
     pub(super) fn ensure_with(&self, writer: Writer) -> Completion<Bytes> {
         let definition = self.clone();
-        // The outer task is cancelled with its result. The inner one, which writes, runs to its
-        // end.
+        // The outer task is cancelled when its result is dropped. The inner one, which writes, runs
+        // to its end. If the host stops first, `run_cancellable_write` reports an unknown outcome.
         writer.client().clone().run_cancellable_write(async move {
             let mut found = definition.read(&writer).await?;
             let creating = writer.client().clone().run(async move {
@@ -110,6 +111,7 @@ impl Definition {
         let mut ops = vec![write_marker];
         ops.extend(self.create_parts(&self.parts)?);
         let is_absent = Guard { path: self.path.clone(), check: Check::Exists(false) };
+        // `with_parents` makes a create add its missing parents, as containers.
         Ok(Txn::all(ops).guard(is_absent).with_parents(self.is_container))
     }
 
@@ -426,7 +428,8 @@ mod tests {
         testbed.wait(service.txn(setup)).unwrap();
 
         let mut check = |path: Path| {
-            // The default stands for the stat of a znode that has changed since it was read.
+            // `/deleted` has no stat. The default stands in for one that was read before the znode
+            // was deleted.
             let stat = testbed.wait(service.client().exists(&path, Consistency::Local));
             let stat = stat.ok().flatten().unwrap_or_default();
             let inner = Arc::clone(&service.inner);

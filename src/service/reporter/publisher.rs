@@ -1,8 +1,8 @@
 //! Writes the record of a session to its znode, and restores the znode if it is deleted
 //! (docs/design/operating.md, "The record of a session").
 //!
-//! The publisher has no task of its own. Each periodic check calls it, and it then looks at the
-//! results of the requests that it has made earlier.
+//! The publisher has no task of its own. Each periodic check of the `Reporter` calls it, and the
+//! publisher then looks at the results of its earlier requests.
 //!
 //! The *record* tells `quorate jobs` which instance a session belongs to, and how its jobs are
 //! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it. A
@@ -85,8 +85,8 @@ impl Publisher {
         self.session.is_some()
     }
 
-    /// Forgets the stored record if another client has deleted or replaced it. A watch would miss
-    /// that if the instance may not read its record.
+    /// Forgets the stored record if another client has deleted or replaced it. This polls with
+    /// `exists`, because a watch reports nothing if an ACL forbids the instance to read its record.
     fn check_existence(&mut self, service: &Inner, session: &Session) {
         if let Some(result) = self.lookup.as_mut().and_then(Completion::try_take) {
             self.lookup = None;

@@ -130,7 +130,7 @@ impl Linear {
     /// # Errors
     ///
     /// Names the znode whose history is not linearizable, and the operations around the point where
-    /// the best order fails.
+    /// the order that explains the most responses fails.
     pub fn check(&self) -> Result<u64, String> {
         let mut nodes: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| !entry.void) {
@@ -275,9 +275,11 @@ mod tests {
             &[(set(1, None), 1, 2, Seen::Set(1)), (READ, 3, 4, Seen::Found(1, 2))],
             // A value that was never written.
             &[(READ, 1, 2, Seen::Found(7, 0))],
+            // A znode that is missing although it was never deleted.
             &[(READ, 1, 2, Seen::NoNode)],
             // A refusal without a cause.
             &[(set(1, Some(0)), 1, 2, Seen::BadVersion)],
+            // A creation that succeeds although the znode exists.
             &[(Operation::Create { value: 3 }, 1, 2, Seen::Done)],
             // A write with an unknown outcome that took effect before it was submitted.
             &[(READ, 1, 2, Seen::Found(1, 1)), (set(1, None), 3, 4, Seen::Unknown)],

@@ -164,7 +164,8 @@ impl Socket {
     }
 
     /// Returns a flag that is set if the server resumes the session after the client has closed
-    /// this socket, and before it can know that. No server can fence off the writes that follow.
+    /// this socket, and before that close has arrived. The server then accepts writes from this
+    /// abandoned connection, which no server could prevent.
     pub(in crate::sim) fn was_resumed_late(&self) -> Rc<Cell<bool>> {
         Rc::clone(&self.0.was_resumed_late)
     }
@@ -304,6 +305,7 @@ impl Cluster {
             buffers.is_closed.set(bytes.is_empty());
             buffers.received.borrow_mut().extend(bytes);
             if let Some(process) = self.machine_mut(buffers.client).and_then(Machine::process_mut) {
+                // This schedules a poll of the client's application, which has new input.
                 process.poll_by(now);
             }
         }
@@ -337,6 +339,8 @@ impl Cluster {
             &client,
             &mut PortTurn { server, life, now, shown, network: &self.network, streams },
         );
+        // With `has_costs`, the work that the turn has counted keeps the thread busy in virtual
+        // time.
         if self.has_costs {
             process.charge(now, Spent::now().since(before));
         }
@@ -369,6 +373,7 @@ impl Port {
             self.connections.entry(number).or_insert_with(|| {
                 let options = Arc::new(ConnectionOptions::default());
                 let secret = Secret::from_bytes(turn.streams.rng.bytes());
+                // `with_listings_in_turn` makes each listing wait in the queue `listings`.
                 Connection::new(options, (number, Ipv4Addr::LOCALHOST.into()), secret, turn.shown)
                     .with_listings_in_turn()
             });
@@ -449,6 +454,7 @@ impl Port {
                     cost::count(Unit::Byte, bytes.len());
                     connection.receive(&bytes, &mut self.watches, turn.shown);
                 }
+                // Only a part of a frame has arrived.
                 Some(Read::Part) => {}
                 None => break,
             }
@@ -484,6 +490,7 @@ impl Port {
             connection.abort();
         }
         connection.take_asks(|ask| self.asks.push((number, ask)));
+        // This queues the connection if its next request is a listing.
         self.listings.notice(number, connection);
         if is_over {
             stream.close(turn.now, stream.delay(turn.network, &mut turn.streams.rng));

@@ -19,6 +19,7 @@ use crate::{
 #[ignore = "slow"]
 fn a_burst_of_writes_leaves_the_instances_ready() {
     let mut conditions = Conditions::IDEAL;
+    // This is the duration of each sync of a disk.
     conditions.commit_latency = Duration::from_millis(50);
     let result = Run::new(3, 3, conditions, 0).execute(|run| {
         run.heal("the cluster is bootstrapped")?;
@@ -53,7 +54,8 @@ fn a_voter_may_stop_as_soon_as_it_is_ready_after_the_bootstrap() {
     for at in 0..3 {
         let mut run = Run::new(3, 3, Conditions::IDEAL, at as u64);
         run.wait("it is ready", |world| world.is_ready(at).then_some(())).expect("a bootstrap");
-        // The outer result is that of the simulation, and the inner one the decision.
+        // The instance asks for the permission to stop. An outer error would be a failure of the
+        // simulation, and an inner one a refusal.
         assert_eq!(run.may_stop(at), Ok(Ok(())), "machine {at}");
     }
 }

@@ -95,8 +95,9 @@ fn the_clock_of_a_machine_that_does_not_run_is_left_alone() {
     }
 }
 
-/// When a monotonic clock jumps, the simulator also pauses the process. Otherwise the replicated
-/// clock would run fast, and a lease could expire before its deadline.
+/// A leader counts a part of a jump of its monotonic clock against the leases. The simulator pauses
+/// the process for that part, or a lease could expire before its deadline. The pause must outlast
+/// `heal`, which ends all faults.
 #[test]
 fn the_part_of_a_clock_jump_that_a_leader_counts_really_passes() {
     let mut cluster = cluster(1, vec![event(FaultKind::ClockJump, 0, 1, 1)]);
@@ -123,6 +124,7 @@ fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
         }
         FaultKind::SlowDisk => member.disk.is_slow(),
         FaultKind::FullDisk => member.disk.create(FilePath::new("/data/more")).is_err(),
+        // The only other kind that the test passes is `Pause`.
         _ => member.paused_until > cluster.now(),
     }
 }
@@ -217,11 +219,10 @@ fn a_disk_that_lied_keeps_data_synced_after_the_fault() {
     }
 }
 
-/// Of three members, one is down, one is rolled back to before its last boot, and one missed that
-/// boot during a partition. The latter two could elect a leader in a term in which the rolled-back
-/// member voted for the first. Two faults among three members are undetectable, so the simulator
-/// delays a rollback until all members know the boot (docs/design/identity.md, "What can pass
-/// unnoticed").
+/// Suppose that member A is down, B is rolled back to before its last boot, and C missed that boot
+/// during a partition. B and C could elect a leader in a term in which B has already voted for A.
+/// Two such faults among three members are undetectable, so the simulator delays a rollback until
+/// all members know the boot (docs/design/identity.md, "What can pass unnoticed").
 #[test]
 fn a_boot_that_not_all_peers_know_is_not_rolled_back() {
     let rollback = |number, at| event(FaultKind::Rollback, number, at, 1);
@@ -233,18 +234,20 @@ fn a_boot_that_not_all_peers_know_is_not_rolled_back() {
     cluster.cut(cut_off, others[1]);
     cluster.run_for(15 * SECOND).expect("nothing breaks");
     // The first fault only copies the disk, which is listed but not counted as a rollback. The
-    // second is skipped, because of the partition. The third restores the copy below.
+    // second is skipped, because of the partition. The third comes after the partition has been
+    // mended, and restores the copy.
     assert_eq!((cluster.faults().len(), cluster.fault_counts().len()), (1, 0));
     cluster.mend(cut_off, victim);
     cluster.mend(cut_off, others[1]);
     cluster.run_for(10 * SECOND).expect("nothing breaks");
     assert_eq!(cluster.fault_counts().get(&FaultKind::Rollback), Some(&1));
+    // A member counts as destroyed once a destructive fault has affected it.
     assert!(cluster.is_destroyed(victim));
 }
 
 /// A corrupt member can deliver wrong events before states are compared, for example if a flipped
 /// bit of the replicated clock shifts a session's expiry. That cannot be undone, so the fault
-/// `MemoryRot` must corrupt only a time that affects nothing before the comparison.
+/// `MemoryRot` corrupts only the root's `mtime`, on which no decision depends.
 #[test]
 fn corrupt_memory_is_detected_before_it_affects_clients() {
     let mut cluster = cluster(3, vec![event(FaultKind::MemoryRot, 0, 10, 1)]);
@@ -257,8 +260,8 @@ fn corrupt_memory_is_detected_before_it_affects_clients() {
     for _ in 0..100 {
         cluster.run_for(SECOND / 100).expect("nothing breaks");
         let applied = |node: &NodeId| cluster.status(*node).map(|it| it.applied);
-        // At the same applied index, the digests must differ at some point, while all members still
-        // show the same leases.
+        // At the same applied index, the digests that `agree` compares must differ at some point,
+        // while all members still show the same leases. `leases(None)` lists them from the first.
         if nodes.iter().all(|node| applied(node) == applied(&victim)) {
             bad |= !cluster.agree(&nodes);
             let leases = |node: &NodeId| cluster.view(*node).expect("it runs").leases(None);
@@ -314,7 +317,8 @@ fn a_lock_holder_that_is_paused_for_long_loses_the_lock() {
     assert!(cluster.is_up(nodes[0]), "it does not know");
 }
 
-/// Returns a request that gets no response. A blocking wait for it would hang silently.
+/// Returns a request that gets no response, because the simulation advances only while the test
+/// runs it. A blocking wait for it would hang silently.
 fn never_answered() -> (Cluster, Completion<(Bytes, Stat)>) {
     let cluster = cluster(1, Vec::new());
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");

@@ -97,6 +97,7 @@ fn files(fs: &MemoryFs) -> Vec<std::path::PathBuf> {
 /// Storage rule S3.
 #[test]
 fn every_flipped_bit_is_an_error_or_a_known_cut() {
+    // A default run flips every 23rd bit, and a run at full length every bit.
     let stride = length::pick(23, 1);
     let (fs, states) = small_store();
     let mut cuts = 0;
@@ -172,7 +173,8 @@ fn zeros_are_the_end_only_if_nothing_follows() {
 
 /// Returns the offset of a segment's last batch, or the length of any other file.
 fn last_batch(bytes: &[u8]) -> usize {
-    // A batch starts at a sector, with a stamp of 8 bytes and then this magic number.
+    // A batch starts at a sector. The first 8 bytes of each sector are its stamp, which identifies
+    // the batch that wrote it. In a batch's first sector, this magic number follows.
     let magic = |at: &usize| bytes.get(at + 8..at + 12) == Some(b"QRB1");
     let mut places = (0..bytes.len()).step_by(512).filter(magic);
     places.next_back().unwrap_or(bytes.len())
@@ -188,7 +190,8 @@ fn a_torn_batch_is_cut_without_suspicion() {
         let (mut wal, restored) = reopen(&fork).expect("a sound disk");
         assert!(after.is(&restored));
         let last = Write { entries: vec![entry(10, 2, &[1; 900])], ..Write::default() };
-        // The write fails before its batch is durable, by a failed sync or by a power cut.
+        // The write fails before its batch is durable: by a failed sync or, for even seeds, by a
+        // power cut at its second operation. Each call of `arm` replaces the earlier faults.
         fork.arm(&[Fault::FailSync(1)]);
         if seed % 2 == 0 {
             fork.arm(&[Fault::PowerCut(2)]);
@@ -278,6 +281,8 @@ fn a_read_error_is_an_error() {
         fork.arm(&[Fault::FailRead(nth)]);
         match reopen(&fork) {
             Ok(_) => {
+                // The open has made fewer than `nth` reads. The bound shows that the loop has
+                // failed several reads before that.
                 assert!(nth > 5);
                 break;
             }
@@ -316,6 +321,8 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     // lock file, would not include it.
     fs.remove(&path.join("LOCK")).expect("it is there");
     let (wal, restored) = open_in(Arc::clone(&fs), &path).expect("a torn tail");
+    // Only entry 33 is lost: `Log::Kept` has left the entries before the snapshot in the log. This
+    // is the store's second boot, because the refused open does not count.
     assert_eq!(restored.entries.len(), 32);
     assert_eq!((restored.store, restored.boot.counter), (first.store, 2));
     assert!(!restored.tail_cut);
@@ -352,7 +359,8 @@ fn renumber(fs: &MemoryFs, change: impl FnOnce(&mut SnapshotFile)) -> SnapshotFi
 
 #[test]
 fn a_snapshot_that_nothing_can_follow_is_refused() {
-    // The numbers in a manifest must be below 2^62.
+    // The numbers in a manifest must be below 2^62, which leaves room for the indexes and serial
+    // numbers that follow them.
     for (index, serial) in [(u64::MAX, 1), (2, u64::MAX), (1 << 62, 1)] {
         let fs = MemoryFs::new();
         let (mut wal, _) = open_small(&fs).expect("a new store");

@@ -42,8 +42,8 @@ impl Server {
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
             if id == SCRAPE {
-                // Unlike a client's `mntr`, a scrape gets the metrics even without a leader. Only
-                // the word `dump` needs a view of the tree.
+                // Unlike a client's `mntr`, a scrape gets the metrics even without a leader. Its
+                // report has no view of the tree (`None`), which only the word `dump` needs.
                 let text = status.as_ref().map(|status| self.report(status, None, now).text(word));
                 self.scrapes.answer(text.as_deref());
                 continue;
@@ -124,12 +124,14 @@ impl Server {
             client_socket.connection.answer_word(text);
             word_connections.insert(id);
         }
+        // `touch` makes the listener serve the socket, which sends the response or closes it.
         client_socket.touch(id, &mut self.touched);
     }
 
     /// Handles the word that a connection has sent. An unknown one closes the connection.
     pub(super) fn take_word(&mut self, id: u64, letters: [u8; 4]) {
-        // A connection that was accepted beyond a limit is now known to be a health check.
+        // `overflow` has the connections that were accepted beyond a limit in case they are health
+        // checks. A word shows that this connection is one.
         self.overflow.word_received(id);
         let known = std::str::from_utf8(&letters).ok().and_then(Word::from_letters);
         let Some(word) = known else {

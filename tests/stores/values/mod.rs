@@ -16,8 +16,9 @@ pub(crate) fn use_operations(cluster: &mut Cluster, client: &Client, round: u32)
     // This is the marker with which an operator drains the instance `old-ROUND`.
     let drain = Op::Put { path: path(&format!("/quorate/drained/old-{round}")), data: "".into() };
     cluster.wait(client.txn(drain.into()))?;
-    // The last round is only in the log, so later releases must replay this creation, which takes
-    // no sequence number from the root.
+    // Round 4 follows the last snapshot, so later releases must replay this creation from the log.
+    // Unlike that of other children, it does not advance the root's counter for sequential names,
+    // because in ZooKeeper this znode exists from the start.
     if round == 4 {
         cluster.wait(client.create(&path("/zookeeper"), "", CreateMode::Persistent))?;
     }
@@ -44,6 +45,7 @@ fn put_values(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> 
         put_with_ttl("was-persistent", DAY),
         put_with_ttl("was-ephemeral", DAY),
         put_with_ttl("was-container", DAY),
+        // This value is still in the stores. The test that opens them waits for its expiry.
         put_with_ttl("expires-later", Duration::from_secs(15)),
         // Release 0.5 deletes this value as soon as its TTL ends. Later releases wait for a safety
         // margin, but must still replay that deletion.
@@ -54,7 +56,7 @@ fn put_values(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> 
     cluster.wait(session.txn(Txn::all(operations).guard(unwritten)))?;
     // Lets `expired` expire.
     cluster.run(Duration::from_millis(200));
-    // The session stays in the stores.
+    // A drop would close the session, which must stay in the stores.
     std::mem::forget(session);
     Ok(())
 }

@@ -71,7 +71,7 @@ struct OpenQueue {
     /// The messages that were not yet passed to the queue.
     outgoing: Vec<(u64, ServerMessage)>,
     /// The members' addresses that were last sent to this queue's clients, or `None` if those
-    /// differ between clients.
+    /// differ between clients, because one has connected since the addresses changed.
     announced: Option<AddressList>,
 }
 
@@ -88,6 +88,7 @@ struct RemoteClient {
     /// The number of its requests that the node has accepted and not answered.
     unanswered: usize,
     /// The secrets of the unanswered requests that open a session, by the client's number for them.
+    /// The module `openings` needs the secret if it must attach the session anew.
     openings: HashMap<u64, Secret, FixedState>,
     sessions: BTreeMap<SessionId, RemoteSession>,
     /// The node's id of each watch, by the client's number for it.
@@ -123,7 +124,8 @@ struct Renewal {
     lease: Option<LeaseId>,
     /// The time at which the node accepted the keep-alive.
     accepted_at: Duration,
-    /// The deadline that the keep-alive will guarantee.
+    /// The deadline that the keep-alive will guarantee: the earliest time at which the lease can
+    /// expire once the keep-alive has committed.
     until: Duration,
 }
 
@@ -161,8 +163,8 @@ impl RemoteServer {
                 }
                 ConnectionEvent::Message(message) => {
                     let ClientMessage { number, what } = *message;
-                    // Requests without a session get a fair share for each source, such as this
-                    // connection.
+                    // The node shares its capacity for requests without a session fairly among
+                    // their sources, and each connection is one source.
                     node.set_source(id.source());
                     self.handle_request(id, number, what, node, routes);
                     node.set_source(Source::Local);
@@ -179,8 +181,8 @@ impl RemoteServer {
         }
     }
 
-    /// Closes all queues, because the node has stopped. Clients retry on the next node or
-    /// elsewhere.
+    /// Closes all queues, because the node has stopped. Clients retry on another member, or on this
+    /// one once it runs a new node.
     pub(super) fn end(&mut self) {
         self.clients.clear();
         self.hand_over();
@@ -375,6 +377,7 @@ impl RemoteServer {
             }
             ClientPayload::Progress => match client.watches.get(&number) {
                 Some(&watch) => node.progress(watch),
+                // A client of release 0.5 also asks this for the watch on its claim.
                 None => self.report_claim_progress(id, number, node),
             },
             ClientPayload::Unwatch => {
@@ -418,6 +421,7 @@ impl RemoteServer {
                 if let Some(client) = self.client(id) {
                     client.unanswered += 1;
                 }
+                // With `None`, the routes record no session and sequence number for the request.
                 routes.expect(ticket, None, Waiter::Connection(id, number));
             }
             // A keep-alive is answered by `renewed`.
@@ -542,8 +546,9 @@ impl RemoteClient {
             Request::OpenSession { secret, ttl, .. } => {
                 let request = Request::OpenSession { secret, ttl, identities };
                 // `submit` refuses a new session on a full disk, so that the client moves to a
-                // member with room. If the disks of all others are full, `reopen_session` skips
-                // that check, because a service needs a session to delete anything.
+                // member with room. If no other member has room, the session is opened anyway,
+                // because a service needs one to delete anything: `reopen_session` is `submit`
+                // without that check.
                 let ticket = if node.others_have_room() {
                     Endpoint::submit(node, request)?
                 } else {
@@ -640,8 +645,8 @@ impl RemoteClient {
 }
 
 impl RemoteSession {
-    /// Makes room for a keep-alive of `lease`. Forgets the oldest ones of that lease, and all of
-    /// the leases that have ended.
+    /// Makes room for a keep-alive of `lease`. Forgets the oldest keep-alives of that lease, and
+    /// every keep-alive whose lease has ended.
     fn prune_renewals(&mut self, lease: Option<LeaseId>, node: &Node) {
         // A later keep-alive of a lease covers the earlier ones, but not those of other leases.
         let count = self.renewals.iter().filter(|renewal| renewal.lease == lease).count();

@@ -59,6 +59,7 @@ impl Harness {
             status: Status {
                 leader: Some(id(2)),
                 members: BTreeMap::new(),
+                // The cluster runs the newest rules, so no upgrade is pending.
                 release: Release::NEWEST_RULES,
                 upgrade: None,
                 ..status()
@@ -78,6 +79,7 @@ impl Harness {
                 location: Location::at(address),
                 founders: settings.founders.clone(),
                 is_serving: true,
+                // With an anchor, an introduction has a further part about that anchor.
                 anchored: settings.anchor.map(|_| Anchored::default()),
                 ..member(number, OWN)
             };
@@ -153,6 +155,7 @@ impl Harness {
 /// Returns the settings of an instance with an anchor, whose address is `10.0.0.1:1`.
 pub(super) fn anchored_settings() -> Settings {
     let anchor = Some(AnchorSettings {
+        // The last instance waits for another one to take its tree before it stops.
         waits_for_successor: true,
         ip: IpAddr::from([10, 0, 0, 1]),
         machine: None,

@@ -30,7 +30,8 @@ fn server(voters: &[u64], learners: &[u64]) -> Fixture {
     fixture
 }
 
-/// Returns server 1 as a learner of a restored cluster, which expects to be promoted.
+/// Returns server 1 as a learner of a restored cluster, which expects to be promoted. A cluster
+/// counts as restored if it has a predecessor.
 fn restored_learner() -> Fixture {
     let mut fixture = server(&[2, 3], &[1]);
     fixture.node.ancestry.predecessors = [OTHER_LINEAGE].into();
@@ -162,8 +163,8 @@ fn a_frame_for_another_id_is_answered_with_the_current_one() {
     );
 }
 
-/// A *neighbor* is an unrelated cluster that has taken over the address of a removed server, and
-/// whose member must not stop for this cluster's rejection.
+/// A *neighbor* is an unrelated cluster that has taken over the address of a removed server. Its
+/// member may have the removed id, and would stop if this cluster rejected it as removed.
 #[test]
 fn a_probe_of_a_removed_id_is_rejected_unless_it_may_come_from_a_neighbor() {
     let of_lineage = |lineage| vec![probing(5, probe(lineage))];
@@ -176,13 +177,15 @@ fn a_probe_of_a_removed_id_is_rejected_unless_it_may_come_from_a_neighbor() {
             ("another cluster", of_lineage(OTHER_LINEAGE), CONSUMED, ""),
         ],
     );
+    // A member that is not a numbered server rejects no probe of a removed id.
     check(Fixture::follower, vec![("no numbers", of_lineage(OWN_LINEAGE), CONSUMED, "")]);
 }
 
 #[test]
 fn a_silent_member_is_unreachable_if_its_server_answers_with_another_id() {
     // Only member 2 has sent a frame, so member 3 is silent. Raft sends little to a member that is
-    // reported as unreachable, which leaves the connection to the server's new id.
+    // reported as unreachable, so entries for the old id do not compete with the snapshot for the
+    // new id on the connection that both share.
     for (from, unreachable) in [(203, Some(3)), (202, None), (3, None)] {
         let actions = server(&[1, 2, 3], &[]).receive_all(&[probing(from, empty_probe())]);
         let expected = unreachable.map(|member| Action::ReportUnreachable(id(member)));
@@ -204,7 +207,8 @@ fn the_answers_of_expected_servers_count_for_a_time() {
     fixture.pass(LONG);
     assert_eq!(answers(&fixture), ids(&[]));
 
-    // A transport that names member ids reports the answers itself.
+    // This member is not numbered. Its transport names peers by their member ids, so the admission
+    // need not record which id answers at an address.
     let mut fixture = Fixture::follower();
     fixture.receive_all(&frames);
     assert_eq!(answers(&fixture), ids(&[]));

@@ -24,7 +24,8 @@ impl PendingCommands {
         attachment: &Attachment,
         opener: OpenerKind,
     ) -> Option<u64> {
-        // If the attachment has already ended, a later output tells the client.
+        // If the attachment has already ended, the client may have it: a later output reports the
+        // end, and a new attachment would take the session from its current user.
         let queue = self.sessions.get_mut(&attachment.session)?;
         if queue.epoch != attachment.epoch {
             return None;
@@ -33,8 +34,9 @@ impl PendingCommands {
         // `after_seq` is the last submitted write. The new client would continue after `last_seq`,
         // and so reuse the numbers of later writes, and get their replies.
         let has_later_writes = queue.position().after_seq > attachment.last_seq;
-        // After a failover, a remote client takes over any attachment that has its own holder
-        // number. A remote client must therefore never share that number with another client.
+        // After a failover, a remote client attaches its session again if the latest epoch has that
+        // client's holder number, because it takes that attachment for its own. A remote client
+        // must therefore never share that number with another client.
         let may_be_taken_back = match queue.opener {
             Some(earlier) => earlier == OpenerKind::Remote || opener == OpenerKind::Remote,
             // No client has got this attachment here. An epoch after the first shows that the

@@ -8,10 +8,11 @@
 //! voter that loses its partner *claims* the offer, and the one that wins it goes on alone.
 //! `recovers` is whether the pods have `recover_after`.
 //!
-//! A *pod* is one simulated instance, and is given by its position, from 0. `play` runs a named
-//! script, ends its faults, and checks that the cluster is healthy. A *storm* is a random mix of
-//! faults. Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each
-//! call to the anchor.
+//! A *pod* is one simulated instance, and is given by its position, from 0. All pods here run in
+//! the environment `PRODUCTION`, and so share one anchor. `play` runs a named script, ends its
+//! faults, and checks that the cluster is healthy. A *storm* is a random mix of faults.
+//! Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each call to the
+//! anchor.
 
 mod model;
 mod scripts;
@@ -72,7 +73,7 @@ enum Loss {
     Frozen,
     /// It reaches neither its peers nor the anchor.
     CutOff,
-    /// It goes on until its log has used up the space that it has reserved.
+    /// Its disk is full. The voter goes on until its log has used up its reserved space.
     FullDisk,
     /// Each sync of its disk takes as long as the loss lasts.
     HungDisk,
@@ -166,6 +167,7 @@ impl Deployment {
             Loss::Frozen => self.pause(pod, time),
             Loss::CutOff => self.cut_off(pod),
             Loss::FullDisk => self.cluster.machines[pod].disk.set_full(true),
+            // The arguments are the latency of reads and writes, and that of syncs.
             Loss::HungDisk => self.cluster.machines[pod].disk.slow_down(Duration::ZERO, time),
         }
     }
@@ -204,7 +206,8 @@ impl Deployment {
             let earlier_commit = mem::replace(&mut commit, status.commit);
             // A survivor that leaves may hand over to the returning victim before it takes a write.
             let moves_on = world.is_stopping(survivor) && commit > earlier_commit;
-            // One that has won the tie during its shutdown is the last voter, and serves nothing.
+            // A survivor that has won the tie during its shutdown is the last voter, and serves
+            // nothing. The record then names it as `idle_voter`.
             let idle_voter = world.anchor().record().and_then(|record| record.idle_voter);
             let idles = world.is_stopping(survivor) && idle_voter == Some(status.id);
             if world.poll_write(survivor, bytes, &mut write) || moves_on || idles {
@@ -240,7 +243,8 @@ impl Deployment {
         self.pods.get(&pod).is_none_or(|pod| pod.application.borrow().is_stopping)
     }
 
-    /// Mixes all faults and changes on about two pods. A tie that remains gets a rescue.
+    /// Mixes all faults and changes on about two pods. If the cluster is still without a quorum at
+    /// the end, `end_storm` rescues it.
     fn storm_of_ties(&mut self) -> Result<(), String> {
         let lineage = self.lineage();
         for _ in 0..6 + self.rng.below(14) {
@@ -254,12 +258,14 @@ impl Deployment {
                     let loss = self.rng.pick(&Loss::ALL).expect("there are losses");
                     self.lose(pod, loss, time);
                 }
+                // Unlike with `Loss::CutOff`, the pod still reaches the anchor.
                 2 => self.isolate(pod),
                 3 | 4 => self.end_losses(),
                 5 if self.lineage() == lineage => self.delete_the_record_during_a_partition(pod)?,
                 _ => self.inject_fault(),
             }
-            // Most faults meet the tie-break or the promotion that the previous one has caused.
+            // Four of five waits are short, so that most faults meet the tie-break or the promotion
+            // that the previous fault has caused.
             let longest = if self.rng.chance(200_000) { 25 } else { 3 };
             self.run_for_up_to(seconds(longest))?;
         }
@@ -269,8 +275,9 @@ impl Deployment {
         self.end_storm(lineage)
     }
 
-    /// Deletes the record and isolates `pod`, in any order, if that keeps the assumptions of the
-    /// anchor: all pods are members that write the record again.
+    /// Deletes the record and isolates `pod`, in any order. This is done only in a healthy cluster,
+    /// because the anchor's rules assume that all pods are members that write a deleted record
+    /// again.
     fn delete_the_record_during_a_partition(&mut self, pod: usize) -> Result<(), String> {
         self.end_losses();
         self.anchor().fault_ppm = 0;
@@ -291,7 +298,7 @@ impl Deployment {
     }
 }
 
-/// The time within which the survivor commits again.
+/// The time within which the survivor must commit again (docs/design/tie-break.md, "Tests").
 const BOUND: Duration = seconds(3);
 /// The size of writes that use up the reserved space of a log within a few seconds.
 const LARGE_WRITE_BYTES: usize = 200_000;

@@ -2,12 +2,12 @@
 //!
 //! A *pass* is one iteration of the application's loop, and `pass` takes the virtual time since the
 //! previous one. A node counts its timeouts in ticks of 50 ms. It ignores ticks that come too
-//! early, but does not make up for missing ones. `Nodes` and `Hosts` take the number of members.
+//! early, but does not make up for missing ones.
 //!
-//! Both run a correct loop in virtual time, around bare nodes or hosts. After `Nodes::ready`, the
-//! nodes serve. `run` takes ticks, `sleep` passes time without a turn, and a `route` that returns
-//! `None` drops all messages. A line that starts with `Mistake:` names a row of docs/embedding.md,
-//! "Mistakes".
+//! `Nodes` and `Hosts` run a correct loop in virtual time, around a given number of bare nodes or
+//! hosts. After `Nodes::ready`, the nodes serve. `run(n)` makes `n` passes of one tick each,
+//! `sleep` passes time without a turn, and a `route` that returns `None` drops all messages. A line
+//! that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
 
 use std::time::Duration;
 
@@ -74,6 +74,8 @@ fn a_clock_that_is_set_back_does_not_stop_the_ticks() {
 #[test]
 fn a_time_that_never_advances_is_reported_and_its_ticks_count() {
     let mut nodes = Nodes::new(1);
+    // A time that has never advanced is reported after one election timeout. The 200 ticks also
+    // outlast the founder's listening period and its election.
     for _ in 0..200 {
         nodes.drain(0);
         nodes.node(0).tick(Now { mono: TICK, wall_ms: 0 }).unwrap();
@@ -110,7 +112,8 @@ fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
         // The loop of a game at 25 frames per second.
         nodes.pass(Duration::from_millis(40));
     }
-    // It must not expire early either. `opened_at` is read only after the response has arrived.
+    // It must not expire early either. The two ticks of tolerance are needed because `opened_at` is
+    // read only after the response has arrived, when the TTL is already running.
     assert!(nodes.now + 2 * TICK >= opened_at + ttl);
 }
 
@@ -146,7 +149,7 @@ fn rare_ticks_make_leases_expire_late() {
 fn a_host_that_is_not_turned_is_not_alive() {
     let mut hosts = Hosts::new(1);
     hosts.run_until(Hosts::are_ready);
-    // A probe gives its node one second to respond.
+    // A liveness probe gives the host one second to respond, which needs a turn.
     hosts.sleep(Duration::from_secs(2));
     assert!(hosts.health(0).alive.is_err());
     hosts.pass(TICK);

@@ -3,8 +3,8 @@
 //! A recipe marks its znode with its kind and size, so that another recipe, or the same one with
 //! another size, is refused there. The tests run in a `Sim`.
 //!
-//! A `Sim` is three voters on virtual time. `SETTLE` is half a second, which is enough for a few
-//! round trips.
+//! A `Sim` is three voters on virtual time. With `Access::Member`, a service uses the member on its
+//! own machine, here `sim.local`. `SETTLE` is half a second, which is enough for a few round trips.
 
 use std::{future::pending, time::Duration};
 
@@ -55,6 +55,7 @@ fn refused(sim: &mut Sim, service: &Service, call: Use, path: &str) -> Error {
     let tree = sim.wait(service.follow_tree("/")).unwrap();
     let before = tree.latest();
     let error = sim.wait(call.run(service.clone(), path.into())).unwrap_err();
+    // A write of the failed call would need time to reach `tree`.
     sim.run_for(SETTLE / 5);
     assert_eq!(tree.latest(), before, "{call:?}");
     assert!(!error.is_transient() && !error.outcome_unknown());
@@ -141,6 +142,7 @@ fn arguments_are_checked() {
     for call in zero.into_iter().chain(huge) {
         assert!(matches!(refused(&mut sim, &service, call, "/a"), Error::InvalidArgument { .. }));
     }
+    // A path must begin with a slash.
     for call in USES {
         assert!(matches!(refused(&mut sim, &service, call, "relative"), Error::Submit(_)));
     }

@@ -16,6 +16,7 @@ fn a_failure_that_ends_a_call_is_published_for_its_partition() {
     let service = instance.service.clone();
     instance.fail(&mut scene);
     scene.fleet.run_for(PROMPT);
+    // This is the znode in which the group keeps the last failure of partition 0.
     let path = FailedJob::Partition(0).znode(&"/group".parse().unwrap()).unwrap();
     let data = scene.fleet.wait(service.get(&path)).unwrap().unwrap();
     assert!(LastFailure::parse(&data).unwrap().message.contains("no database"));
@@ -35,7 +36,7 @@ fn a_member_does_not_warn_while_it_waits_for_the_previous_owner() {
     scene.fleet.run_for(PROMPT);
     let waiter = Instance::join(&mut scene, &new, "/group", 2);
     scene.fleet.cluster.poll_interval = SECOND / 2;
-    // A call that cannot run would have warned after 10 s.
+    // A call that cannot run would have warned after 10 s, so this wait is generous.
     scene.fleet.run_for(65 * SECOND);
     assert_eq!(waiter.share(), 0);
     assert!(!scene.log.text().contains("a job cannot run"), "{}", scene.log.text());
