@@ -68,7 +68,8 @@ impl Set {
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
-        // Unlike `Client::set`, a put also creates the znode and its missing parents.
+        // Without a version, the command uses a put, which also creates the znode and its missing
+        // parents. `Client::set` does not.
         match self.version {
             Some(version) => drop(client.set(&self.path, data, Some(version)).wait()?),
             None => Service::new(client).put(self.path.as_str(), data).wait()?,
@@ -193,7 +194,8 @@ impl Remove {
     }
 }
 
-/// Deletes a subtree, in one transaction if it fits. Counts the znodes of the steps in `deleted`.
+/// Deletes a subtree, in one transaction if it fits, and otherwise in several steps. `deleted`
+/// counts the znodes that those steps have removed.
 fn delete_subtree(client: &Client, path: &Path, deleted: &AtomicU64) -> Result<(), Failure> {
     let count = || deleted.load(Ordering::Relaxed);
     let failed = |error: quorate::Error| match count() {

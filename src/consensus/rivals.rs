@@ -27,8 +27,8 @@ pub(super) struct Rivals {
 
 impl Consensus {
     /// Postpones this node's own campaign if it has just granted a pre-vote to `from`, whose log
-    /// ends at `log_end` (term and index). `position` is that of raft's response in its queue of
-    /// outgoing messages.
+    /// ends at `log_end` (term and index). `position` is the index at which raft has queued its
+    /// response, if any, among its outgoing messages.
     pub(super) fn give_way(&mut self, from: NodeId, log_end: (u64, u64), position: usize) {
         let response = self.raw.raft.msgs.get(position);
         let is_granted = response.is_some_and(|response| {

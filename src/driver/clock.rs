@@ -25,8 +25,8 @@ use crate::{
 /// The system's monotonic and wall clocks, used for ticks and by client handles.
 ///
 /// On Linux, macOS and Windows, the monotonic clock advances while the machine is suspended. After
-/// a resume, a handle thus knows immediately that its lease has expired, while the cluster's clock
-/// counts at most two election timeouts of the pause.
+/// a resume, a handle thus knows immediately that its lease has expired. The cluster's clock counts
+/// at most two election timeouts of such a pause, so it does not get ahead of the handle's.
 ///
 /// No monotonic clock counts the time for which a virtual machine was paused. Handles treat a
 /// forward jump of the wall clock as such a pause: a holder whose lease may have expired in it is
@@ -55,7 +55,8 @@ impl SystemClock {
     pub fn now(&self) -> Now {
         let mono = monotonic();
         let wall = wall();
-        // The readings are not comparable if the thread was descheduled between them.
+        // If the thread was descheduled between the two readings, the delay would look like a jump
+        // of the wall clock. Only a delay well below `JUMP_MIN` is harmless.
         if monotonic().saturating_sub(mono) < JUMP_MIN / 2 {
             WALL_CLOCK.lock().compare(mono, wall);
         }
@@ -147,8 +148,9 @@ impl TurnClock {
         }
         drop(clock);
 
-        // The lag is measured anew for each turn. If `now` was only read too early, keeping its lag
-        // would put all later turns ahead of the machine's clock.
+        // The lag is measured anew for each turn. It may only mean that the caller has read `now`
+        // long before this call, and adding that lag to later turns would put them ahead of the
+        // machine's clock.
         let lag = lag.filter(|lag| *lag > LAG_IGNORED).unwrap_or_default();
         self.report(lag, now.saturating_add(lag));
         lag

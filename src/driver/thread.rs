@@ -37,9 +37,9 @@ pub struct Driver {
     client: Client,
     /// `None` once the threads have been stopped.
     threads: Option<Threads>,
-    /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop). It is
-    /// `None` for the successive hosts of a `Member`, whose data directory stays locked for as long
-    /// as a log has it open.
+    /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop), when the
+    /// caller may reopen the store. The successive hosts of a `Member` need none, because their
+    /// data directory stays locked for as long as a log has it open.
     is_closed: Option<ClosedFlag>,
 }
 
@@ -106,7 +106,8 @@ impl Driver {
     /// Stops the member and waits for its threads. A second call does nothing.
     fn join(&mut self) -> Option<Ended> {
         // Closing the services blocks until the host has served them. That would never end on the
-        // loop's own thread, and a simulated handle must not block at all.
+        // loop's own thread, where `may_wait` is `false`, and a simulated handle must not block at
+        // all.
         if self.threads.as_ref()?.may_wait() && !self.client.signal().is_simulated() {
             self.client.close_services();
         }

@@ -47,7 +47,7 @@ impl<T: PartialEq> RescueRequest<T> {
     }
 }
 
-/// The number of callers that can wait for one rescue.
+/// The number of callers that can wait for one rescue. It only bounds the memory of their list.
 const REQUESTERS_MAX: usize = 64;
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::{
 
 /// The origin of a restored, rescued or anchored cluster. Any other cluster has the default value.
 ///
-/// Invariant: any other value exists only under the rules of 0.3 or later.
+/// Invariant: a value other than the default exists only under the rules of 0.3 or later.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ancestry {
     /// The lineages that this one continues, newest first.
@@ -64,8 +64,8 @@ impl Namespace {
     /// Converts the state of a backup into the initial state of a new cluster.
     ///
     /// The counters skip the values that the old cluster may have issued after the backup. All
-    /// sessions end, because their later responses are unknown, and their ephemeral znodes are
-    /// deleted. The history is discarded.
+    /// sessions end, because the backup lacks the responses that their clients have received since,
+    /// and their ephemeral znodes are deleted. The history is discarded.
     ///
     /// # Errors
     ///
@@ -108,6 +108,7 @@ impl Namespace {
         self.overflow = Overflow::default();
         // The first entry of the new cluster begins its lineage.
         state.lineage = Lineage::NONE;
+        // This wraps the state in a new `Namespace`, whose unreplicated fields start afresh.
         Ok(Self::thaw(self.state))
     }
 
@@ -116,7 +117,8 @@ impl Namespace {
         &self.state.ancestry
     }
 
-    /// Starts the lineage with the first store that the log names.
+    /// Starts the lineage with the first store that the log pins. Store ids are random, so that id
+    /// can serve as the lineage.
     ///
     /// A restored cluster also adds the leader's wall clock to its zxid. The fixed jump alone would
     /// issue the same fencing tokens after each restore of one backup.

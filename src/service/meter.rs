@@ -1,7 +1,7 @@
 //! The metrics of recipes (docs/observing.md, "Recipes"). Without the feature `metrics`, they do
 //! nothing.
 //!
-//! A *series* is one metric with one set of label values. They go to the recorder that the
+//! A *series* is one metric with one set of label values. All samples go to the recorder that the
 //! application has installed for the `metrics` crate.
 
 #![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_variables, clippy::unused_self))]

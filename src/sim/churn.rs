@@ -71,15 +71,16 @@ impl Cluster {
                 let machines =
                     self.machines.iter().filter(|machine| !self.is_temporary(machine.id));
                 let is_full = machines.count() >= MACHINES_MAX;
-                // Separate bits of `draw` make three choices, each in one of four cases: no machine
-                // joins (bits 8 and 9), no member leaves (10 and 11), and the leaving member is
-                // only demoted (12 and 13).
+                // Separate bits of `draw` make three independent choices, each with a probability
+                // of 1/4: no machine joins (bits 8 and 9), no member leaves (10 and 11), and the
+                // leaving member is only demoted (12 and 13).
                 let new = match ((draw >> 8) & 3, &leaver) {
                     (0, Some(_)) => None,
                     _ if is_full => None,
                     _ => Some(self.join()),
                 };
                 let joins = new.into_iter().flat_map(|id| [Step::Add(id), Step::Promote(id)]);
+                // Release 0.3 is the first that can demote a voter.
                 let demotes = (draw >> 12) & 3 == 0 && status.release >= Release::V0_3;
                 let step = if demotes { Step::Demote } else { Step::Remove };
                 let leaves = leaver.filter(|_| (draw >> 10) & 3 != 0).map(step);

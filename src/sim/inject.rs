@@ -44,6 +44,7 @@ impl Cluster {
     pub(super) fn end_faults(&mut self) {
         while self.undo.first_key_value().is_some_and(|((at, _), _)| *at <= self.now) {
             if let Some(((_, id), undo)) = self.undo.pop_first() {
+                // This adds the event to the hash of the run's trace.
                 self.record(&[id.kind as u64, id.number.into()]);
                 self.end_fault(id, undo);
             }
@@ -59,8 +60,8 @@ impl Cluster {
         while let Some(event) =
             self.schedule.as_mut().and_then(|schedule: &mut Schedule| schedule.take(since))
         {
-            // A plan that was shrunk omits some faults, and a fault of all links cannot be
-            // confined.
+            // A fault is skipped if the plan omits it, as a shrunk plan does, or if faults are
+            // confined and this one could hinder any link.
             if self.plan.takes(event.id) && !(self.is_confined && affects_all(event.id.kind)) {
                 let event = FaultEvent { at: self.now, ..event };
                 if self.begin_fault(&event) {
@@ -202,9 +203,10 @@ impl Cluster {
                 let longest = rng.within(&self.strengths.clock_jump);
                 let least = *self.strengths.clock_jump.start();
                 let jump = rng.between(least, longest);
-                // A leader cannot tell that its clock is wrong, and counts a part of a jump against
-                // the leases. The process is really paused for that part, or the leases would end
-                // earlier than the allowed drift explains. The clock jumps only by the rest.
+                // A leader cannot tell a jump from a pause, and counts it against the leases, up to
+                // a limit for one turn (`counted_pause`). The process is really paused for that
+                // part, or the leases would end earlier than the allowed drift explains. The clock
+                // jumps only by the rest.
                 let host = machine.process().and_then(|process| process.host());
                 let counted = host.map_or(jump, |host| host.counted_pause(jump));
                 machine.jump_ends_at = machine.jump_ends_at.max(now + counted);
@@ -275,6 +277,8 @@ impl Cluster {
                 match machine.image.replace(image) {
                     Some(earlier) => {
                         machine.destroyed = true;
+                        // The earlier copy replaces the disk, so the disk no longer counts as
+                        // emptied.
                         machine.wiped = false;
                         machine.replace_disk(earlier);
                     }
@@ -301,7 +305,8 @@ impl Cluster {
         others.all(|other| other.node().is_some_and(|other| other.has_pinned(opened)))
     }
 
-    /// Immediately delivers a forged frame, which must be rejected.
+    /// Immediately delivers a forged frame, which must be rejected: a heartbeat of term 0, which no
+    /// correct member sends.
     fn forge(&mut self, rng: &mut Rng) -> bool {
         let Some((from, to)) = self.link(rng) else {
             return false;
@@ -527,5 +532,6 @@ const TEARS_WRITES: [FaultKind; 3] =
     [FaultKind::PowerLoss, FaultKind::FailedWrite, FaultKind::FailedSync];
 /// The restart delay of a machine whose disk was replaced.
 const PUT_BACK: Duration = Duration::from_millis(100);
-/// The random stream that chooses the data which survives a power failure.
+/// The id of the random stream that chooses the data which survives a power failure. The number is
+/// arbitrary.
 const POWER: u64 = 6 << 32;

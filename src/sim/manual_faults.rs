@@ -191,8 +191,9 @@ impl Cluster {
         self.network.heal(now);
         for machine in &mut self.machines {
             machine.disk.heal();
-            // A pause that stands for a part of a clock's jump must not be shortened, or the clock
-            // of a leader would run faster than the allowed drift.
+            // A `ClockJump` pauses the process until `jump_ends_at`, for the part of the jump that
+            // a leader counts against leases. That pause must not be shortened, or the leader's
+            // clock would run faster than the allowed drift.
             machine.paused_until = now.max(machine.jump_ends_at);
             machine.clock.set_drift(now, 0);
             machine.clock_changed(now);

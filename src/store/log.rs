@@ -1,7 +1,7 @@
 //! The translation of a node's writes into records, and their replay.
 //!
 //! Invariants:
-//! - Every commit rewrites the header, and leaves a prefix of its write's parts.
+//! - Every commit rewrites the header. After it, the store has a prefix of the write's parts.
 //! - The stored entries are consecutive, so obsolete ones are removed oldest first.
 //!
 //! The *header* is the record with the hard state, the position of the snapshot, and the *digest*:
@@ -192,8 +192,8 @@ impl StoreLog {
         }
     }
 
-    /// Persists a write. For the conformance check, it unwinds once the store has taken
-    /// `interrupt_after` changes.
+    /// Persists a write. With `interrupt_after`, a commit panics once the store has taken that many
+    /// of its changes, which is how the conformance check simulates a crash.
     pub(super) fn persist_until(
         &mut self,
         write: &Write,

@@ -52,8 +52,9 @@ fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
 #[test]
 fn an_intermediate_certificate_counts_for_the_expiry_and_a_root_does_not() {
     let authority = Authority::new();
-    // The root expires in 4096, so both appended certificates expire before the leaf. `validity` is
-    // that of the chain, and `ends_at` the expiry of the leaf alone.
+    // The loop appends first the root, which expires in 4096, and then the intermediate to the
+    // leaf's file. Both expire before the leaf. `validity` is that of the chain, and `ends_at` the
+    // expiry of the leaf alone.
     let [leaf, key, root] = authority.write(&["member.a"], "leaf", 5000);
     let [intermediate, ..] = authority.write(&[], "intermediate", 2030);
     for (appended, expires_with_leaf) in [(&root, true), (&intermediate, false)] {
@@ -180,7 +181,9 @@ fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     refused(&key, &pem("ENCRYPTED PRIVATE KEY", "AAAA"), "encrypted");
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA";
     refused(&key, &pem("RSA PRIVATE KEY", traditional), "encrypted");
-    // These keys hold only the object identifier of a curve: P-521, and then P-256.
+    // These keys hold only the object identifier of a curve: P-521, which is not supported, and
+    // then P-256. For an unusable key on a supported curve, the error names the usual cause: an
+    // export from Java, which omits the public half.
     refused(&key, &pem("EC PRIVATE KEY", "BgUrgQQAIw=="), "P-521");
     refused(&key, &pem("EC PRIVATE KEY", "BggqhkjOPQMBBw=="), "public half");
     refused(&certificate, include_str!("version-1.pem"), "version 1");

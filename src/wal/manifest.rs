@@ -22,8 +22,8 @@ pub(super) struct Manifest {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) store: StoreId,
-    /// The random key of the stamps, with which each sector of a segment names the batch that wrote
-    /// it.
+    /// A random number that is mixed into the *stamps*. Each sector of a segment starts with a
+    /// stamp, which identifies the batch that wrote it.
     pub(super) key: u64,
     pub(super) boot: Boot,
     /// The first live segment. Earlier ones are obsolete.
@@ -257,7 +257,8 @@ pub(super) fn open_listed(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, W
 pub(crate) const MANIFEST: &str = "MANIFEST";
 pub(super) const MANIFEST_TEMPORARY: &str = "MANIFEST.tmp";
 /// The maximum number of snapshots in a manifest, including the current one. The log retains two,
-/// but drops the older ones only after it has verified the newest.
+/// but drops the older ones only after it has verified the newest, which is normally done in the
+/// background. At this limit, the next installation verifies the newest itself.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 
 const MAGIC: &[u8; 8] = b"QRMANIF1";

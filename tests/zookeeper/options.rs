@@ -25,6 +25,7 @@ fn a_subtree_of_many_nodes_gets_a_quota() {
     run(async {
         let client = server.connect().await;
         client.create("/wide", b"", &OPEN).await.expect("made");
+        // These 11,000 znodes exceed the library's default `subtree_nodes_max` of 10,000.
         for thousand in 0..11 {
             let mut writer = client.new_multi_writer();
             for number in 0..1_000 {
@@ -48,6 +49,7 @@ fn only_the_length_of_a_packet_bounds_what_is_in_it() {
     let server = Server::start(&["--id", "1", "--jute-maxbuffer", "4M"]);
     run(async {
         let client = server.connect().await;
+        // This value exceeds the default limit of about 1 MB, and fits into a packet of 4 MB.
         let data = vec![7; 3_000_000];
         client.create("/large", &data, &OPEN).await.expect("it has room");
         let mut writer = client.new_multi_writer();
@@ -74,8 +76,8 @@ fn hard_quotas_only_warn_if_the_cluster_was_founded_so() {
     });
 }
 
-/// Session timeouts range from 2 to 20 ticks, but the cluster grants no less than a second. `conf`
-/// must report the range that applies.
+/// Session timeouts range from 2 to 20 of ZooKeeper's ticks (`--tick-ms`), but the cluster grants
+/// no less than a second. The command `conf` must report the range that applies.
 #[test]
 fn short_ticks_make_short_sessions() {
     let server = Server::start(&["--id", "1", "--tick-ms", "100"]);
@@ -95,7 +97,7 @@ fn short_ticks_make_short_sessions() {
 fn a_server_alone_that_says_where_it_is_gets_others() {
     let [first, second, unused] = ports::addresses();
     let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-    // The first server then does not listen for an existing cluster before it founds one.
+    // With this option, the first server founds a cluster without listening for an existing one.
     let at_once = ["--found-at-once", "yes"];
     let alone = ["--id", "1", "--peer", &first, "--super-digest", digest];
     let alone = Server::start(&[&alone[..], &at_once].concat());
@@ -153,7 +155,7 @@ fn a_server_serves_on_all_addresses_of_its_name() {
     }
 }
 
-/// Once `reconfig` has announced its new address, the others connect to it there.
+/// Once `reconfig` has announced the founder's new address, the other servers connect to that.
 #[test]
 fn a_founder_that_has_moved_takes_part_again() {
     let [first, second, third] = ports::addresses();

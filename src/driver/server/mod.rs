@@ -41,7 +41,9 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Creates the server for a boot with this `nonce`, on a transport with a limit of `bytes_max`.
+    /// Creates the server. `bytes_max` is the size limit for a message on the host's transport.
+    /// `nonce` must differ between boots, so that a connection on that transport is not mistaken
+    /// for one of an earlier boot.
     pub(super) fn new(bytes_max: usize, nonce: u64) -> Self {
         Self {
             gateways: Gateways::default(),
@@ -103,9 +105,9 @@ impl Server {
             if let Routed::Answer(number, Output::Session { result: Ok(attachment), .. }) = &routed
             {
                 let routes = &mut dispatcher.routes;
-                // An open that has repeated a secret returns a session that another client may
-                // still use. The member then attaches the session again, and the result of that
-                // attach answers the open.
+                // A request to open a session with the secret of an existing one returns that
+                // session, which another client may still use. The member then attaches the session
+                // again for the new client, and the result of that attach answers the request.
                 if self.remote.replace_opened(id, *number, attachment, node, routes) {
                     continue;
                 }
@@ -135,8 +137,9 @@ impl Server {
         self.gateways.pump(node, routes)
     }
 
-    /// Passes the queued messages to the gateways and the transport. `own_name` is the name of this
-    /// process, for any report of the load.
+    /// Passes the queued messages to the gateways and the transport, and answers the remote clients
+    /// that have asked for a report of each client's load. `own_name` is the name of this process
+    /// in that report.
     pub(super) fn hand_over(
         &mut self,
         node: &mut Node,

@@ -37,15 +37,16 @@ fn a_lease_lives_while_its_handle_does_and_is_revoked_alone() {
     let prefix = Path::sequential_prefix("/seq-").expect("valid");
     testbed.wait(lease.create_sequential(prefix, "")).expect("made");
     testbed.wait(session.create(&own, "", CreateMode::Ephemeral)).expect("made");
-    // These are four TTLs.
+    // These 12 s are four TTLs, so the lease survives only through renewals.
     for _ in 0..12 {
         testbed.run(Duration::from_secs(1));
         assert!(is_held(&lease));
     }
     let left = testbed.wait(lease.remaining()).expect("it lives");
+    // Only the two znodes that were created through the lease count, and `/own` does not.
     assert_eq!((left.nodes, left.ttl, lease.ttl()), (2, TTL, TTL));
-    // The lease is renewed after each third of its TTL. Its two znodes are the ones made through
-    // it.
+    // The lease is renewed after each third of its TTL, so about 2 to 3 s remain. Both bounds are
+    // generous.
     assert!(left.remaining > Duration::from_secs(1) && left.remaining < TTL * 2);
     let owned = testbed.wait(lease.owned(None)).expect("it lives");
     assert_eq!(
@@ -71,6 +72,7 @@ fn a_lease_without_a_handle_ends_by_itself_and_its_session_does_not() {
     testbed.wait(lease.create(&path("/leased"), "")).expect("made");
     let second = lease.clone();
     drop(lease);
+    // Each wait of 8 s is more than twice the TTL, so a lease without renewals expires in it.
     testbed.run(Duration::from_secs(8));
     let exists = |testbed: &mut Testbed| {
         let client = testbed.client(1);
@@ -101,6 +103,7 @@ fn a_lease_that_is_cut_off_is_suspended_before_it_ends() {
         assert_eq!(lease.state(), LeaseState::Suspended);
         let seen = testbed.wait(there.exists(&path("/leased"), Consistency::Local)).expect("read");
         assert!(seen.is_some(), "the handle knows before the cluster acts");
+        // This outlasts the shorter of the two TTLs, which is 3 s in both cases.
         testbed.run(Duration::from_secs(5));
         assert_eq!(testbed.wait(there.exists(&path("/leased"), Consistency::Local)), Ok(None));
         testbed.board.heal();
@@ -152,7 +155,7 @@ fn a_session_or_lease_that_was_granted_late_is_renewed_in_time() {
     testbed.board.heal();
     let session = testbed.wait(session).expect("opened");
     let lease = testbed.wait(lease).expect("granted");
-    // 4 s are twice the TTL.
+    // A step takes 10 ms, so this runs for 4 s, which is twice the TTL.
     for _ in 0..400 {
         testbed.step();
         assert!(is_held(&lease) && session.client().now() < session.until());

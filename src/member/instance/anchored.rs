@@ -88,6 +88,8 @@ impl Instance {
         } else {
             self.keep_data()?;
         }
+        // A cluster has existed, so the instance must not take its empty directory for a first
+        // start.
         let has_met_cluster = true;
         self.controller.lock().store_absent(has_met_cluster, now);
         Ok(())
@@ -178,6 +180,8 @@ impl Instance {
         let data_bytes = match self.controller.lock().member_status() {
             // The tree is written to the file `SURVIVOR`, and then to the new store.
             Some(status) => status.tree_bytes.saturating_mul(2),
+            // An instance that is not a member already has any kept data in that file, and only
+            // copies it to the new store.
             None => self.kept_bytes,
         };
         let needed_bytes = data_bytes.saturating_add(NEW_STORE_BYTES);
@@ -288,8 +292,9 @@ impl Instance {
             _ => return Ok(()),
         };
 
-        // The intent is deleted only if it names this cluster: a survivor that has regained its old
-        // leader may still find that its write to the anchor has taken effect.
+        // The intent is deleted only if it names this cluster. A survivor may try to found a
+        // successor, and then regain its old leader. Its write to the anchor may still take effect,
+        // and it then needs the intent to recognize that record as its own.
         if read_intent(&self.dir)? == Some(lineage) {
             self.dir.remove(FOUNDING)?;
         }

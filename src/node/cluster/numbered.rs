@@ -109,7 +109,8 @@ impl Node {
         let cx = self.admission_context();
         let mut ids = self.admission.recent_answers(&cx);
         ids.retain(|&id| {
-            // An id that was never a member can have acknowledged nothing.
+            // An id that was never a member cannot have acknowledged a change, so its probe must
+            // suffice.
             cx.is_outsider(id) || (self.is_responsive(id) && self.has_latest_change(id))
         });
         ids
@@ -157,7 +158,8 @@ impl Restored {
         self.record().is_some_and(|record| record.has_met_cluster)
     }
 
-    /// Returns the id under which the store has last been that of a joining member.
+    /// Returns the member id that this store last had, or `None` if that was a founder's or is not
+    /// recorded.
     pub(crate) fn joined_as(&self) -> Option<NodeId> {
         let record = self.record()?;
         if record.founder {
@@ -190,6 +192,6 @@ pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId>
 }
 
 /// The multiple of the modulus in a marker id. It is above the multiples in the ids that servers
-/// take, which end at 9,001. With the modulus of 10^12, it keeps a marker below 2^53, so that JSON
-/// parsers do not round it.
+/// take, which are the 9,000 from 2 to 9,001 (`FACTORS` in `driver::numbered`). With the modulus of
+/// 10^12, it keeps a marker below 2^53, so that JSON parsers do not round it.
 const MARKER_FACTOR: u64 = 9_005;

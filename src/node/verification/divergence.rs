@@ -22,8 +22,10 @@
 //! 4. `Verify`: it waits for *votes*, the digests that the voters report for that state's index.
 //!
 //! If the peer stops responding, or its state is rejected, the member returns to `RequestState`
-//! with the next peer. `drain.garbage` takes the values that are slow to drop, which the caller of
-//! the node frees.
+//! with the next peer.
+//!
+//! Values that are slow to drop, such as a copy of the state, are put into `drain.garbage`. The
+//! caller of the node frees them.
 
 use std::{collections::BTreeSet, mem};
 
@@ -397,8 +399,8 @@ impl Node {
             return;
         };
         let ReceivedState { index, namespace, .. } = *received;
-        // The cluster has other intervals than this member's configuration, so this member would
-        // measure time differently.
+        // The copied state has the cluster's time intervals, such as that of a tick. If they differ
+        // from this member's configuration, this member would measure time differently.
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
             self.end(Ended::OtherParameters(other));
             return;
@@ -416,7 +418,7 @@ impl Node {
         self.log.demand_snapshot();
         self.resume_after_switch(common_zxid);
         // The next drain then sees a change of the leader. If this member is still the Raft leader,
-        // that restores the leader's state, which the quarantine has dropped.
+        // that restores `leadership`, which the quarantine has dropped.
         self.following.leader = None;
         self.following.term = 0;
     }

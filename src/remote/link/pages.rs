@@ -89,8 +89,9 @@ impl PageWindow {
     /// pages are in flight. A small one lowers it by at most a quarter, and not at all if it is
     /// only the last page of a longer scan (`is_remainder`).
     pub(super) fn record(&mut self, bytes: usize, is_remainder: bool) {
-        // With nothing in flight, this page has bypassed the window, as the first page of a
-        // session's scan does. Its size must not become the estimate for later scans.
+        // With nothing in flight, this page has bypassed the window. The first page of a session's
+        // scan does so, because its snapshot must not include the session's later writes. Its size
+        // must not become the estimate for later scans.
         if !self.in_flight.is_empty() {
             let expected = self.expected_bytes();
             let least = if is_remainder { expected } else { expected / 4 * 3 };

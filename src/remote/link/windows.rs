@@ -176,7 +176,8 @@ impl Link {
         if let Some(message) = self.next_from_outbox() {
             return Some(message);
         }
-        // The link is leaving its member, so the waiting requests are kept for the next one.
+        // The link has not yet accepted a member, or is leaving one, so the waiting requests are
+        // kept for the member that it accepts next.
         if !self.has_accepted_member() {
             return None;
         }
@@ -196,8 +197,8 @@ impl Link {
                 return Some(message);
             }
             match self.flow_and_size(&message) {
-                // The link's own reads, which have no content, test the connection, and must not
-                // wait for the window.
+                // The link's own barrier reads have no caller. They test the connection, and must
+                // not wait for the window.
                 None if is_barrier(&message.what) => return Some(message),
                 // The request has timed out, was cancelled, or has failed behind a refused write.
                 None => {}
@@ -297,6 +298,7 @@ impl Link {
         let window = receive_window.throughput.window();
         if end.saturating_sub(receive_window.received) < window / 4 * 3 {
             *end = receive_window.received + window;
+            // This message gets no response, so it needs no request number.
             self.outbox
                 .push_back(ClientMessage { number: 0, what: ClientPayload::WindowEnd(*end) });
         }

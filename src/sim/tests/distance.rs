@@ -34,7 +34,8 @@ fn seed_count() -> u64 {
     length::pick(8, 200)
 }
 
-/// Returns a builder for members with `round_trip` between any two of them.
+/// Returns a builder for members with `round_trip` between any two of them. As with a `Member`,
+/// their ids are hashes, and they write their logs on a separate thread.
 fn apart(round_trip: Duration) -> Builder {
     Cluster::builder().hashed_ids(true).disk_thread(true).round_trips(move |_, _| round_trip)
 }
@@ -276,6 +277,7 @@ fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
             writes.push(session.set(&path("/"), vec![7; 50_000], None));
         }
     }
+    // These 17 s cover the burst, with a margin.
     for _ in 0..170 {
         cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
         let is_held = |state| matches!(state, LeaseState::Held { .. });
@@ -462,6 +464,8 @@ fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
     let client = cluster.client(leader).expect("it runs");
     finish(&mut cluster, client.set_limits(limits));
     let client = cluster.run_until(LONG, |cluster| cluster.client(follower)).expect("a restart");
+    // `too_large` exceeds even the raised limit, and `large` only the old one. `upgrade` is an
+    // administrative request, which must succeed this early too.
     let mut too_large = client.txn(put(max + 1).into());
     let large = client.txn(put(max - 100).into());
     let upgrade = client.finish_upgrade();

@@ -81,7 +81,8 @@ fn each_silent_address_delays_a_dial_only_by_the_stagger() {
     assert_eq!(time_past_two_silent_addresses(false), 2 * STAGGER);
 }
 
-/// A silent address may only be far away, so it gets more time before one that has failed is tried.
+/// An address that seems silent may just be far away, so it gets more time before one that has
+/// failed is tried.
 #[test]
 fn an_address_that_has_failed_does_not_overtake_a_distant_one() {
     assert_eq!(time_past_two_silent_addresses(true), STAGGER + STAGGER_BEFORE_FAILED);

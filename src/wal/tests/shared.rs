@@ -62,6 +62,7 @@ fn every_file_that_the_log_creates_is_a_store_file() {
     populate(&mut open_small(&fs).expect("a new store").0);
     for moment in fs.recorded() {
         for name in moment.list(dir()).expect("the names") {
+            // `LOCK` is no store file, because it stays behind when a store is moved.
             assert_eq!(is_store_file(&name), name != "LOCK", "{name}");
         }
     }
@@ -119,6 +120,8 @@ fn files_that_are_only_read_need_no_write_access() {
     populate(&mut open_small(&fs).expect("a new store").0);
     let protected = Protected(fs.clone(), ["MANIFEST", "wal-0000000000000001.log"]);
     let (mut wal, _) = open_in(Arc::new(protected), dir()).expect("the store");
+    // Each scrub checks only a bounded part of the segments and snapshots, so it takes several to
+    // reach the protected files.
     for _ in 0..10 {
         let chore = wal.scrub().expect("there are full segments");
         wal.chore_done(chore.run()).expect("a scrub only reads");

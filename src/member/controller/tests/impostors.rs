@@ -1,8 +1,9 @@
 //! Processes that use the id of a member: its copies, and the member itself after a move.
 //!
 //! A restarted member first *checks* its store: it probes its own former addresses for an original.
-//! A peer that is called under a known id from a new address treats the caller as a *suspect*. It
-//! is a copy if the old address still answers afterwards, and has moved if that is silent.
+//! A peer that is called under a known id from a new address treats the caller as a *suspect*. The
+//! suspect is a copy if the old address still answers afterwards, and has moved if the old address
+//! is silent.
 //!
 //! The controller is that of member 1, whose process has the nonce 1, and the founders include
 //! `a:1` and `b:1`. `hear` and `miss` end a probe of an address with a response or a failure, and
@@ -28,8 +29,9 @@ fn resumes(controller: &mut Controller, now: Duration) -> bool {
     controller.turn(None, Links::default(), now).contains(&Action::Resume)
 }
 
-/// Returns the introduction of another process with the id of member `number`. Its boot counter is
-/// higher than the member's, so its address would count as the newer one.
+/// Returns the introduction of another process with the id of member `number`. The `nonce` tells
+/// processes apart. The boot counter is higher than the member's, so the impostor's address would
+/// count as the newer one.
 fn impostor(number: u64, nonce: u64) -> Introduction {
     let location = Location { boot: 9, ..Location::at("elsewhere:1") };
     Introduction { nonce, location, ..member(number, OWN) }
@@ -128,6 +130,8 @@ fn the_check_waits_only_briefly_for_the_other_sockets_of_a_name_that_leads_here(
 /// must still wait until the record shows that its cluster has not been replaced.
 #[test]
 fn a_restart_in_place_waits_only_for_an_anchor() {
+    // `settings()` listens on port 1 of all interfaces, which includes `127.0.0.1:1`. An in-process
+    // instance can be reached only from its own process.
     let in_process = Settings { is_in_process: true, ..settings() };
     for (settings, address, waits) in [
         (settings(), "127.0.0.1:1", false),
@@ -137,6 +141,8 @@ fn a_restart_in_place_waits_only_for_an_anchor() {
         let mut controller = Controller::new(settings);
         controller.directory().set(id(1), Location::at(address));
         assert_eq!(controller.store_found(id(1), OWN, at(0)), waits);
+        // Without a check, there is nothing to resume. With an anchor, the wait outlasts the 3 s of
+        // a check, because no record is read here.
         assert!(!resumes(&mut controller, at(5)));
     }
 }
@@ -179,8 +185,8 @@ fn a_caller_is_not_followed_before_the_known_address_has_been_probed() {
     call(&mut controller, &impostor(2, 7), at(0));
     assert_eq!(address_of(&controller, 2), Some("b:1"));
 
-    // The known address fails. The connection does not show that an original runs, because no other
-    // process has introduced itself under this id, so it may be the caller's own.
+    // The known address fails. The connection to member 2 does not show that an original runs: no
+    // other process has introduced itself under this id, so that connection may lead to the caller.
     miss(&mut controller, "b:1", at(0));
     call(&mut controller, &impostor(2, 7), at(0));
     assert_eq!(address_of(&controller, 2), Some("elsewhere:1"));

@@ -2,7 +2,7 @@
 //!
 //! A `Lease` is the model's record of a session, and `granted` holds the additional leases. A
 //! session's *window* is its cached replies, which answer retries until the client acknowledges
-//! them. Every deadline has a margin of one tick (`base_us`).
+//! them. Every deadline counts from `base_us`, which is the clock plus a margin of one tick.
 //!
 //! The model is a naive second implementation of the state machine. The `opener` of a session is
 //! the node and the boot that have opened it. `commit` ends a transaction with these changes, and
@@ -69,9 +69,9 @@ impl Model {
         let Some((_, txn)) = keeps else {
             return Ok(());
         };
-        // The window must have room for the largest reply that the transaction can have. Each reply
-        // counts a fixed 192 bytes. The results of reads or of several operations may add half of
-        // the window, and a path at least 4,096 bytes.
+        // The window must have room for the largest reply that the transaction can have. That is a
+        // fixed 192 bytes, plus the largest of these: half of the window if there are results of
+        // reads or of several operations, the size of the paths, and 4,096 bytes.
         let results = match txn.may_have_large_result() {
             true => self.parameters.window_bytes_max / 2,
             false => 0,

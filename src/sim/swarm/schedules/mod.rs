@@ -407,7 +407,9 @@ const SECOND: Duration = Duration::from_secs(1);
 const INTERVAL_MS: u64 = 1_000;
 /// The number of events in a run.
 const EVENTS: usize = 12;
-/// Enough to catch up with the longest backlog, or to wait for a record that is a minute ahead.
+/// The limit for settling, and for the members to become ready. It is enough to catch up with the
+/// longest backlog, or to wait for a record that a clock's jump has left ahead of the true time. Up
+/// to a minute, a leader takes such a lead for a normal difference of clocks.
 const SETTLE_MAX: Duration = Duration::from_secs(240);
 /// The name under which a violation is reported.
 const CHECK: &str = "schedule outcomes";

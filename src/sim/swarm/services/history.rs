@@ -47,7 +47,8 @@ pub(super) struct Znode {
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Moment {
     step: u64,
-    /// The time of the previous step.
+    /// The time at which the previous step ended, which is when `record` created this moment.
+    /// Moments are ordered by `step` alone.
     pub(super) time: Duration,
 }
 

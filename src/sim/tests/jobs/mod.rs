@@ -80,7 +80,8 @@ use crate::{
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-/// More than the few round trips of a handover, and less than any interval of polling.
+/// The limit for a reaction that must not wait for a timer. It is more than the few round trips of
+/// a handover, and less than any interval at which a recipe polls.
 const PROMPT: Duration = Duration::from_millis(90);
 
 /// Three machines, and the futures of a test.

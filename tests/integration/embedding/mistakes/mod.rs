@@ -1,6 +1,6 @@
 //! The mistakes that an application's loop can make, in virtual time where possible.
 //!
-//! A test names the row of docs/embedding.md, "Mistakes", that it commits.
+//! Each test makes one of the mistakes in docs/embedding.md, "Mistakes", and names its row.
 //!
 //! It does so in a doc comment that starts with `Mistake:`, which the test in this file compares
 //! with the table. `Nodes` is a correct loop around bare nodes, and `Hosts` one around hosts. Both
@@ -24,6 +24,7 @@ fn the_tests_commit_exactly_the_mistakes_of_the_manual() {
     let (_, table) =
         include_str!("../../../../docs/embedding.md").split_once("## Mistakes").unwrap();
     let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
+    // The first row is the header of the table.
     let documented: BTreeSet<&str> = rows.skip(1).collect();
     let sources = [
         include_str!("clocks.rs"),

@@ -33,7 +33,7 @@ fn a_change_reports_a_run_only_if_neither_calendar_makes_it() {
         (2, vec![(4, 12)], None),
         (2, vec![(4, 1), (2, 3)], Some(2)),
         (2, vec![(14, 1), (2, 10)], Some(2)),
-        // This moves the next run, of 01:00, to the evening before.
+        // At midnight, this moves the next run from 01:00 to 23:00, which has just passed.
         (1, vec![(23, 24)], Some(23)),
         (2, vec![(6, 1), (7, 3), (2, 4)], Some(2)),
         (2, vec![(4, 1), (2, 5)], None),
@@ -79,12 +79,14 @@ fn a_restore_does_not_hide_a_run_between_two_calendars() {
     let mut job = Job::new(daily_at(4).at_most_once());
     job.run_at(today(0));
     job.record.note_restore(&daily_at(2).at_most_once(), ms(today(3)));
+    // The first entry is that of the runs before the restore. The run at 02:00 is `Unknown` instead
+    // of `Missed`, because the restore may have lost its record.
     assert_eq!(job.entries()[1..], [(today(2), today(2), Unknown)]);
 }
 
 #[test]
 fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on() {
-    // This schedule has no due time, so the record's notes, which list the next ones, have none.
+    // The *notes* of a record list the leader's next due times. This schedule has none to list.
     let Job { schedule, record, .. } = Job::new(Schedule::from_fn(|_| None));
     assert!(!Record::has_other_times(&record.notes(), &schedule));
     assert!(Record::has_other_times(&record.notes(), &every(1)));
@@ -92,7 +94,8 @@ fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on(
 
 #[test]
 fn a_rollback_reports_every_time_since_the_last_run_unless_the_change_has_had_a_run() {
-    // The first of these schedules has no run before the rollback, and the second has one.
+    // The first of these schedules has no run before the rollback, so 03:00 is missed on two days
+    // (the hours 3 and 27). The second has a run.
     for (changed, missed) in
         [(every(100_000), Some((today(3), today(27), Missed))), (daily_at(1), None)]
     {
@@ -117,6 +120,8 @@ fn a_second_change_after_a_run_is_no_rollback() {
 #[test]
 fn the_first_change_of_a_schedule_without_runs_is_no_rollback() {
     let mut job = Job::new(daily_at(9));
+    // The job was created at 10:00, so it has had no run by 19:00. A rollback would report 13:00 of
+    // this day as missed.
     job.deploy(daily_at(13), 19 * 60);
     assert_eq!(job.entries(), []);
 }
