@@ -75,8 +75,8 @@ pub enum LeaseState {
     },
     /// The lease may have expired, because it was not renewed in time. A renewal may still arrive.
     Suspended,
-    /// The lease has ended or was revoked through this client, or its session has ended here. That
-    /// includes a host that has stopped.
+    /// The lease has ended, or was revoked through this client, or this client can no longer use
+    /// its session. That is also the case once the client's host has stopped.
     Lost,
 }
 

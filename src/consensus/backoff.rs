@@ -4,7 +4,8 @@
 //! timeout, every candidate gives up before its votes arrive, and no leader is ever elected. The
 //! timeout is lengthened by not passing some ticks on to raft.
 
-/// The additional time that a node without a leader waits in a term.
+/// The additional time that a node without a leader waits in a term. The node replaces this with a
+/// new value whenever it knows a leader.
 #[derive(Debug)]
 pub(super) struct Backoff {
     /// The configured election timeout. raft waits for between one and two of these.
@@ -90,7 +91,8 @@ mod tests {
         // With an election timeout of 10 ticks, the failures add 2, 6, 14 and at most 30 timeouts.
         for (term, expected) in (1..).zip([0, 20, 60, 140, 300, 300]) {
             assert_eq!(skipped(&mut backoff, term), expected);
-            // Two late votes in one term count as one failure.
+            // Two late votes in one term count as one failure. They lengthen only later terms, so
+            // the pre-vote, which raft starts in the same term, is not delayed.
             backoff.late_vote(term);
             backoff.late_vote(term);
             assert_eq!(skipped(&mut backoff, term), 0, "the next pre-vote is not delayed");

@@ -179,7 +179,7 @@ mod tests {
         };
         let inputs = testkit::length::pick(inputs / 4, *inputs);
         for number in 0..inputs {
-            // Every other input is random, up to the length that the target needs.
+            // Every other input consists of random bytes, and is shorter than `random_max`.
             if number % 2 == 1 {
                 let length = below(*random_max);
                 run(&(0..length).map(|_| below(256) as u8).collect::<Vec<u8>>());

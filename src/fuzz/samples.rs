@@ -36,7 +36,7 @@ pub(super) fn incarnation() -> Incarnation {
 }
 
 /// Returns a frame with this kind and body, and a valid header and checksum, so that it reaches the
-/// body's decoder.
+/// body's decoder. The other fields of the header are those of `head`.
 ///
 /// The header has the kind at offset 6, the body's length at 72, and the checksum at 76.
 pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
@@ -184,6 +184,8 @@ fn populate() -> Namespace {
         Err(error) => panic!("the defaults are valid: {error}"),
     };
     let mut namespace = Namespace::new(parameters);
+    // The arguments are the advance of the replicated clock in microseconds, and the wall clock in
+    // milliseconds.
     namespace.begin_entry(10_000, 1_000);
     let secret = Secret::from_bytes([7; 16]).hash();
     let (origin, identities) = (origin(1), Identities::none());
@@ -277,7 +279,7 @@ pub(super) fn stored(entries: u64, bytes: usize, batch: usize) -> (MemoryFs, Vec
     (fs, written)
 }
 
-/// Opens the store with small segments.
+/// Opens the store with small segments, and with a fixed seed in place of random bytes.
 pub(super) fn open(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     let mut options = WalOptions::default();
     (options.entropy, options.segment_bytes) = (Some([7; 32]), 4096);

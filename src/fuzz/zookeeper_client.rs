@@ -66,8 +66,9 @@ fn converse(script: &[u8]) {
             }
             4 => {
                 let (session, mut packet) = (i64::from(input.byte() % 3), Vec::new());
-                // The session of the first fuzzed connection is 1, and its secret is 3. These small
-                // ranges thus let a later handshake resume that session, or present a wrong secret.
+                // The session of the first fuzzed connection is 1. Its secret is its id, which is 3
+                // because `Server::new` has used 2. These small ranges thus let a later handshake
+                // resume that session, or present a wrong secret.
                 let secret = u128::from(input.byte() % 4).to_le_bytes();
                 hello(session, &secret).encode(&mut packet);
                 server.send(&mut client_side, packet, &mut input);
@@ -159,6 +160,7 @@ impl Server {
             Ok(host) => host,
             Err(error) => panic!("an empty log: {error}"),
         };
+        // The closure would wake a listener's thread, but `tell` polls the gateway instead.
         let gateway = host.client().gateway(|| {});
         let mut options = ConnectionOptions::default();
         (options.packet_bytes_max, options.requests_max) = (PACKET_BYTES_MAX, REQUESTS_MAX);
@@ -285,6 +287,7 @@ impl Server {
         let mut input = Input::new(&[]);
         hello(0, &[0; 16]).encode(&mut packet);
         self.send(&mut client_side, packet, &mut input);
+        // A sync changes nothing, so it serves as a harmless request that must be answered.
         let sync = requests().into_iter().filter(|it| it.op() == OpCode::Sync);
         for request in sync {
             let mut packet = Vec::new();
@@ -367,7 +370,7 @@ const TURNS_MAX: usize = 60;
 const TICK: Duration = Duration::from_millis(50);
 /// The time within which a single node becomes the leader.
 const ELECTION: Duration = Duration::from_millis(250);
-/// The timeout of a well-behaved client, in ticks.
+/// The ticks for which the well-behaved client waits for its responses. The value is generous.
 const PATIENCE: usize = 120;
 /// The limits of a connection on the size of a packet and on its pending requests. Both are small,
 /// so that short scripts reach them.

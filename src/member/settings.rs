@@ -34,8 +34,8 @@ pub(crate) struct Settings {
     pub(crate) advertise: Option<String>,
     /// The address that the listener is bound to.
     pub(crate) listen: SocketAddr,
-    /// The TTL of this instance's session. A rescue assumes that lost members had such sessions
-    /// too.
+    /// The TTL of this instance's session. A rescue assumes that the lost members had sessions with
+    /// this TTL too, even if no survivor knows of them.
     pub(crate) session_ttl: Duration,
     /// A random number that identifies this process.
     pub(crate) nonce: u64,
@@ -48,12 +48,14 @@ pub(crate) struct Settings {
 pub(crate) struct AnchorSettings {
     /// The IP address that the instance enters in the record, unless `advertise` is set.
     pub(crate) ip: IpAddr,
-    /// Identifies the machine, if the system can tell.
+    /// Identifies the machine, if the system can tell, so that the leader can choose voters on
+    /// different machines.
     pub(crate) machine: Option<u64>,
     /// This instance's own wait for automatic recovery. Members obey the replicated cluster wait
     /// instead, which the leader sets to its own.
     pub(crate) recover_after: Option<RecoveryWait>,
-    /// The longest outage of the anchor to outlast, in whole seconds and not zero.
+    /// The longest outage of the anchor that the cluster should outlast, in whole seconds and not
+    /// zero.
     pub(crate) outage: Option<Duration>,
     /// Whether the last instance waits for another to take its tree.
     pub(crate) waits_for_successor: bool,
@@ -104,6 +106,7 @@ impl Settings {
 /// Derives a member id from random or hashed bytes.
 pub(super) fn node_id(bytes: &[u8; 16]) -> NodeId {
     let number = u64::from_be_bytes(*bytes.first_chunk().expect("there are 16 bytes"));
-    // An id has at most 62 bits, and setting the lowest one keeps it from being 0.
+    // An id has at most 62 bits, because raft-rs can panic on larger numbers. Setting the lowest
+    // bit keeps the id from being 0.
     NodeId::new(number >> 2 | 1).expect("the number has 62 bits and is not 0")
 }

@@ -30,20 +30,22 @@ pub(crate) struct Listing {
     pub(super) at_least: Zxid,
     /// The name after which the next page starts.
     pub(super) after: Option<String>,
-    /// The number of contenders that were ahead in the previous listing.
+    /// The number of contenders that were ahead in the previous listing, which the contender
+    /// reports until this listing is complete.
     pub(super) previously_ahead: Option<usize>,
     /// The zxid of the oldest page. Later changes may be missing.
     as_of: Option<Zxid>,
     /// The number of pages so far.
     pages: usize,
-    /// Whether this listing repeats one of several pages that showed no contender ahead (see
-    /// `restart_to_confirm`).
+    /// Whether this is the repetition of a listing that had several pages and showed no contender
+    /// ahead (see `restart_to_confirm`).
     is_confirming: bool,
     /// Whether a page has contained the contender's own znode.
     own_seen: bool,
     /// The number of earlier contenders so far that this one must wait for.
     ahead: usize,
-    /// The number and name of the nearest earlier contender so far.
+    /// The sequence number and name of the nearest earlier contender so far. An `i128` holds any
+    /// `u64`, and also the negative numbers to which ZooKeeper's counter wraps.
     predecessor: Option<(i128, String)>,
 }
 
@@ -161,6 +163,7 @@ mod tests {
 
     #[test]
     fn trimmed_pages_give_each_contender_the_same_position_as_whole_ones() {
+        // The mark before a number tells the kind of contender. `-other-` marks no contender.
         let marks = ["-lock-", "-__READ__", "-__WRIT__", "__rlock__", "__lock__", "-other-"];
         // Multiplying by 7 makes the order of the numbers differ from that of the names. With 30
         // names and 23 numbers, some numbers occur twice, as during a downgrade.

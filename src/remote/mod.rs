@@ -6,7 +6,7 @@
 //! - `dialer` is the policy that finds a member for the link.
 //! - `channel` makes connections from the messages of an unreliable transport.
 //! - `server` has a member's queues of requests from its clients, and of responses to them.
-//! - `edits` replaces the data of a followed value with its changed lines.
+//! - `edits` lets a member send only the changed lines of a value that a client follows.
 //!
 //! `driver::LinkLoop` connects handles to a link, and `tcp::client` has its sockets. The code that
 //! submits a client's requests to a member's node is in `driver::server`. docs/design/remote.md has

@@ -35,7 +35,7 @@ pub(super) struct Names {
     /// The round trips before a connection carries data: two, plus one if it uses TLS, and one if
     /// it proves a shared secret.
     pub(super) handshake_round_trips: u32,
-    /// Whether the instances advertise their IP addresses.
+    /// Whether the instances are configured to advertise their IP addresses to their peers.
     pub(super) are_advertised: bool,
     /// A machine that can accept connections, but not open any.
     pub(super) cannot_dial: Option<usize>,
@@ -211,7 +211,7 @@ impl Cluster {
                     let timeout = ProbeStep::Response(probe, Err("the handshake timed out"));
                     self.post_probe(now + TIMEOUT, from, from, timeout);
                 }
-                // The socket buffers it.
+                // The socket buffers the message until the process resumes.
                 _ => self.network.post(resumes_at, link, Payload::Probe(step)),
             };
         }
@@ -232,6 +232,8 @@ impl Cluster {
                     return;
                 };
                 let result = response.map(|bytes| Answer { bytes, local_ip });
+                // Each simulated failure means that no process of the cluster is known to run
+                // there.
                 let result = result.map_err(ProbeError::silent);
                 let outcome = ProbeOutcome { sockets, socket: Some(socket), result };
                 controller.lock().probe_finished(&name, outcome, mono);

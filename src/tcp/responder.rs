@@ -139,7 +139,7 @@ impl Responder {
 
 /// Refuses a client that has no credentials and has connected to an address that requires them.
 /// `unproven_clients_at` lists the local addresses that do not, and a wildcard address in that list
-/// matches all.
+/// matches all. The option does not apply to members.
 fn check_unproven_client(
     hello: &Hello,
     stream: &Stream,

@@ -39,9 +39,11 @@ pub(crate) struct Hello {
     pub(crate) release: Release,
     /// Whether the sender's disk is full.
     pub(crate) disk_full: bool,
-    /// The time at which the sender became a member, in milliseconds since the Unix epoch, if it
-    /// has no contact with the store in [`receiver`](Self::receiver), and otherwise 0. From this, a
-    /// receiver that has founded a second cluster learns which cluster is older.
+    /// The time at which the sender became a member, in milliseconds since the Unix epoch. It is 0
+    /// unless the sender's log has a store for the receiver, in [`receiver`](Self::receiver), and
+    /// that member has been silent for several election timeouts. The process at its address may
+    /// then have lost its disk and founded a second cluster, and learns from this time which
+    /// cluster is older.
     pub(crate) member_since_ms: u64,
     /// During a bootstrap, whether the sender has seen that the receiver has pinned the same stores
     /// as those in `pins`.
@@ -296,8 +298,9 @@ impl Refusal {
     }
 }
 
-/// The number of earlier boots that a store remembers. A rolled-back store goes undetected only if
-/// it boots more often than this before a peer rejects it.
+/// The number of earlier boots that a store remembers. A pinned boot that is older than all of them
+/// counts as an ancestor, so a rolled-back store passes `Openings::descends` if it boots more often
+/// than this before a peer rejects it.
 const EARLIER_MAX: usize = 16;
 /// The minimum encoded size of a pin: a length prefix (1 byte), the store id with its tag and
 /// length (2 + 16), and the node id with its tag (2).

@@ -1,5 +1,5 @@
-//! Writes the stores that later releases must open: three founders with every kind of state.
-//! `expected` has the status of each after it is opened.
+//! Writes the stores that later releases must open: three founders with every kind of state. The
+//! file `expected` beside them has one line for each founder, with its status after it is opened.
 //!
 //! Run it as an example of the release whose stores are wanted, in a checkout of it:
 //! `cp write.rs CHECKOUT/examples/ && cargo run --example write -- FOLDER`
@@ -154,7 +154,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let folder = Folder::new(&folder);
     let mut cluster = Cluster::open(folder)?;
     fill(&mut cluster)?;
-    // Lets every member record the commit index.
+    // These 2 s are ample time for every member to record the commit index.
     (0..40).for_each(|_| cluster.step());
     drop(cluster);
 

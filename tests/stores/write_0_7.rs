@@ -1,8 +1,8 @@
 //! Writes `tests/stores/0.7`: the contents that `write_0_6.rs` describes, and those that release
 //! 0.7 adds:
 //!
-//! - In `anchored`, a cluster with two voters. The records have the line `active`, with the time
-//!   at which jobs could last run.
+//! - In `anchored`, a cluster with two voters. The anchor's records have the line `active`, with
+//!   the time at which jobs could last run.
 //! - In `recovery` and `schedules`, the stores that the modules of these names describe.
 //!
 //! Copy this file and its modules to `examples` in a checkout of release 0.7.0, and run
@@ -37,7 +37,8 @@ fn main() -> Result<()> {
 /// Makes the writes of one of four rounds, of which the last is only in the log.
 fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
     let service = Service::new(client.clone());
-    // The schedule is written first, because that takes longer than the shorter TTLs of `values`.
+    // Writing the schedule's outcomes takes longer than the shorter TTLs of `values`. It comes
+    // first, so that those values have not expired when the stores are saved.
     if round == 1 {
         cluster.wait(outcomes::write(&service))?;
     }
@@ -47,6 +48,7 @@ fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> R
     while cluster.wait(service.get(format!("/values/{round}/expired")))?.is_some() {
         cluster.run(Duration::from_millis(100));
     }
+    // The lock creates its missing parents in the same transaction, which the log must contain.
     cluster.wait(service.with_lock(format!("/parents/{round}/of/lock"), |_| async {}))?;
     Ok(cluster.wait(service.close())?)
 }

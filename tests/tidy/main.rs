@@ -72,6 +72,7 @@ fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
 /// Returns the sources of the library, without the generated code.
 fn core() -> &'static [Source] {
     let count = all_code().iter().take_while(|file| file.path.starts_with("src/")).count();
+    // The bound is arbitrary. Without any sources, every check would pass.
     assert!(count > 10, "the sources of the library were not found");
     &all_code()[..count]
 }
@@ -157,6 +158,8 @@ fn quotations_are_true() {
 
 #[test]
 fn examples_use_documented_paths() {
+    // These are the old paths of moved items, which `#[doc(hidden)]` keeps out of the reference.
+    // The bound below only shows that the search for them works.
     let hidden: Vec<_> = core().iter().flat_map(hidden_paths::declared).collect();
     assert!(hidden.len() > 100, "the hidden paths were not found");
     let documents = documents();
@@ -212,6 +215,7 @@ fn tests_have_no_upper_bound_on_real_time() {
     report(all_code().iter().flat_map(timing::upper_bounds).collect());
 }
 
+/// A test must not use `cfg!(debug_assertions)` to behave differently in a release build.
 #[test]
 fn the_profile_selects_no_behavior() {
     report(all_code().iter().flat_map(timing::debug_assertions).collect());
@@ -222,6 +226,7 @@ fn no_test_passes_by_skipping_itself() {
     report(all_code().iter().flat_map(timing::skips).collect());
 }
 
+/// A `main` that returns an error would print its `Debug` form instead of its message.
 #[test]
 fn programs_print_the_sentence_of_an_error() {
     let folders = ["cli/", "examples/", "benches/", "tests/programs/", "tools/"];
@@ -239,6 +244,7 @@ fn every_invariant_of_the_core_names_its_check() {
     report(core().iter().flat_map(|file| invariants::unchecked(file, core())).collect());
 }
 
+/// The minimum supported Rust version has no `let` chains.
 #[test]
 fn the_oldest_rust_can_read_it() {
     report(all_code().iter().flat_map(texts::let_chains).collect());

@@ -22,6 +22,7 @@ fn the_tree_of_a_zookeeper_is_read_from_its_files() {
     for begins in ["snapshot.0", "gz", "snappy"] {
         let data = files(|name| !name.starts_with("snapshot") || name.ends_with(begins));
         let cluster = Cluster::start();
+        // `one(0)` is the address of the ZooKeeper listener of member 0.
         let ended = import(data.path(), &cluster.one(0), &[]);
         let said = String::from_utf8_lossy(&ended.stdout);
         assert!(ended.status.success() && said.contains("the trees are equal"), "{ended:?}");
@@ -48,7 +49,8 @@ fn check(client: &Client) {
         let (found, Stat { version: has, lifetime: lives, .. }) = node(at);
         assert_eq!((&found[..], has, lives), (data, version, lifetime), "{at}");
     }
-    // Two were deleted, `/never` is from a failed transaction, and `/theirs` was ephemeral.
+    // The script has deleted the first two. `/never` is from a failed transaction, and `/theirs`
+    // was ephemeral.
     for gone in ["/gone", "/container/child", "/never", "/theirs"] {
         let found = client.exists(&path(gone), Consistency::Linearizable).wait();
         assert!(found.expect("read").is_none(), "{gone}");
@@ -79,6 +81,7 @@ fn files_that_are_missing_or_damaged_are_told() {
         &[],
         "name `dataLogDir` with --from-log",
     );
+    // `--from` names a running ZooKeeper as the source, and `import` always passes `--from-data`.
     refused(
         files(|name| name.starts_with("log.")).path(),
         &["--from", "a:1"],

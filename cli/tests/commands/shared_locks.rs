@@ -6,7 +6,9 @@
 //! layout: holders are children of `/job/leases`, and waiters of `/job/locks`.
 //!
 //! `assert_exit` takes the exit code (2 for a usage error) and a part of standard error. `lock`
-//! also exits with 124 if it loses its lock, or if its wait is interrupted by SIGTERM.
+//! also exits with 124 if it loses its lock, or if its wait is interrupted by SIGTERM. `say` runs a
+//! command that must succeed, and returns its output, so an initial `ls` only checks that the
+//! server responds.
 
 use std::{io::BufRead as _, process::Output};
 
@@ -151,7 +153,7 @@ fn the_manuals_script_for_cron_runs_its_job_once_a_day() {
     let script = manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh\n"));
     let script = script.expect("the script").replace("./nightly-report.sh", "echo ran");
     let script = script.replace("quorate ", concat!(env!("CARGO_BIN_EXE_quorate"), " "));
-    // The test passes the day as an argument.
+    // The test passes the day as the first argument after the script, which `sh -c` puts into `$0`.
     let script = script.replace("$(date -u +%F)", "$0");
     let server = Server::start();
     for (day, output) in [("monday", "ran\n"), ("monday", ""), ("tuesday", "ran\n")] {

@@ -13,8 +13,9 @@
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
 //! submits them to the endpoint, and publishes the new state to the runner's handles.
 //!
-//! A refusal by the endpoint is handled at the next tick, so that no runner spins. A periodic
-//! *sweep* finds the changes that an ACL has hidden.
+//! A refusal by the endpoint is handled at the next tick, so that no runner spins. A runner gets no
+//! event for the deletion of a znode that it may not read, so a periodic *sweep* checks that the
+//! watched znodes still exist.
 
 mod claims;
 mod contention;
@@ -120,8 +121,8 @@ struct ArmedWatch {
 /// The state of a runner after it has handled all inputs.
 enum RunnerStatus {
     Running,
-    /// The contender is first in its queue, but the lock is not granted until the session is
-    /// renewed.
+    /// The contender is first in its queue, but its session's lease is in doubt. The lock is
+    /// granted only after a renewal, because a new guard must report `Held`.
     AwaitsRenewal,
     /// The contender's calls have ended, but its znode remains.
     Orphaned,
@@ -533,7 +534,8 @@ impl Runners {
 }
 
 impl Runner {
-    /// Takes the next action of the machine. A contender that has not been admitted has none.
+    /// Takes the next action of the machine. A contender has none while it waits for `Joins` to let
+    /// it create its znode.
     fn action(&mut self) -> Option<Action> {
         if self.join == JoinStage::Waiting { None } else { self.machine.action() }
     }
@@ -694,6 +696,7 @@ fn to_input(kind: RequestKind, output: Output) -> Option<Input> {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
             zxid,
             result: match result {
+                // Only the reply to a membership change has no outcome.
                 Ok(outcome) => Ok(outcome?),
                 // `Failure::Unknown` makes the contender find out with a read whether the write was
                 // applied. That read is in the same session, so it waits for the write.
@@ -731,7 +734,8 @@ const IN_FLIGHT_MAX: usize = 1024;
 /// The number of events that the watch of a contender or an observer may deliver before it needs
 /// more credit. The dispatcher returns the credit with each delivery, so a small number is enough.
 const WATCH_CREDIT: u32 = 16;
-/// The ticks between two progress notifications for the watch of a remote contender. They are rarer
-/// than for the other watches of a remote client, because a contender whose watch cannot be resumed
-/// only has to list its queue again.
+/// The ticks between two progress notifications for the watch of a remote contender, 30 s by
+/// default. Each gives the watch a recent zxid from which to resume after a failover. They are
+/// rarer than for the other watches of a remote client, because a contender whose watch cannot be
+/// resumed only has to list its queue again.
 const WAITER_PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(600);

@@ -2,14 +2,14 @@
 //! two are tested in `access`.
 //!
 //! Times are microseconds of the replicated clock, which `advance` moves. With the parameters
-//! `quick`, it can move far in one step, and deadlines have no margin. `due` returns the containers
-//! and TTL znodes whose time is over. `reap(path, czxid)` applies the leader's command to delete
-//! one, and returns whether it did.
+//! `quick`, the clock can move far in one step, and a deadline is due exactly at its time, without
+//! a safety margin. `due` returns the containers and TTL znodes whose time is over.
+//! `reap(path, czxid)` applies the leader's command to delete one, and returns whether it did.
 //!
 //! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
-//! session, and `txn` applies a transaction under its sequence number `Seq`. `restored(ns, n)`
-//! takes a state through a snapshot in chunks of any size `n`, and `check_indexes` verifies its
-//! derived data.
+//! session with the epoch 1, and `txn` applies a transaction in it, with the sequence number `Seq`.
+//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
+//! `check_indexes` verifies the state's derived data.
 
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ fn put_creates_missing_parents_in_order_and_then_sets() {
 
 #[test]
 fn put_makes_a_container_persistent_even_if_its_removal_is_already_proposed() {
+    // The put must keep the container's ACL. The second ACL grants only what this test's writes
+    // need.
     for acl in [Acl::open(), world(Rights::CREATE | Rights::DELETE | Rights::WRITE)] {
         let mut fixture = with_due_container(acl.clone());
         let czxid = fixture.stat("/c").czxid;
@@ -156,8 +158,8 @@ fn the_paths_of_missing_parents_are_bounded_per_transaction() {
     let error = fixture.refused(put(&"/a".repeat(Path::BYTES_MAX / 2), ""));
     assert!(is_too_long(&error), "{error}");
 
-    // The paths of all parents that a transaction creates may total 4 MiB. The deepest path of
-    // 4,096 bytes fits, but two of them do not.
+    // The paths of all parents that a transaction creates may total 4 MiB. The 2,047 parents of one
+    // of these puts are just below that, so two puts exceed it.
     let [first, second] = ["/a", "/b"].map(|name| put(&name.repeat(2_048), ""));
     let error = fixture.refused(Txn::all([first.clone(), second]));
     assert!(matches!(&error, OpError::InTxn { index: 1, cause } if is_too_long(cause)), "{error}");
@@ -251,8 +253,8 @@ fn the_parents_of_a_create_obey_quotas_acls_and_reserved_paths() {
     fixture.plain(Txn::all(setup)).result.unwrap();
     assert!(matches!(fixture.refused(with_parents("/q/a/b/c")), OpError::Quota { .. }));
     assert!(matches!(fixture.refused(with_parents("/r/a/b")), OpError::NoAuth { .. }));
-    // No parent is created for a reserved path, or beyond the bound on the bytes of the parents'
-    // paths. The create then fails as it would without parents.
+    // No parent is created for a reserved path, or if the parents' paths would total more than
+    // 4 MiB, as they do at a depth of 2,100. The create then fails as it would without parents.
     assert!(matches!(fixture.refused(with_parents("/quorate/a/b")), OpError::NoNode { .. }));
     assert!(matches!(fixture.refused(with_parents(&"/a".repeat(2_100))), OpError::NoNode { .. }));
     fixture.plain(with_parents("/q/a/b")).result.unwrap();

@@ -31,7 +31,7 @@ impl Counts {
         }
     }
 
-    /// Counts a rejected request, unless it will be retried.
+    /// Counts a rejected request, unless it only has to wait until this member has caught up.
     pub(in crate::node) fn refuse(&mut self, error: &SubmitError) {
         if let Some(reason) = reason(error) {
             *self.refused.entry(reason).or_default() += 1;
@@ -79,7 +79,7 @@ impl Node {
     }
 }
 
-/// Returns the metric label for a rejection, or `None` if the request will be retried.
+/// Returns the metric label for a rejection, or `None` if the rejection is not counted.
 fn reason(error: &SubmitError) -> Option<&'static str> {
     Some(match error {
         // Such a request is repeated once the member has applied the zxid that it needs.

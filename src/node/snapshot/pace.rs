@@ -43,6 +43,7 @@ impl Pace {
         // than the chunks lets the last chunk fall within the tick.
         self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
         self.writes_at_tick = writes;
+        // If the stride has shrunk, the next chunk must not wait for the end of the longer one.
         self.next_write = self.next_write.min(writes + self.stride);
 
         // If chunks are left over from the previous tick, the disk completes too few writes. It
@@ -65,10 +66,12 @@ impl Pace {
 }
 
 /// The factor by which a snapshot outpaces the log. A snapshot is written from a frozen copy of the
-/// state, which keeps every value that is replaced meanwhile. This bounds that additional memory to
-/// about a quarter of the tree.
+/// state, which keeps every value that is replaced meanwhile. At this factor, the log grows by a
+/// quarter of the snapshot's size, which bounds that additional memory to about a quarter of the
+/// tree.
 const LOG_FACTOR: usize = 4;
-/// The most chunks per tick, unless the log itself grows faster.
+/// The most chunks per tick, unless the log itself grows faster. This is 160 MiB/s by default, or
+/// 16 times the normal rate.
 const OUTPACING_CHUNKS_MAX: usize = 128;
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ fn only_a_sole_voter_that_has_applied_its_log_confirms_a_suspension() {
 
     let mut cluster = Cluster::elected(1);
     cluster.submit(id(1), plain(create("/last")));
-    // The entry is in the log, but is not applied until its write is confirmed.
+    // The entry is in the log, but is not applied until its write to the disk is confirmed. The
+    // test takes that write from the node, and confirms it by its `token` only after `suspend`.
     let (write, token) = cluster.node(id(1)).ready().unwrap().write.unwrap();
     assert!(cluster.node(id(1)).suspend().is_none());
     cluster.disks.get_mut(&id(1)).unwrap().persist(&write);
@@ -52,6 +53,7 @@ fn a_suspended_node_serves_nothing_and_allows_no_quorum_without_itself() {
 
     let second = cluster.submit(id(1), Request::Promote(id(2)));
     cluster.run(10);
+    // `None` means that the promotion has no response yet.
     assert_eq!(cluster.changed(id(1), second), None);
     cluster.node(id(1)).allow_partner();
     cluster.run(10);

@@ -71,7 +71,8 @@ impl Link {
     pub(super) fn claim_checked(&mut self, number: u64, status: ClaimStatus) {
         // The claim may have been released in the meantime.
         let Some(watch) = self.watches.get_mut(&number) else { return };
-        // The number is that of an ordinary watch.
+        // The number is that of an ordinary watch, so the member is faulty. `leave` abandons it,
+        // and the link connects to another.
         if watch.claim.is_none() {
             return self.leave("it sent an unexpected response");
         }
@@ -114,5 +115,5 @@ impl Link {
 /// The first version of the protocol in which a member tracks claims.
 const CLAIM_VERSION: u32 = 5;
 /// The credit of the watch that stands in for a claim. That watch reports only one event, but each
-/// of its progress notifications uses credit too.
+/// of its progress notifications uses credit too, so the credit has some room for those.
 const FALLBACK_CREDIT: u32 = 16;

@@ -158,8 +158,8 @@ impl ClaimRequest {
         Some(Meter::new(recipe.label()?, recipe.path()).count(&WAITERS))
     }
 
-    /// Waits until this instance can write, and no operator has drained it. Fails if the service is
-    /// closed first.
+    /// Waits until this instance can write and is not drained by an operator. Fails if the
+    /// service's shutdown ends all terms (`terms_ended`) first.
     pub(super) async fn wait_until_fit(&self) -> Result<(), Error> {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
@@ -361,11 +361,12 @@ impl Attempt {
         }
     }
 
-    /// Ends a call with a very short timeout before it joins the queue, if `is_taken` shows that
-    /// it would have to wait and its timeout is over.
+    /// Fails a call with a very short timeout before it joins the queue, if its timeout is over and
+    /// `is_taken` shows that it would have to wait.
     ///
-    /// Callers with such a timeout must not queue behind a holder, because each would find the
-    /// znodes of the others ahead of it, and give up on a lock that nobody holds.
+    /// Such calls must not queue behind a holder. If many did, the queue would never be empty:
+    /// after the release, each would find the znodes of the others ahead of it, and give up on a
+    /// lock that nobody holds.
     async fn give_up_early(
         &self,
         path: &Path,

@@ -81,19 +81,21 @@ struct Deployment {
     machines: u64,
     /// The option `recover_after` of the pods that start from now on.
     recover_after: Option<RecoveryWait>,
-    /// Their option `outlast_anchor_outage`.
+    /// The option `outlast_anchor_outage` of new pods.
     anchor_outage: Option<Duration>,
-    /// Whether the last of those pods waits for a successor before it stops.
+    /// Whether a new pod, if it is the last one, waits for a successor before it stops.
     waits_for_successor: bool,
-    /// The time that their disks take for each byte.
+    /// The time that the disks of new pods take for each byte.
     time_per_byte: Duration,
-    /// Set if their applications run schedules, whose outcomes the ledger checks.
+    /// Set if the applications of new pods run schedules, whose outcomes the ledger checks.
     ledger: Option<Rc<RefCell<Ledger>>>,
-    /// The zxid of the cluster when its record became idle, while it is.
+    /// The zxid of production's cluster when its record became idle, or `None` if it is not idle.
     idle_zxid: Option<Zxid>,
-    /// Whether their applications keep writing, so that a pause of the cluster shows.
+    /// Whether the applications of an unattended run keep writing, so that a pause of the cluster
+    /// shows.
     keeps_writing: bool,
-    /// Whether the run must do without a rescue.
+    /// Whether the run must do without a rescue by an operator. Its applications then also check
+    /// that a cluster answers no request that was sent after it could have been replaced.
     is_unattended: bool,
     /// The addresses of former pods.
     free_ips: Vec<Ipv4Addr>,
@@ -141,6 +143,7 @@ impl Deployment {
         cluster.machines[0].state = State::Dead(NO_POD.to_owned());
         // Each founding starts another lineage, whose log is checked separately.
         cluster.histories.may_be_several = true;
+        // This is the interval at which an idle application is polled.
         cluster.poll_interval = 5 * STEP;
         // The second argument only selects a random stream.
         let mut rng = Rng::stream(seed, 0x5a << 32);
@@ -191,6 +194,7 @@ impl Deployment {
         machine.disk.limit_throughput(self.time_per_byte);
         let settings = machine.settings_mut();
         settings.ip = ip;
+        // The anchor takes the place of the founders, and any pod may found the cluster.
         settings.founders.clear();
         settings.never_found = false;
         settings.recover_after = self.recover_after;
@@ -363,12 +367,14 @@ impl Deployment {
             if let Some(failure) = environment.observed.borrow_mut().failure.take() {
                 return Err(failure);
             }
+            // This is set once the record's wait is over, so that another cluster could be founded.
             let replaceable_since = environment.anchor.replaceable_since(self.cluster.now);
             environment.observed.borrow_mut().replaceable_since = replaceable_since;
             let mut rivals = Vec::new();
             for at in self.pods_of(number) {
                 if let Some(claim) = self.claim(at) {
-                    // This finds a lease that is too long even if no successor is quick enough.
+                    // No lease may be held from then on. Unlike the check for an overlap, this
+                    // finds a lease that is too long even if no other pod has taken the lock yet.
                     if let Some(since) = replaceable_since {
                         return Err(format!("{claim} outlasts the record's wait, at {since:?}"));
                     }
@@ -481,6 +487,7 @@ impl Runner for Deployment {
         self.cluster.run_script_for(STEP)?;
         self.exchange_calls();
         self.advance_stops();
+        // `pauses` measures the periods in which no write succeeds.
         self.environments[PRODUCTION].observed.borrow_mut().pauses.advance(STEP);
         let failure = self.ledger.as_ref().and_then(|ledger| ledger.borrow().take_failure());
         if let Some(failure) = failure {
@@ -490,7 +497,8 @@ impl Runner for Deployment {
         self.check()
     }
 
-    /// A new pod has nothing to do with the deleted one whose simulated machine it reuses.
+    /// Exempts the members of deleted pods from the check that no machine has two votes, because a
+    /// new pod has nothing to do with the deleted one whose simulated machine it reuses.
     fn may_share_machine(&self, voter: NodeId) -> bool {
         self.former_members.contains(&voter)
     }

@@ -53,12 +53,14 @@ struct Drill {
     replaced: usize,
 }
 
-/// The first servers' disks are copied, and start at other addresses with the same configuration.
+/// The disks of production's first `copies` servers are copied. The copies start at other
+/// addresses, with the same configuration.
 #[derive(Debug)]
 struct Copies {
     /// The number of servers that are copied.
     copies: usize,
-    /// Whether the names of the copied servers resolve to the copies for the copies.
+    /// Whether a copy that looks up the name of a copied server gets the address of that server's
+    /// copy. Otherwise it gets that of the original.
     has_own_names: bool,
     /// The machine that leads production.
     leader: usize,
@@ -83,12 +85,14 @@ pub(super) fn families() -> Vec<Family> {
                 has_new_ids,
             }));
         }
-        // `Single` needs a removed server. At the address of a current member, a sole voter is
-        // taken for a second cluster of production.
+        // `Single` needs a removed server. A sole voter with the number and the address of a
+        // current member cannot be told from that member after it has lost its disk and founded a
+        // second cluster.
         reuses.push(Reuse { is_removed: true, staging: Staging::Single, has_new_ids });
     }
     let mut copies = Vec::new();
     for count in 1..=3 {
+        // Machine 0 is always copied, and machine 2 only if all three are.
         for leader in [0, 2] {
             let case = |has_own_names| Copies { copies: count, has_own_names, leader };
             copies.extend([true, false].map(case));
@@ -129,7 +133,8 @@ fn reuse(world: &mut World, case: &Reuse) -> Outcome {
         let backup = world.backup(0)?;
         world.restore(5, &backup)?;
     }
-    // Server 3 of production must not lead when it stops.
+    // Server 3 of production must not lead when it stops, so that the other two go on without an
+    // election.
     world.transfer_leader(0)?;
     world.stop(2..3);
     if case.is_removed {
@@ -228,6 +233,7 @@ fn come_back(world: &mut World, case: &Return) -> Outcome {
     for _ in 0..case.starts {
         world.start(3..4);
         world.watch(0..3, 3 * SECOND)?;
+        // The server gets no responses, so it suspects that it is itself the copy, and says so.
         world.check_wait(3, "the answers go to the original")?;
         world.stop(3..4);
     }

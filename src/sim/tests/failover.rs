@@ -3,9 +3,10 @@
 //! The peers of a dead process notice at once that its connections are closed. A machine that loses
 //! power, or is partitioned, is silent, so they must wait for an election timeout.
 //!
-//! `kill` ends a process for good. `crash(node, power, down)` restarts it after `down`, and its
-//! machine loses power if `power` is set. `outside(true)` makes the clients remote. `length::pick`
-//! returns its first argument by default, and its second in a run at full length.
+//! `kill` ends a process for good. `crash(node, power, down)` restarts it after `down`. If `power`
+//! is set, the machine loses power, and the value says which unsynced writes survive.
+//! `outside(true)` makes the clients remote. `length::pick` returns its first argument by default,
+//! and its second in a run at full length.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -60,7 +61,7 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
         cluster.crash(leader, Some(Keep::Everything), LONG);
         let pause = write_time(&mut cluster, follower);
         // The election timeout of 500 ms counts from the last heartbeat, which came before the
-        // crash.
+        // crash. The bound leaves 200 ms for that.
         assert!(pause > 300 * MILLISECOND, "seed {seed}: {pause:?}");
     }
 }
@@ -68,7 +69,8 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
 #[test]
 fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
     // Each case has the time of a sync, whether the follower `candidate` is slow too, and the most
-    // terms that the election may take.
+    // terms that the election may take. A slow candidate extends its wait by the time of its own
+    // sync, so one term is enough. A fast one doubles its wait after each term with late votes.
     for (sync_ms, is_candidate_slow, elections) in
         [(1_200, true, 1), (3_000, true, 1), (1_200, false, 2), (3_000, false, 3)]
     {
@@ -98,6 +100,7 @@ fn assert_sessions_held(seed: u64, ttl: Duration, fault: impl Fn(&mut Cluster, N
         sessions.push(finish(&mut cluster, opening));
         cluster.run_for(ttl / 24).expect("nothing breaks");
     }
+    // Each seed moves the fault to another point between the keep-alives.
     cluster.run_for(SECOND + 110 * seed as u32 * MILLISECOND).expect("nothing breaks");
     fault(&mut cluster, leader);
     let end = cluster.now() + ttl;

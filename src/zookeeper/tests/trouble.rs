@@ -32,6 +32,8 @@ fn a_member_that_is_cut_off_lets_its_clients_go_before_their_sessions_end() {
     world.others.clear();
     let cut = world.now;
     while !world.clients[id].connection.is_over() {
+        // The member disconnects the client when a sixth of the timeout is left. The bounds here
+        // and below only require that this is late in the timeout, and before its end.
         assert!(world.now - cut < Duration::from_millis(5_900), "the session may have ended");
         world.send(id, &Request::Ping);
         world.run(2);
@@ -39,8 +41,8 @@ fn a_member_that_is_cut_off_lets_its_clients_go_before_their_sessions_end() {
     assert!(world.now - cut > Duration::from_secs(3), "a short outage cuts nobody off");
 }
 
-/// An earlier response would make the client believe that its ephemeral znodes have been deleted,
-/// although they may last until the session times out.
+/// If the close were answered before it is committed, the client would believe that its ephemeral
+/// znodes have been deleted, although they may last until the session times out.
 #[test]
 fn the_end_of_a_session_is_answered_only_when_it_has_ended() {
     let mut world = World::of(3, Limits::default());
@@ -48,6 +50,7 @@ fn the_end_of_a_session_is_answered_only_when_it_has_ended() {
     assert_eq!(world.ask(id, &create("/e", 1)), 0);
     world.others.clear();
     world.send(id, &Request::CloseSession);
+    // These are 15 s, well beyond the session's timeout.
     world.run(300);
     assert!(world.clients[id].connection.is_over());
     assert!(world.clients[id].packet().is_none(), "nobody knows");
@@ -96,7 +99,7 @@ fn writes_under_way_are_bounded_by_their_bytes() {
     assert!(world.clients[id].connection.held_bytes() >= 4_000_000, "and they count");
 }
 
-/// One small packet may ask for a large node four thousand times.
+/// One small packet may ask for a large znode thousands of times, so the response needs a limit.
 #[test]
 fn an_answer_has_a_greatest_length() {
     let mut world = World::new();
@@ -210,6 +213,7 @@ fn a_session_lives_for_its_time_out_after_the_last_word_though_its_member_crashe
         }
         let lived = world.now - last;
         assert!(lived >= Duration::from_secs(6), "after {turns} turns only {lived:?}");
+        // This bound is generous. It includes the election of a new leader.
         assert!(lived < Duration::from_secs(10), "{lived:?}");
     }
 }
@@ -220,6 +224,7 @@ fn a_member_without_a_leader_sends_clients_away_at_once() {
     let mut world = World::of(3, Limits::default());
     let (_, session) = world.connect();
     world.others.clear();
+    // This client connects before the member notices that it has lost its leader.
     let waits = world.dial(0, Some(&[0; 16]));
     world.run(50);
     assert!(world.clients[waits].connection.is_over(), "the leader was lost meanwhile");
@@ -263,6 +268,7 @@ fn a_clock_at_its_end_ends_no_more_than_a_session() {
     // The protocol fixes the xid of a ping at -2.
     Request::Ping.encode(-2, &mut ping);
     let length = u32::try_from(ping.len()).expect("short").to_be_bytes();
+    // Adding the session's timeout to this time would overflow.
     let late = Duration::MAX - Duration::from_secs(3);
     connection.receive(&[&length[..], &ping].concat(), watches, late);
     connection.tick(late);

@@ -21,13 +21,15 @@ fn a_value_for_many_workers_is_sent_over_several_turns() {
     let followers = Vec::from_iter(loads.into_iter().map(|load| world.wait(load).unwrap()));
     world.spawn(services[0].put("/value", vec![1; 100_000]));
     let mut largest = 0;
+    // The 40 turns are ample. Even 1,000 workers get only 100 MB, about nine times a turn's budget.
     for _ in 0..40 {
         let before = world.bytes();
         world.step();
         largest = largest.max(world.bytes() - before);
     }
     assert!(followers.iter().all(|follower| follower.get().is_some()));
-    // The budget of a turn is enough to encode and copy 11.4 MB.
+    // A byte counts as 0.7 ns when it is encoded, and again when it is copied into a packet. The
+    // 16 ms of a turn are thus enough for 11.4 MB.
     assert!(largest < 12_000_000, "one turn has sent {largest} bytes");
 }
 
@@ -49,8 +51,8 @@ fn many_small_writes_for_many_workers_are_applied_and_sent_over_several_turns() 
         let before = [built(), sent()];
         world.step();
         // Building an event and sending it each count as more than a microsecond, and each of the
-        // two has a budget of 16 ms. A turn after a disk write drains the node twice, and so builds
-        // up to twice as many.
+        // two has a budget of 16 ms, which allows fewer than 16,000 events. A turn after a disk
+        // write drains the node twice, and so builds up to twice as many.
         let events = [built() - before[0], sent() - before[1]];
         assert!(events[0] < 2 * 16_000 && events[1] < 16_000, "one turn has handled {events:?}");
     }

@@ -45,9 +45,9 @@ impl RemoteServer {
         }
 
         if what == AdminRequest::Loads {
-            // The report includes the clients of gateways, which this type does not know. The
-            // host's `Server` therefore makes it, after the turn's requests. A client gets one
-            // report in a turn, however often it asks.
+            // The report includes the clients of gateways, such as the ZooKeeper listener, which
+            // this type does not know. The host's `Server` therefore makes the report, after the
+            // turn's requests. A client gets one report in a turn, however often it asks.
             if let Some(earlier) = self.load_requests.insert(id, number) {
                 let why = "a later request for the load has replaced this one".to_owned();
                 self.send(id, earlier, ServerPayload::Refused(SubmitError::Refused { why }));

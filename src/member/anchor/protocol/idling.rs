@@ -1,13 +1,14 @@
-//! The last voter while it waits for a successor: it serves nothing, and says so in the record, so
-//! that a kill costs the next instance only a short wait (docs/design/stopping.md, "Idling").
+//! The last voter while it waits for a successor: it serves nothing, and says so in the record. If
+//! it is killed then, the next instance may replace the cluster after a short wait, instead of that
+//! of a recovery (docs/design/stopping.md, "Idling").
 //!
 //! Invariant: the node is suspended from before the first write with the line `idle`, until a write
 //! without that line has succeeded. No other member leads before such a write either.
 //!
-//! The *record* is the content of the external anchor, and *the line* is its line `idle`, which has
-//! that short wait. A *successor* is an instance that can take over the tree. Once it is the second
-//! voter, it can *claim* the record's *offer*, which lets one of two voters go on alone
-//! (docs/design/tie-break.md).
+//! The *record* is the content of the external anchor, and *the line* is its line `idle`, which
+//! states the length of that short wait. A *successor* is an instance that can take over the tree.
+//! Once the successor is the second voter, it can *claim* the record's *offer*, which lets one of
+//! two voters go on alone (docs/design/tie-break.md).
 
 use std::time::Duration;
 
@@ -34,10 +35,10 @@ pub(super) enum Idling {
     Serving,
     /// The node has been asked to suspend itself, and has not confirmed that yet.
     Suspending,
-    /// The node is suspended, and no lease outlasts that moment by more than `longest_ttl`.
+    /// The node is suspended, and every lease ends within `longest_ttl` of the suspension's start.
     Idle { longest_ttl: Duration },
-    /// The node is still suspended, and may promote a successor. That one can then claim the offer
-    /// and serve, so the line `idle` must not return once it has gone.
+    /// The node is still suspended, and may promote a successor. The successor can then claim the
+    /// offer, which removes the line `idle`, and serve. The line must therefore not be added again.
     Pairing { longest_ttl: Duration },
     /// The line is no longer needed, but the record may still have it, so the node stays suspended.
     Resuming,
@@ -65,7 +66,8 @@ impl Protocol {
         self.idled_at.is_some_and(|at| now < at + POLL_INTERVAL)
     }
 
-    /// Notes the last time of the suspension, and forgets that of a node that has stopped.
+    /// Notes the latest time at which the node was idling, and resets the state if the instance is
+    /// no longer a running member.
     pub(super) fn track_idling(&mut self, facts: &Facts<'_>) {
         if self.is_idling() {
             self.idled_at = Some(facts.now);
@@ -81,6 +83,7 @@ impl Protocol {
         // to 0.8 must be finished too: after a downgrade, an earlier release would resume on this
         // store without removing the line.
         let may_idle = !self.is_anchor_failing() && member.status.release >= Release::V0_8;
+        // `departure` is set once the instance has begun to stop.
         let waits = self.departure.is_some()
             && member.is_last_voter
             && member.successor != Successor::CaughtUp;
@@ -105,7 +108,7 @@ impl Protocol {
             Idling::Serving => None,
             Idling::Suspending if !has_successor => Some(Step::Suspend),
             // The promotion waits until the record has the line. After the promotion, the line can
-            // be kept, but not added.
+            // be kept, but not added, because the successor may be serving.
             Idling::Idle { longest_ttl } if has_successor && has_line => {
                 self.idling = Idling::Pairing { longest_ttl };
                 Some(Step::AllowPartner)
@@ -187,8 +190,9 @@ impl Protocol {
     }
 }
 
-/// Returns whether `record` relies on the suspension of the member `id` of the cluster `lineage`.
-/// No other member can lead without that one, so any other may restart under an idle record.
+/// Returns whether `record` relies on the suspension of the member `id` of the cluster `lineage`,
+/// which must then remove the line before it restarts. Any other member may restart while the
+/// record has the line, because it cannot lead without the suspended one.
 pub(super) fn is_idle_by(record: &Record, lineage: Lineage, id: Option<NodeId>) -> bool {
     // A line that names no voter may be that of any member.
     let is_other_member = record.idle_voter.is_some() && record.idle_voter != id;

@@ -79,7 +79,8 @@ fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_m
     assert!(!first_boot.admission.takes_part_in_raft() && first_boot.record.is_some());
 
     let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.record);
-    // Only the first call takes effect, so this fails if the first boot has recorded a time.
+    // A store keeps the first time that is set. If the first boot had recorded one, although its
+    // bootstrap was incomplete, this call would have no effect.
     second_boot.admission.identity.set_member_since_ms(9_000);
     assert_eq!(second_boot.admission.member_since_ms(), 9_000);
 }
@@ -139,6 +140,8 @@ fn the_data_of_a_cluster_forbids_a_bootstrap_even_after_a_restart() {
 fn an_unverified_contact_only_delays_the_bootstrap() {
     let mut fixture = Fixture::founder();
     fixture.run_with_agreement(Duration::from_secs(2));
+    // A frame from an unknown sender suggests a cluster, but does not prove that the sender has
+    // data.
     assert!(fixture.receive(&frame(8, boot(8, 1), traffic())).0.is_err());
     fixture.run_with_agreement(Duration::from_secs(2));
     assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
@@ -367,6 +370,9 @@ fn a_founder_reports_only_the_founders_that_do_not_list_it() {
 
 #[test]
 fn a_process_only_joins_if_it_has_no_data_and_could_otherwise_become_a_founder() {
+    // `member` shows a cluster with data, `named` is from a cluster that lists this store, and
+    // `adoption` completes a bootstrap that includes it. A joiner is no founder in any case.
+    // `empty_server` is an empty numbered server that waits to be added.
     let member = || probing(8, probe(OTHER_LINEAGE));
     let named = || greeting(2, 2, 1, member_hello(1));
     let adoption = greeting(2, 2, 1, Hello { founded: true, ..hello_with_all_pins() });
@@ -392,16 +398,17 @@ fn a_member_with_data_does_not_record_that_it_has_met_a_cluster() {
     }
 }
 
-/// A *late* founder is one whose peers already have a cluster. It reopens its store as a joiner, so
-/// no cluster may have been bootstrapped with that store.
+/// A *late* founder is one whose peers already have a cluster. It reopens its store as a joiner,
+/// which is safe only if no cluster was bootstrapped with that store.
 #[test]
 fn a_founder_is_late_only_if_a_cluster_exists_that_cannot_include_it() {
     let member = |from| probing(from, probe(OWN_LINEAGE));
     let founder = |from: u8| greeting(from.into(), from, 1, founder_hello());
     let unlisted = || frame(2, boot(2, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
     let other_checksum = greeting(3, 3, 1, Hello { bootstrap: CHECKSUM + 1, ..founder_hello() });
-    // 202 and 204 are new ids of the servers 2 and 4, of which only the first is dialed. `CHECKSUM`
-    // is that of the founders' initial state, and differs with the configuration.
+    // 202 and 204 are new ids of the servers 2 and 4. Only server 2 is dialed, so 204 is a mere
+    // *caller*. `CHECKSUM` is that of the founders' initial state, and differs with the
+    // configuration.
     for (name, heals, frames, is_late) in [
         ("other founders with data", false, vec![member(2), unlisted()], true),
         ("another configuration", false, vec![member(2), other_checksum], true),

@@ -1,11 +1,11 @@
 //! The limits, the order and the outcomes of reads and writes.
 //!
 //! The tests play the member, and `tell` the link its messages, each with the number of the request
-//! that it answers. `connect` and `move_session` fail over to the next member. `all_sent`, `sent`
-//! and `numbers` take the link's requests, which then count as sent. The numbers passed to `write`
-//! and `put` are sizes, and the last one of `session_write` and `close` is a sequence number.
-//! `armed`, `changes`, `progress`, `content` and `see` take a zxid first, and `node_watch` a
-//! credit.
+//! that it answers, or 0 if it answers none. `connect` and `move_session` fail over to the next
+//! member. `all_sent`, `sent` and `numbers` take the link's requests, which then count as sent. The
+//! numbers passed to `write` and `put` are sizes, and the last one of `session_write` and `close`
+//! is a sequence number. `armed`, `changes`, `progress`, `content` and `see` take a zxid first, and
+//! `node_watch` a credit.
 
 use bytes::Bytes;
 
@@ -190,7 +190,8 @@ fn the_end_of_a_session_tells_which_of_its_requests_may_have_had_an_effect() {
     }
 }
 
-/// Rule 7 of docs/design/remote.md.
+/// A close discards the replies that the session retains for repeated writes (rule 7 of
+/// docs/design/remote.md).
 #[test]
 fn a_close_waits_for_the_earlier_writes_and_holds_back_the_later_ones() {
     let (mut link, session) = link_with_session();
@@ -310,6 +311,7 @@ fn an_admin_request_starts_over_on_the_next_member_and_reports_its_error() {
 
     let ticket = link.admin_request(AdminRequest::Image);
     answer_with_error(&mut link, ticket.0, RequestError::NoLeader);
+    // No timeout may be reported after the error.
     run_for(&mut link, REQUEST_TIMEOUT);
     let failed = LinkEvent::AdminResponse(ticket, Err(RequestError::NoLeader));
     assert_eq!(reported(&mut link), [failed]);

@@ -5,11 +5,11 @@
 //! *promised* its term until a deadline, and two instances overlap if both have a promise for the
 //! same job.
 //!
-//! An *eviction* replaces a claim with a *placeholder*, which keeps the next holder out until the
-//! lease has run out. It names the claim by its path and czxid. The *record* of a session is a
-//! znode that describes its instance to an operator. Writing the marker `/quorate/drained/NAME`
-//! drains the instance of that name. An instance that returns to a group of partitions after a
-//! failure is on *probation*, and must wait for its share.
+//! An *eviction* names a claim by its path and czxid, and replaces it with a *placeholder*, which
+//! keeps the next holder out until the lease has run out. The *record* of a session is a znode that
+//! describes its instance to an operator. Writing the marker `/quorate/drained/NAME` drains the
+//! instance of that name. An instance that returns to a group of partitions after a failure is on
+//! *probation*, and must wait for its share.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
@@ -155,8 +155,9 @@ impl Pair {
         Self { fleet, jobs: [first, second], promised: Default::default() }
     }
 
-    /// Runs until `is_done`. If `are_blocked`, the jobs of the first instance do not see their end.
-    /// They then keep every promise that they have ever had.
+    /// Runs until `is_done`, and checks that the instances never overlap. If `are_blocked`, the
+    /// jobs of the first instance cannot notice that their terms have ended, so the check assumes
+    /// that they work until the latest deadline that they were ever promised.
     #[track_caller]
     pub(super) fn run(&mut self, are_blocked: bool, mut is_done: impl FnMut(&[Jobs; 2]) -> bool) {
         let Self { fleet, jobs, promised } = self;
@@ -180,7 +181,8 @@ impl Pair {
     /// Blocks the jobs of the first instance, and begins to evict them.
     pub(super) fn evict(&mut self) -> Task<Result<usize, Error>> {
         let evictions = self.jobs[0].evictions(&mut self.fleet);
-        // The calls of a holder that hangs are not polled, so they do not contend again.
+        // The calls of a holder that hangs are not polled, so they do not contend again. The first
+        // instance's calls are the oldest tasks of the executor.
         self.fleet.executor.stall_oldest(KINDS.len());
         // This records their last promises.
         self.run(true, |_| true);
@@ -220,7 +222,7 @@ fn an_eviction_fences_at_once_and_hands_over_after_the_lease() {
         pair.run(true, |_| eviction.is_finished());
         // These are the six claims and the membership.
         assert_eq!(eviction.take(), Ok(7));
-        // A placeholder stays for five quarters of the TTL.
+        // A placeholder stays for five quarters of the TTL. The 3 s are slack for the takeover.
         assert!(pair.fleet.cluster.now() - start < TTL * 5 / 4 + 3 * SECOND);
     });
 }
@@ -258,7 +260,8 @@ fn an_eviction_that_is_abandoned_still_waits_for_the_lease() {
 fn an_eviction_causes_no_overlap_while_the_events_of_the_holder_lag_by_more_than_a_ttl() {
     let mut pair = Pair::new(Fleet::members().outside(true).bandwidth(10_000_000));
     let client = pair.fleet.client(0);
-    // Followers of one path would share their events, so each follows another ancestor.
+    // Followers of one path would share their events, so each of the 16 follows a different
+    // ancestor of `busy`.
     let busy = "/busy".repeat(16);
     pair.fleet.wait(pair.jobs[1].service.put(&busy, "")).unwrap();
     let service = Service::new(client);
@@ -287,7 +290,8 @@ fn a_drain_moves_all_but_locks_without_an_overlap_also_during_a_failover() {
         let operator = pair.jobs[1].service.clone();
         pair.fleet.wait(operator.put("/quorate/drained/instance-0", "")).unwrap();
         // The Raft leader crashes for about half of the seeds, both with local and with remote
-        // clients. Seed 0 adds that to the two seeds of a short run.
+        // clients. Seed 0 is included, so that a short run, which has only the seeds 0 and 1, has a
+        // crash too.
         if seed % 4 >= 2 || seed == 0 {
             pair.fleet.cluster.crash(pair.fleet.nodes[2], None, SECOND);
         }
@@ -526,6 +530,7 @@ fn a_changed_ttl_a_failure_and_a_bad_setting_are_logged() {
     {
         let limit = fleet.wait(service.follow_json::<u32>("/limit")).unwrap();
         fleet.wait(service.put("/limit", "many")).unwrap();
+        // The value is read twice, but the failure must be logged only once.
         assert_eq!((limit.latest(), limit.latest()), (None, None));
         assert_eq!(log.text().matches("does not decode").count(), 1, "{}", log.text());
     }
@@ -571,6 +576,7 @@ fn a_drained_instance_does_not_campaign_before_it_has_read_its_marker() {
     fleet.wait(service.put("/quorate/drained/drained", "")).unwrap();
     let _call = fleet.lead(&service, "/job", &Log::new());
     fleet.run_for(SECOND);
+    // A campaign would have created the election's znode.
     assert_eq!(
         fleet.wait(service.client().exists(&path("/job"), Consistency::Linearizable)),
         Ok(None)

@@ -123,6 +123,7 @@ fn a_few_damaged_messages_from_a_silent_member_are_no_mistake() {
 fn a_worker_reports_a_wrong_sender() {
     let mut hosts = Hosts::new(1);
     hosts.run_until(Hosts::are_ready);
+    // The transport has no limit on the size of a message. `entropy` stands in for random bytes.
     let worker = ClientHost::new(ClusterId::named(CLUSTER), [id(0)], usize::MAX).unwrap();
     let mut worker = worker.simulated(hosts.clock.clone(), entropy(1));
     let service = Service::new(worker.client());

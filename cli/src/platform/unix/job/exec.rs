@@ -28,7 +28,8 @@ impl Exec {
     pub(crate) fn run(&self) -> Failure {
         let failure = self.exec();
         // The caller prints the failure. This process counts as the running job until it exits, so
-        // that write must not block on a stalled standard error.
+        // that write must not block on a stalled standard error. `detach` leaves it to a background
+        // thread.
         let _ = console::detach();
         failure
     }
