@@ -161,13 +161,18 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
         return Vec::new();
     }
     // A crate is used if its name starts a path, or stands alone after `use` or `extern crate`.
-    // After `::`, the name is taken for a segment of another path.
+    let continues_path = |at: usize| {
+        // A `::` that follows no name starts an absolute path, as in `::raft::Config`.
+        let before = file.word(at.wrapping_sub(2));
+        let is_name = before.starts_with(char::is_alphabetic) && before != "use";
+        file.word(at.wrapping_sub(1)) == "::" && is_name
+    };
     let named = |at: &usize| {
         let foreign = ["raft", "raft_proto", "protobuf", "eraftpb"].contains(&file.word(*at));
         let imported =
             file.word(at.wrapping_sub(1)) == "use" || file.word(at.wrapping_sub(1)) == "crate";
         let imported = imported && file.word(at + 1) != "::" && at > &0;
-        foreign && (file.word(at + 1) == "::" || imported) && file.word(at.wrapping_sub(1)) != "::"
+        foreign && (file.word(at + 1) == "::" || imported) && !continues_path(*at)
     };
     let places = (0..file.tokens.len()).filter(named);
     let finding = |at| Finding {
@@ -433,8 +438,9 @@ mod tests {
         let count = |path, text| raft(&Source::new(path, text)).len();
         assert_eq!(count("src/node/mod.rs", "use raft::RawNode;"), 1);
         assert_eq!(count("src/node/mod.rs", "use raft;"), 1);
-        // The check misses a path with a leading `::`, which it takes for the rest of another path.
-        assert_eq!(count("src/node/mod.rs", "fn f(x: ::raft::Config) {}"), 0);
+        assert_eq!(count("src/node/mod.rs", "fn f(x: ::raft::Config) {}"), 1);
+        assert_eq!(count("src/node/mod.rs", "use ::raft::Config;"), 1);
+        assert_eq!(count("src/node/mod.rs", "use crate::raft::Config;"), 0);
         assert_eq!(count("src/node/mod.rs", "fn f(x: raft::Config) {}"), 1);
         assert_eq!(count("src/node/mod.rs", "extern crate raft;"), 1);
         assert_eq!(count("src/node/mod.rs", "let raft = 1; self.raft.tick();"), 0);

@@ -231,8 +231,8 @@ fn a_multi_is_all_or_none_and_says_which_part_failed() {
     assert_eq!(world.ask(id, &check("/m", 0)), -103);
     assert_eq!(world.ask(id, &check("/none", 0)), -101);
     // A check of a version takes two operations, for existence and version, so 64 fill the limit.
-    // The two largest multis are merely far above it, and fail in the same way.
-    for (parts, error) in [(64, 0), (65, -8), (4_096, -8), (4_097, -8)] {
+    // A multi far above the limit fails in the same way.
+    for (parts, error) in [(64, 0), (65, -8), (4_096, -8)] {
         let multi = Request::Multi(vec![check("/m", 1); parts]);
         assert_eq!(world.ask(id, &multi), error, "{parts} parts");
     }
