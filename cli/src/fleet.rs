@@ -50,6 +50,7 @@ impl<'a> Fleet<'a> {
     /// Names this process after its `command` in the lists of clients. Returns the name.
     pub(crate) fn set_name(&self, command: &str) -> String {
         let name = format!("quorate {command} (pid {})", process::id());
+        // The name is stored in the client, so it outlasts this temporary service.
         Service::new(self.client.clone()).set_name(&name).expect("the name is short and plain");
         name
     }

@@ -56,6 +56,7 @@ impl<T> Acquire<T> {
     pub(super) fn start(session: &Session, start: Start, guard: fn(Held) -> T) -> Self {
         let ownership = Arc::new(Ownership::new(session));
         let place = Held { ownership: Arc::clone(&ownership), session: session.clone() };
+        // `identity` passes the host's result on without a conversion.
         let granted = session.client().request(identity, |promise| Call::Contend {
             session: session.clone(),
             start,

@@ -2,7 +2,8 @@
 //!
 //! `sealed` builds a frame with a valid length and checksum, and byte 6 of a frame is the low byte
 //! of its kind. `populated` is a small state with a session and some znodes. `edited` treats an
-//! input as a list of changes to single bytes.
+//! input as a list of changes to single bytes, each with two bytes for the position and one for the
+//! new value.
 
 use bytes::Bytes;
 
@@ -70,8 +71,8 @@ pub(super) fn snapshot(data: &[u8]) {
         // A small, odd size makes records span the chunks.
         let fed = bytes.chunks(97).try_for_each(|it| decoder.feed(Bytes::copy_from_slice(it)));
         if let (Ok(()), Ok((mut namespace, ..))) = (fed, decoder.finish()) {
-            // The times of the entry are arbitrary. 99 is a counter that the state has not seen, so
-            // the command does not count as a repeat.
+            // The times of the entry are arbitrary. 99 is the number of the request, and one that
+            // the state has not seen, so the command does not count as a repeat.
             namespace.begin_entry(1_000, 5);
             namespace.apply(create("/after", 99));
             round_trip(&namespace);

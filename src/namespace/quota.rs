@@ -79,7 +79,8 @@ impl Tree {
         Ok(Some(change.with_hash(hash, [0, 0])))
     }
 
-    /// Replaces the quota at `path`, and returns the previous one.
+    /// Replaces the quota at `path`, and returns the previous one. It also updates `sum`, the
+    /// tree's digest, which covers each quota and its usage.
     pub(super) fn replace_quota(
         &mut self,
         path: &Arc<str>,
@@ -111,6 +112,7 @@ impl Tree {
         added: Usage,
         who: &Identities,
     ) -> Result<(), OpError> {
+        // `quotas_only_warn` is the setting that treats all hard quotas as soft ones.
         if self.quotas.is_empty() || self.quotas_only_warn || Mutant::QuotaIgnored.active() {
             return Ok(());
         }

@@ -27,8 +27,9 @@ use crate::{
 /// To read all pages from one snapshot, pass it to [`Client::scan`](crate::Client::scan).
 ///
 /// [`start`](Self::start), [`end`](Self::end), [`recursive`](Self::recursive) and
-/// [`with_count`](Self::with_count) require a member of release 0.4, and in a transaction the rules
-/// of that release; see [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
+/// [`with_count`](Self::with_count) require a member of release 0.4 or later, and in a transaction
+/// the rules of that release; see
+/// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
 #[doc(alias = "getChildren")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -193,8 +194,9 @@ impl List {
         self
     }
 
-    /// Counts the children whose names are within the bounds, in [`Page::count`]. The limit and the
-    /// kind do not affect the count, and descendants are not part of it.
+    /// Counts the children whose names pass the prefix, `start`, `end` and `after`, in
+    /// [`Page::count`]. The limit and the kind do not affect the count, and descendants are not
+    /// part of it.
     ///
     /// In a transaction, the children count against
     /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max).

@@ -52,15 +52,16 @@ pub struct TcpOptions {
     /// of them. They are also refused while three quarters of the process's limit of open files are
     /// in use. Default: 16,384.
     ///
-    /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
-    /// there are free places, so that a host that leaks connections cannot lock out the others.
+    /// Once either of these two limits is fifteen sixteenths full, an IP address may connect only
+    /// while it has fewer connections than the limit has free places. Thus a host that leaks
+    /// connections cannot lock out the others.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
     /// The local IP addresses at which remote clients may connect without a secret or certificate,
     /// if the port accepts such clients at all. Members are not affected. An unspecified address
-    /// (`0.0.0.0` or `::`) matches every connection. Only such an address matches a connection over
-    /// [`streams`](Self::streams). Default: `None`, for all.
+    /// (`0.0.0.0` or `::`) matches every connection. A connection over [`streams`](Self::streams)
+    /// matches only an unspecified address. Default: `None`, for all.
     pub unproven_clients_at: Option<Vec<IpAddr>>,
     /// The identities of remote clients that bypass ACLs and may change the membership. Default:
     /// none.
@@ -394,6 +395,7 @@ mod tests {
         let head = RaftMessage { term, log_term, index, commit, commit_term, ..Default::default() };
         let head = RaftMessage { durable: u64::MAX, ..head };
         let boot = Boot { counter: u64::MAX, nonce: u64::MAX };
+        // The ids are arbitrary, because the header of a frame has a fixed size.
         let [from, to] = [1 << 40, 1].map(|id| NodeId::new(id).expect("not 0, nor huge"));
         let frame = Frame {
             cluster: ClusterId::named("tests"),

@@ -105,6 +105,7 @@ fn the_hard_state_is_raised_to_what_the_log_shows() {
         may_vote: true,
     };
     // The snapshot was applied, so it was committed; entries of term 3 were written, then a crash.
+    // The vote belongs to term 2, and so is cleared.
     let node = Consensus::open(options(1), restored(HardState::new(2, 3, 1))).unwrap();
     assert_eq!((node.commit(), node.applied_index()), (4, 4));
     assert_eq!((node.term(), node.vote()), (3, 0));
@@ -210,6 +211,7 @@ fn a_change_is_applied_only_when_no_barrier_is_pending() {
     let applied = node.apply_membership_entry(&batch.committed[0]).unwrap();
     assert_eq!(applied.change, Some(MembershipChange::AddLearner(id(4))));
     node.applied(6);
+    // The wrapper knows the learner, but raft gets the change only after the barrier.
     assert_eq!((node.learners(), node.progress(id(4))), (vec![id(4)], None));
     node.persisted();
     assert!(node.raw.raft.prs().get(4).is_some());
@@ -260,6 +262,8 @@ fn commit_only_appends_get_one_response_per_heartbeat() {
         sent.retain(|(_, it)| it.kind == APPEND_RESPONSE);
         sent.iter().map(|(_, it)| it.index).collect()
     };
+    // This append only carries a commit index. Its response would repeat the acknowledgement of
+    // entry 7, so it is sent only if a heartbeat has arrived since the last one.
     let commit = |index| append(2, (7, 2), index, vec![]);
     assert_eq!(answers(append(2, (5, 2), 5, entries(6, 7, 2))), [7]);
     assert_eq!(answers(append(2, (5, 2), 5, entries(6, 7, 2))), [7], "the leader may not know it");
@@ -283,6 +287,7 @@ fn a_leader_continues_with_pending_appends_and_does_not_count_them() {
     let ack = |index| RaftMessage { index, ..message(APPEND_RESPONSE, 3) };
     node.step(id(2), ack(8)).unwrap();
     flush_unpersisted(&mut node);
+    // The leader's own copy is not durable yet, so only that of node 2 counts.
     assert_eq!(node.commit(), 6, "one of three has it, besides this node's disk");
     node.step(id(3), ack(8)).unwrap();
     let batch = node.drain().unwrap();
@@ -440,6 +445,7 @@ fn a_term_that_is_not_durable_sends_nothing() {
     assert!(held.iter().any(|(to, m)| *to == id(2) && m.kind == APPEND));
     // From now on, appends are sent before they are durable on the leader.
     flush(&mut node);
+    // The learner acknowledges the empty entry 2 and the proposal, entry 3.
     let ack = RaftMessage { index: 3, ..message(APPEND_RESPONSE, 2) };
     node.step(id(2), ack).unwrap();
     flush(&mut node);
@@ -510,8 +516,8 @@ fn any_leader_hands_out_a_snapshot_that_its_log_follows() {
     cluster.tick_all(3);
     // The conf state must be that of the snapshot's index, and must include the receiver.
     let node = cluster.node(1);
-    // The entry at `last - 1` adds member 4. `snapshot_message` takes the receiver, and the index
-    // and the term of the snapshot.
+    // The entry at `last - 1` adds member 4, so a snapshot at `last - 3` does not list it.
+    // `snapshot_message` takes the receiver, and the index and the term of the snapshot.
     let last = node.last_index();
     assert_eq!(node.snapshot_message(id(4), last - 3, 2), None);
     assert_eq!(node.snapshot_message(id(4), last, 1), None, "other term");
@@ -554,7 +560,7 @@ fn only_the_staged_snapshot_is_stepped() {
     node.step(id(2), install(3, 2)).unwrap();
     let batch = node.drain().unwrap();
     assert_eq!((batch.write, batch.messages[0].1.index), (None, 4));
-    // A snapshot that contradicts a committed entry.
+    // This snapshot contradicts the committed entry 3, which has another term.
     node.expect_snapshot(Some((3, 1)));
     node.step(id(2), install(3, 1)).unwrap_err();
     assert!(matches!(node.ended(), Some(Ended::Divergence(_))));

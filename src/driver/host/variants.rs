@@ -61,8 +61,8 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        // `None` makes the store draw its id from the system. The new flag, which would cancel the
-        // open, is never set here.
+        // `None` makes the store draw its id from the system. The last argument is a flag that
+        // cancels the open, and nothing sets it here.
         let (log, restored) = storage.into().open(&config, None, Arc::default())?;
         Self::new(config, log, restored, transport, inbox)
     }
@@ -82,15 +82,17 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
+        // `false` makes a plain host, which does not heal itself.
         Self::standalone(config, log, restored, Box::new(transport), inbox, false)
     }
 
     /// Moves all disk access to two threads, so that [`turn`](Self::turn) never blocks.
     ///
     /// Concurrent writes then also share an fsync. Dropping the host waits up to 5 s for the
-    /// threads to close the storage, which [`close`](Self::close) does not. To use threads of the
-    /// application instead, see [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This has
-    /// no effect on a host that has that option or a transport.
+    /// threads to close the storage, whereas [`close`](Self::close) returns without waiting. To use
+    /// threads of the application instead, see
+    /// [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This method has no effect on a
+    /// host that has that option or a transport.
     ///
     /// # Errors
     ///

@@ -43,7 +43,8 @@ fn a_client_with_tls_gets_past_a_frozen_process_at_the_first_address() {
 
     use crate::tls::{Certificates, MemberCertificates};
 
-    // The certificate is for the cluster `tests`, has the subject `one`, and expires in 2040.
+    // The certificate has the DNS name of a member of the cluster `tests`, has the subject `one`,
+    // and expires in 2040.
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = MemberCertificates::new(own, "tests").unwrap();
     let frozen = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -95,9 +95,9 @@ impl Node {
         }
     }
 
-    /// Records the id of a learner's store in the log, which its promotion needs. The usual
-    /// proposal waits at the gate, so this one has an entry of its own, which does not advance the
-    /// replicated clock.
+    /// Records the id of a learner's store in the log, which its promotion needs. The leader
+    /// usually queues that command for its next entry, which the closed gate holds back. This
+    /// method therefore proposes an entry of its own.
     pub(super) fn pin_successor(&mut self) {
         // An entry that is not applied yet may be this same proposal from an earlier drain.
         let has_applied_all = self.log.applied >= self.consensus.last_index();
@@ -113,7 +113,8 @@ impl Node {
             }
         }
         if !commands.is_empty() && self.disk.has_room() {
-            // If Raft refuses the entry, the next drain proposes it again.
+            // The 0 keeps the entry from advancing the replicated clock. If Raft refuses the entry,
+            // the next drain proposes it again.
             let _ = self.consensus.propose(Entry::encode(0, self.clock.now.wall_ms, &commands));
         }
     }

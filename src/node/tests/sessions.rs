@@ -178,8 +178,8 @@ fn an_applied_write_is_answered_again_by_a_member_with_a_full_disk() {
     let attached = cluster.answer(next, ticket);
     assert!(matches!(attached, Some(Output::Session { result: Ok(it), .. }) if it.last_seq == 3));
     cluster.node(next).set_disk(DiskUse { is_full: true, ..DiskUse::default() });
-    // Submits a write in the new epoch. The outer result is the member's, and the inner one the
-    // reply.
+    // Submits a write in the new epoch, and acknowledges the replies up to `acked`. The outer error
+    // is the member's refusal to take the write, and the inner result is the reply.
     let mut again = |seq, acked, path| {
         let seq = Seq { session, epoch: 2, seq, acked };
         let ticket = cluster.node(next).submit(Request::SessionTxn { seq, txn: create(path) })?;
@@ -341,7 +341,8 @@ fn a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
     }
     cluster.record = true;
     cluster.run(35);
-    // Only the newest commands are repeated while nothing shows that the others were lost.
+    // Only the newest commands are repeated while nothing shows that the others were lost. The
+    // bounds allow 2 to 9 of the 20 commands.
     let resent: usize = cluster.sent.iter().map(Bytes::len).sum();
     assert!((100_000..500_000).contains(&resent), "{resent} of 1,000,000 bytes");
     cluster.lose = Box::new(|_| false);

@@ -32,8 +32,8 @@ impl Link {
             self.renewal_refused(number, &error);
             return self.attach_refused(number, &error);
         };
-        // `attach_attempts` times the requests that open or attach a session. A member that has
-        // refused one has responded, and must not be left for being late.
+        // `attach_attempts` times the requests that open or attach a session. A refusal is a
+        // response, so the timer must not make the link leave this member as too slow.
         self.attach_attempts.remove(&number);
         if matches!(error, SubmitError::OutOfSequence { .. } | SubmitError::Misuse(_)) {
             // The member expects another sequence number. A new attachment makes both sides agree.
@@ -52,10 +52,10 @@ impl Link {
                 pending.refusals = 0;
                 self.retry_later(number, &error, RETRY_DELAY_MAX);
             }
-            // A request that has waited in the link (`is_delayed`) has reached the member in a
-            // burst that the application did not cause, so the link retries it. It also retries a
-            // write whose caller has got a timeout (`timeout_reported`), because that write must
-            // not be dropped.
+            // A request that has waited in the link (`is_delayed`) may have been refused only
+            // because the link has sent it in a burst with others. The application did not cause
+            // that, so the link retries the request. It also retries a write whose caller has got a
+            // timeout (`timeout_reported`), because that write must not be dropped.
             Disposition::Retry if pending.is_delayed || pending.timeout_reported => {
                 let delay = error.retry_after().unwrap_or(RETRY_DELAY);
                 match pending.operation.session() {

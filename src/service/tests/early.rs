@@ -66,6 +66,8 @@ fn an_early_put_is_refused_once_the_rules_turn_out_to_be_older() {
 
 #[test]
 fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
+    // These rules lack the guard `Unwritten`, so `Service::create` takes two steps: it reads the
+    // znode's stat, and then guards a put with it. Later writes must not overtake that put.
     let mut world = founder(Release::V0_4);
     // The founder has elected itself by now.
     world.run(Duration::from_secs(6));
@@ -76,6 +78,7 @@ fn under_the_rules_of_0_4_a_value_is_created_on_a_container_in_call_order() {
         let child = format!("{at}/child");
         // Exactly one of these two must succeed, although the znode exists without a value.
         let on_container = [service.create(at, "one"), rival.create(at, "other")];
+        // Both creates succeed only if these four calls are applied in order.
         let first = service.create(&child, "first");
         let later = [service.put(&child, "second"), service.delete(&child)];
         let again = service.create(&child, "third");

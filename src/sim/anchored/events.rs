@@ -108,6 +108,8 @@ impl Deployment {
             self.start(PRODUCTION);
         }
         self.forget_writes(PRODUCTION);
+        // This exceeds the 15 s for which a record must go unrenewed before a rescue may replace
+        // its cluster.
         self.run_for(Duration::from_secs(25))?;
         let at = self.any_of(&self.pods_of(PRODUCTION));
         // `false` forbids an empty tree.
@@ -166,6 +168,7 @@ impl Deployment {
     /// Staging starts with a copy of the record, gets newer copies, and finally deletes it.
     pub(super) fn copy_the_record(&mut self) -> Result<(), String> {
         let pod = self.start(STAGING);
+        // Production renews its record every 5 s, so each copy looks like a renewal in staging.
         for _ in 0..3 {
             let copy = self.anchor().text();
             self.environments[STAGING].anchor.set(copy, self.cluster.now);
@@ -173,6 +176,7 @@ impl Deployment {
         }
         self.wait_until("staging names the cause", |world| world.waiting(pod).contains("copied"))?;
         let outcome = self.rescue(pod, true)?;
+        // The copy describes the cluster of production, which has a leader.
         let is_refused = matches!(outcome, Err(RescueError::HasLeader { .. }));
         ensure(is_refused, &format!("a rescue of the copy ends with {outcome:?}"))?;
         // The copy has overwritten the record of any earlier cluster in staging.
@@ -309,6 +313,7 @@ impl Deployment {
                 Err(RescueError::NoCluster) => return Ok(()),
                 Err(_) if self.anchor().fault_ppm > 0 => {
                     self.anchor().fault_ppm = 0;
+                    // A rescue needs 15 s in which the anchor answers and shows no renewal.
                     self.run_for(Duration::from_secs(20))?;
                 }
                 Err(error) => return Err(format!("the rescue was refused: {error}")),
@@ -328,7 +333,8 @@ impl Deployment {
         ensure(data[..] == *expected.as_bytes(), &format!("the cluster was founded as {data:?}"))
     }
 
-    /// Waits until the lock has been granted twice. The first grant may have been on its way.
+    /// Waits until the lock for which the pods' applications compete has been granted twice. One
+    /// grant would prove nothing, because it may have been on its way before the call.
     pub(super) fn wait_for_grants(&mut self) -> Result<(), String> {
         for _ in 0..2 {
             let token = self.environments[PRODUCTION].observed.borrow().holders.newest_token();

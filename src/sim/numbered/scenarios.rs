@@ -60,7 +60,8 @@ impl World {
     fn run(&mut self) -> Result<(), String> {
         self.start_all()?;
         if self.rng.below(4) == 0 {
-            // The bootstrap takes the listening period, and a few round trips and commits.
+            // The bootstrap takes the listening period, and a few round trips and commits. The disk
+            // is lost at a random time in that last part, with a margin of 1/8 s on each side.
             let Conditions { delay, commit_latency, .. } = self.conditions;
             self.run_for(listening_period(self.size) - SECOND / 8)?;
             self.run_up_to(SECOND / 4 + 6 * (delay + commit_latency))?;
@@ -148,6 +149,7 @@ impl World {
         }
         self.run_up_to(8 * SECOND)?;
         let restarted = self.any_server();
+        // The restored snapshot has index 1, so a higher index shows a write after it.
         let has_restored =
             self.cluster.machines[restorer].status().is_some_and(|status| status.applied > 1);
         // Until its first write, a restored server needs the backup again, which `restart` does not
@@ -155,7 +157,8 @@ impl World {
         if has_restored { self.restart(restarted) } else { Ok(()) }
     }
 
-    /// Takes a backup and returns it, after all disks are lost and the cluster has a new name.
+    /// Takes a backup and returns it, after it has wiped all disks and chosen a new name for the
+    /// cluster that will be restored.
     pub(super) fn lose_cluster(&mut self) -> Option<Vec<Bytes>> {
         let source = self.any_server();
         let backup = self.backup(source);

@@ -25,7 +25,7 @@ struct Loops<'a> {
 }
 
 /// Opens a session on the leader, abandons it, and measures when it expires. Does nothing unless
-/// there is a leader, and all voters are `live` and stay.
+/// there is a leader, and all voters are in `live` and none is being removed.
 pub(super) fn check(
     cluster: &mut Cluster,
     live: &[NodeId],
@@ -53,9 +53,9 @@ pub(super) fn check(
     let lease = session.leave().session.lease();
     let opened_at = cluster.now();
     let is_gone = |cluster: &Cluster| cluster.view(leader)?.lease(lease).is_none().then_some(());
-    // The expiry may be late by a renewal interval (500 ms), by the time for which the leader
-    // postpones expiries after a delay (1 s), and by seven slow turns for the renewal, the proposal
-    // and its commit.
+    // The expiry may be late by a renewal interval (the 500 ms for which the leader collects
+    // keep-alives), by the time for which the leader postpones expiries after a delay (1 s), and by
+    // seven slow turns for the renewal, the proposal and its commit.
     let late_max = Duration::from_millis(500 + 1_000) + 7 * work_max + bounds.call();
     let ended = loops.run_until(cluster, TTL + late_max, is_gone)?;
     let why = if term(cluster) != first_term {

@@ -7,7 +7,7 @@
 //! `Cluster::crash` takes the member, the unsynced data that survives a loss of power (`None` if
 //! only the process ends), and the time until the restart. `Cluster::heal` ends all faults, and
 //! `agree` returns whether the given members have the same state. `length::pick` takes the value
-//! for an ordinary run, and the one for a run of full length.
+//! for an ordinary run, and the one for a run with `QUORATE_TEST_LENGTH=full`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -138,7 +138,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
         .build()
         .expect("possible");
     cluster.run_for(Duration::from_secs(1)).expect("nothing breaks");
-    // An application is polled at least every 10 ms.
+    // An application is polled at least every 10 ms. The upper bound only rules out a busy loop.
     assert!((100..300).contains(&polls.get()), "{}", polls.get());
     assert_eq!(starts.get(), 1);
     let node = cluster.nodes()[0];
@@ -259,6 +259,7 @@ fn faults_are_as_strong_as_they_are_set() {
         sync_time: ms(70)..=ms(70),
         ..Strengths::default()
     };
+    // A round trip takes twice 40 ms, and a write with its sync about 20 + 70 ms.
     let delayed = write_under(FaultKind::Delay, 3, &strengths).expect("it arrives");
     assert!((ms(80)..ms(100)).contains(&delayed), "there and back: {delayed:?}");
     let slow = write_under(FaultKind::SlowDisk, 1, &strengths).expect("it is written");
@@ -267,7 +268,8 @@ fn faults_are_as_strong_as_they_are_set() {
 }
 
 /// The members still know a client's connections from before its restart, and must not respond on
-/// those. Each of the three machines runs one client, which reads once per start.
+/// those. Each of the three machines runs one client, which restarts with the member on that
+/// machine and reads once per start.
 #[test]
 #[ignore = "slow"]
 fn a_remote_client_is_answered_at_once_after_each_restart() {

@@ -158,7 +158,8 @@ fn an_older_copy_of_the_manifest_is_corrupt() {
     assert_corrupt(&fs, "rolled back");
 }
 
-/// Storage rule S4. `MemoryFs` does not keep the watermark in the lock file.
+/// Storage rule S4. `MemoryFs` does not keep the watermark in the lock file, so only the manifest
+/// can show that the batch was durable.
 #[test]
 fn a_zeroed_last_batch_is_corruption_if_a_manifest_was_written_after_it() {
     // Both an opening and the installation of a snapshot write a manifest, which records the last
@@ -219,6 +220,8 @@ fn a_batch_that_is_recovered_from_the_only_segment_after_a_failed_sync_becomes_d
     wal.persist(&entries(2..=2, 1)).expect_err("armed");
     drop(wal);
     fs.arm(&[]);
+    // The first opening finds the batch in the page cache. The second follows a loss of power, and
+    // so finds the batch only if the first has made it durable.
     for _ in 0..2 {
         assert_eq!(open_small(&fs).expect("a sound disk").1.entries.len(), 2);
         fs.crash(Keep::Nothing);
@@ -251,7 +254,8 @@ fn a_write_of_any_size_can_follow_a_crash_at_the_start_of_a_segment() {
 #[test]
 fn a_spare_segment_is_reused_if_it_has_the_right_size_and_removed_otherwise() {
     let fs = store_of(&[]);
-    // A spare is named after the boot that has created it, and these are the boots 2 and 3.
+    // A spare is named after the boot that has created it, which is boot 1 at first. Boot 2 reuses
+    // that spare, and boot 3 replaces it with one of another size.
     for (segment_bytes, expected) in [(8192, "spare-1-1.log"), (4096, "spare-3-1.log")] {
         let options = options(segment_bytes);
         let opened = Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options);

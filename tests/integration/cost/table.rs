@@ -50,8 +50,8 @@ impl Scene {
         world.set_step_ms(100);
         let [_, service] = world.warm_services();
         let [_, other] = world.warm_services();
-        // A service looks up the record of its session every 5 s, which would count as a read.
-        // After this wait, each measurement ends before the next lookup.
+        // A service looks up the znode that describes its session to operators every 5 s, which
+        // would count as a read. After this wait, each measurement ends before the next lookup.
         world.run(6);
         world.set_step_ms(1);
         Self { world, service, other }
@@ -83,18 +83,22 @@ impl Scene {
             }
             "at most N at a time" => self.semaphore(),
             "share work" => {
+                // The larger join moves ten more partitions. What the moves do not explain is the
+                // fixed cost of a join.
                 let few = Self::new().join_group(10);
                 let each = (self.join_group(20) - few) / 10;
                 format!("{each} writes per move, and {} per join", few - 10 * each)
             }
             "a periodic job" => {
                 let run = writes_of_runs(1, 1);
-                // Among several instances, a schedule is handed over once in 32 runs.
+                // Among several instances, the leader of a schedule resigns after 32 runs, so these
+                // runs include one handover.
                 let handover = writes_of_runs(5, 32) - 32 * run;
                 format!("{run} writes per run; up to {handover} per [handover]({TURNS})")
             }
             "wait for N instances" => self.barrier(),
             "read, modify and write" => {
+                // Both znodes are created first, so that only their updates are measured.
                 self.wait(service.put("/a", "x"));
                 self.wait(service.counter("/b").add(1));
                 let update = self.cost(|| service.update("/a", |_| "y"));

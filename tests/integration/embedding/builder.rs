@@ -120,6 +120,8 @@ fn a_driver_that_has_given_up_on_its_disk_starts_no_further_commit() {
     let transport = quorate::driver::MemoryNetwork::new().connect(alone().id(), inbox.clone());
     let host = Host::with_storage(alone(), store.clone(), transport, inbox).unwrap();
     let driver = Driver::spawn(host).unwrap();
+    // The loop thread may commit a small write itself. These are too large for that, so the stall
+    // blocks only the disk thread.
     let write = || driver.client().set(&"/".parse().unwrap(), vec![7; 10_000], None);
     write().wait().unwrap();
     let stall = store.gate.lock().unwrap();
@@ -201,6 +203,7 @@ fn drivers_on_tcp_replace_a_lost_disk_and_answer_probes() {
 
     // Each start gets a new `MemoryStore`, so server 3 returns without its data.
     let (third_probes, third) = start(3);
+    // The founders have the ids 1 to 3, and an id is never reused.
     wait::until("server 3 votes under a new id", || {
         let status = third.client().status().wait();
         status.is_ok_and(|status| {

@@ -71,6 +71,7 @@ fn modes_and_rights_convert_as_in_zookeeper() {
 fn a_secret_is_read_from_a_file_unless_that_is_blank() {
     use std::io::Write as _;
     let mut file = tempfile::NamedTempFile::new().unwrap();
+    // The spaces would be long enough for a secret, but trailing whitespace is ignored.
     writeln!(file, "{}", " ".repeat(40)).unwrap();
     assert!(ClusterSecret::from_file(file.path()).is_err());
     writeln!(file, "0123456789abcdefghijklmnopqrstuvwxyz").unwrap();

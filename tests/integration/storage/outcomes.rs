@@ -1,7 +1,8 @@
 //! The schedule that `tests/stores/outcomes/mod.rs` left behind keeps its outcomes and commands.
 //!
 //! The stored schedule is paused, and has an operator's pending request to run its oldest listed
-//! time again. An *entry* is a range of due times with their outcome. `releases` calls this check.
+//! time again. An *entry* is a range of due times with their outcome. `releases.rs` calls this
+//! check on the stores that earlier releases have written.
 
 use std::time::{Duration, SystemTime};
 
@@ -34,6 +35,7 @@ pub(crate) async fn check(service: &Service, is_restored: bool) -> Result<(), Er
     };
     let (sender, mut runs) = mpsc::unbounded_channel();
     let job = move |due, _| async move { sender.send(due).expect("the receiver outlives the job") };
+    // These are the options with which the stored schedule was written.
     let schedule = Schedule::every(INTERVAL).at_most_once().max_delay(INTERVAL);
     let entry = select! {
         ended = service.schedule(PATH, schedule, job) => panic!("the schedule ended: {ended:?}"),
@@ -52,7 +54,7 @@ pub(crate) async fn check(service: &Service, is_restored: bool) -> Result<(), Er
     Ok(())
 }
 
-/// Formats an entry as the writer does.
+/// Formats an entry as `tests/stores/outcomes/mod.rs` does in `/outcomes/expected`.
 fn line(entry: &ScheduleEntry) -> String {
     let [first_ms, last_ms] = [entry.times.start(), entry.times.end()]
         .map(|time| time.duration_since(SystemTime::UNIX_EPOCH).expect("after 1970").as_millis());

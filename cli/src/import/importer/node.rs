@@ -58,8 +58,8 @@ impl Node {
         self.znode.data.as_deref().unwrap_or_default()
     }
 
-    /// Returns `true` if `error`, from a write to the copy of this znode, means that the copy has
-    /// expired.
+    /// Returns `true` if `error`, from a write to this znode's copy in the target, means that the
+    /// copy has expired.
     pub(crate) fn has_expired(&self, error: Error) -> bool {
         self.kind.expires() && error.is(ErrorCode::NoNode)
     }
@@ -87,7 +87,8 @@ impl Node {
 }
 
 impl Kind {
-    /// The owner field of a container. It is 0 for a persistent znode, and otherwise a session id.
+    /// The value of a container's owner field. A persistent znode has 0 there, and an ephemeral one
+    /// the id of its session.
     pub(crate) const CONTAINER_OWNER: i64 = i64::MIN;
     /// The marker in the owner field of a TTL znode. The low bits hold the TTL in milliseconds.
     pub(crate) const TTL_OWNER: i64 = 0xff << 56;
@@ -95,9 +96,9 @@ impl Kind {
     /// Decodes the owner field in ZooKeeper's files. Its release 3.5.3 marked a TTL znode with
     /// `CONTAINER_OWNER` in place of `TTL_OWNER`.
     ///
-    /// A session id starts with the id of its server and the uptime of its machine, so one of
-    /// server 255 or 128 can look like a TTL. `Tree::kind` corrects that, because it knows the
-    /// sessions.
+    /// A session id starts with the id of its server and the uptime of its machine, so a session id
+    /// from server 255 or 128 can look like the owner field of a TTL znode. `Tree::kind` corrects
+    /// that, because it knows the sessions.
     pub(crate) fn in_files(owner: i64) -> Self {
         let ms = owner & TTL_MASK;
         if ms > 0 && [Self::TTL_OWNER, Self::CONTAINER_OWNER].contains(&(owner & !TTL_MASK)) {

@@ -7,7 +7,8 @@ use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Seria
 use super::numbered;
 use crate::console;
 
-/// Returns a logger that never blocks the member's event loop, once the console is detached.
+/// Returns a logger that never blocks the member's event loop, once `console::detach` has left the
+/// writing to background threads.
 pub(super) fn logger() -> Logger {
     Logger::root(ConsoleDrain, slog::o!())
 }

@@ -44,6 +44,7 @@ impl ZooCfg {
             Scope::ClientTls => options.secure_client.is_some(),
             Scope::QuorumTls => has_quorum_tls,
             Scope::UnauthenticatedMembers => {
+                // `peer` is the address of the member port.
                 options.peer.is_some()
                     && (!has_credentials || options.accept_unproven == Some(true))
             }
@@ -96,7 +97,8 @@ impl ZooCfg {
         for (key, _) in keys.with_prefix("metricsProvider.ssl.") {
             self.restrict(&key, "metrics are served without TLS", Scope::Http);
         }
-        // The prefix `ssl.` includes `ssl.quorum.`, so the latter comes first.
+        // Reading a prefix consumes all its keys. `ssl.` includes `ssl.quorum.`, so the latter
+        // comes first.
         self.read_quorum_tls(keys, hosts)?;
         self.read_client_tls(keys)?;
         self.read_port_unification(keys);
@@ -191,8 +193,8 @@ impl ZooCfg {
             cipher_suites: list(keys, &key("ciphersuites")),
             ..TlsSettings::default()
         };
-        // Either key may list the versions of TLS, and the first takes precedence. The name `TLS`
-        // stands for all versions.
+        // Either key may list the versions of TLS, and `enabledProtocols` takes precedence. The
+        // name `TLS` stands for all versions.
         let [enabled, protocol] =
             ["enabledProtocols", "protocol"].map(|name| Some((key(name), list(keys, &key(name))?)));
         if let Some((key, names)) = enabled.or(protocol) {

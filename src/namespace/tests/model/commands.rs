@@ -144,8 +144,8 @@ impl Random {
         }
     }
 
-    /// Returns up to three keep-alives of various sessions and leases. About a third repeat a
-    /// number.
+    /// Returns up to three keep-alives of various sessions and leases. Keep-alives are numbered,
+    /// and about a third of these repeat the number of the latest one.
     fn keep_alives(
         &mut self,
         model: &Model,
@@ -158,8 +158,8 @@ impl Random {
             let session = ids.get(self.below(6) as usize).copied().unwrap_or(session);
             let leases = model.leases(session);
             let lease = leases.get(self.below(4) as usize).copied();
-            // This is the number of the lease's latest keep-alive. For a session, `own` serves as a
-            // guess.
+            // `heard` has the epoch and the number of the lease's latest keep-alive. Without a
+            // lease, `own` serves as a guess, although it may be another session's number.
             let heard = lease.map_or(own, |it| model.granted[&it].heard.1);
             KeepAlive {
                 session,
@@ -208,7 +208,8 @@ impl Random {
         let version = |random: &mut Self| random.one_in(4).then(|| random.below(3));
         let data = "0123456789abcdefg"[..self.below(bytes) as usize].to_string();
         let at = self.node(model);
-        // Kinds from 10 on are creations, which stop while the tree is large.
+        // Kinds from 10 on are creations, which stop while the tree is large. That happens only
+        // under limits that are wider than `tight`.
         let crowded = model.nodes.len() > 60;
         match self.below(if crowded { 10 } else { 22 }) {
             0 | 1 if self.one_in(4) => Op::PutLeased {
@@ -440,7 +441,8 @@ pub(in crate::namespace) fn tight() -> Parameters {
         ttl_us_max: 2_000,
         payload_bytes_max: 150,
         window_count_max: 5,
-        // Five cached replies of 192 bytes, the reserve for a path, and a little for their paths.
+        // The 4,096 bytes that are reserved for the path in the next reply, five cached replies of
+        // 192 bytes, and 20 bytes for the paths in those.
         window_bytes_max: 4096 + 5 * 192 + 20,
         history_count_max: 30,
         // About as much as 30 changes take, so that either limit of the history can be reached

@@ -34,6 +34,7 @@ impl Model {
     ) -> Result<Outcome, OpError> {
         self.check_limits(txn)?;
         self.zookeeper = txn.is_for_zookeeper();
+        // `release` is the version of the rules in force. Those before 0.6 ignore the option.
         self.creates_parents = txn.creates_parents() && self.release >= Release::V0_6;
         let mut failed = None;
         for (index, guard) in txn.guards().iter().enumerate() {
@@ -96,8 +97,8 @@ impl Model {
                     return Err(OpError::InTxn { index, cause });
                 }
             }
-            // Each result counts 192 bytes, like a reply. Together they may take half of a
-            // session's window of cached replies.
+            // Each result counts an overhead of 192 bytes, the `REPLY_BYTES` of the real state
+            // machine. Together the results may take half of a session's window of cached replies.
             let value = results.iter().map(|it| 192 + outcome_bytes(it)).sum();
             let (limit, max) = (LimitName::ResultBytes, self.parameters.window_bytes_max / 2);
             if value > max {
@@ -366,7 +367,8 @@ impl Model {
         let zxid = Zxid::new(self.zxid + 1);
         let above = self.nodes.get_mut(&parent).unwrap();
         above.sequence = sequence;
-        // A child from a ZooKeeper client gives a transient container an ordinary grace period.
+        // A child from a ZooKeeper client gives a transient container an ordinary grace period:
+        // `skips_grace` holds only while `emptied_us` is unset.
         if self.zookeeper && above.skips_grace() {
             above.emptied_us = self.clock_us;
         }
@@ -407,12 +409,14 @@ impl Model {
         let max = self.parameters.subtree_nodes_max;
         for (count, path) in paths.iter().enumerate() {
             if self.right(before(path), who, Rights::DELETE).is_err() {
-                // The error reveals no name that the caller could not list.
+                // `known` shortens the path, so that the error reveals no name that the caller
+                // could not list.
                 let known = self.known(&paths[0], before(path), who);
                 let (path, right) = (known.parse().unwrap(), Rights::DELETE);
                 return Err(OpError::NoAuth { path, right });
             }
             if count as u64 == self.nodes_left {
+                // The real state machine stops counting at the first znode over the limit.
                 let (limit, value) = (LimitName::SubtreeNodes, max + 1);
                 return Err(OpError::Limit { limit, value, max });
             }

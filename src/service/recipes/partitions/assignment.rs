@@ -21,8 +21,8 @@ pub struct Assignment(
 );
 
 impl Assignment {
-    /// Follows the owners of the partitions at `path`, with the checks for changes that an ACL
-    /// hides.
+    /// Follows the owners of the partitions at `path`. No event reports the deletion of a claim
+    /// that an ACL hides, so the host also checks the copy periodically.
     pub(super) fn follow(client: &Client, path: &str) -> Completion<Followed<Self>> {
         match Paths::new(path) {
             Ok(paths) => Followed::checked(client, paths.owners, Scope::Subtree, |znodes| {

@@ -29,7 +29,8 @@ use crate::{
 pub(super) struct Job {
     /// The machine that leads first.
     pub(super) machine: NodeId,
-    /// Whether its candidates have the short TTL of a fast takeover, instead of the default TTL.
+    /// Whether its candidates use *fast takeover*, a session TTL below the cluster's regular
+    /// minimum, instead of the default TTL.
     pub(super) is_short: bool,
     /// Whether an operator evicts its holder during the offense, which removes that holder's claim.
     /// The holder has another job in the same session, which must go on.
@@ -146,6 +147,7 @@ impl Jobs {
         for (job, history) in self.0.borrow_mut().iter_mut() {
             if job.is_evicted && job.is_short == is_short {
                 history.evicted = Some(history.term.token());
+                // A `Place` names a claim in an election's queue by its path and its token.
                 evictions.push(Eviction::Place(history.term.fence().path, history.term.token()));
             }
         }

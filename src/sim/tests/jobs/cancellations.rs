@@ -44,7 +44,8 @@ fn only_the_locks_that_were_sent_are_written_and_a_waiting_caller_gets_its_lock(
     heal(&mut fleet, &service);
     assert!(last.take().is_ok());
     // About 512 locks were sent, and each of those may have left its parent behind. The others of
-    // the 600 have written nothing.
+    // the 600 have written nothing, except for the last. The first lock was sent, so its contender
+    // must have been deleted again.
     assert!(children(&fleet, "/orders") < 550);
     assert_eq!(children(&fleet, "/orders/0"), 0);
 }

@@ -124,6 +124,7 @@ impl Pair {
     #[track_caller]
     fn expect_handover(&mut self, after: Duration) {
         let took = self.hand_over();
+        // The margin covers the round trips of the release and of the next grant.
         assert!(took.abs_diff(after) < 4 * PROMPT, "it has moved after {took:?}");
     }
 }
@@ -206,7 +207,8 @@ fn a_lock_keeps_its_own_time_when_a_lock_within_it_ends_after_the_notice() {
             let _ = service.with_lock("/batch", batch).await;
         },
         |pair, steps| {
-            // The batch began 4 s into the notice, and has 5 s from then.
+            // The batch began 4 s into the notice, and has 5 s from then. Its last request for a
+            // lock comes too late, and fails only when that time is over.
             pair.expect_handover(9 * SECOND);
             assert_eq!(steps.entries(), ["started", "recorded"]);
         },
@@ -279,7 +281,8 @@ fn a_job_that_retries_a_lock_that_a_shutdown_refuses_is_still_dropped() {
     assert_eq!(call.take(), Err(Error::LockLost));
 }
 
-/// The leader has never looked at its own notice, so it ends with its lock.
+/// The leader never checks for notice, so the shutdown waits only for the lock within it, whose job
+/// takes 1 s to save its work.
 #[test]
 fn a_shutdown_gives_notice_to_a_lock_of_another_service_and_then_ends_the_leader() {
     let mut fleet = Fleet::of(Cluster::builder());
@@ -329,6 +332,7 @@ fn a_lock_that_hangs_gets_5_s_from_the_notice_or_from_its_own_start() {
             },
             |pair, _| {
                 pair.expect_handover(moves_after);
+                // The lock of the job that hung must be free again.
                 pair.fleet.wait(pair.own.try_lock("/invoices").run(async |_| ())).unwrap();
             },
         );
