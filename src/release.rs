@@ -43,9 +43,9 @@ impl Release {
     /// Adds the automatic recovery of a cluster with an anchor.
     pub(crate) const V0_7: Self = Self { major: 0, minor: 7 };
 
-    /// Adds the entry that names the processes which may win a tie-break. A session's retained
-    /// reply has a hash of its transaction, which tells a retry from another use of its sequence
-    /// number.
+    /// Adds the entry that names the processes which may win a tie-break. The reply that a session
+    /// retains, in case a write is repeated, has a hash of the transaction. That hash tells a retry
+    /// from another use of its sequence number.
     pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.

@@ -43,8 +43,8 @@ pub struct KubernetesLease {
     name: String,
     /// The value of [`create_if_missing`](Self::create_if_missing).
     creates: bool,
-    /// The Lease of the latest response, with which a write needs no read of its own. It may be
-    /// stale, because the API server compares its version.
+    /// The Lease of the latest response, with which a write needs no read of its own. A stale copy
+    /// does no harm, because the API server refuses a write with an outdated version.
     known: Option<Lease>,
 }
 
@@ -91,8 +91,8 @@ impl KubernetesLease {
     /// Creates the Lease with the first write, and again after a deletion. Default: false, with
     /// which calls fail with [`ErrorKind::NotFound`] while the Lease is missing.
     ///
-    /// The Lease then needs no place in a manifest, where Argo CD would ignore it and an uninstall
-    /// would delete it.
+    /// The Lease then need not be in a manifest. That avoids two problems: Argo CD ignores Leases
+    /// in manifests, and an uninstall would delete the Lease with its record.
     ///
     /// While the Lease exists, a role with `get` and `update` is enough. Creating it also needs
     /// `create`. **Limit the role to this one name**, because an instance with a mistyped name
@@ -110,7 +110,8 @@ impl KubernetesLease {
         self
     }
 
-    /// Returns [`Self::new_lease`] if the Lease is missing and may be created.
+    /// Reads the Lease. Returns [`Self::new_lease`] instead if the Lease is missing and may be
+    /// created.
     async fn get(&mut self) -> io::Result<Lease> {
         let name = self.name.clone();
         let request = move |leases: Api<Lease>| async move { leases.get(&name).await };

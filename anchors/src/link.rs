@@ -30,11 +30,12 @@ impl<C: Send + 'static> Link<C> {
         Self { idle: Slot::new(None), attempts: Vec::new() }
     }
 
-    /// Runs `request` on the idle connection if that `is_open`, and otherwise after `connect`.
+    /// Runs `request` on the idle connection if there is one and `is_open` accepts it, and
+    /// otherwise on a new one from `connect`.
     ///
     /// The request owns the connection and returns it only on success, so an error or a drop closes
-    /// it. If it were kept, all later calls could queue behind a response that never arrives, or go
-    /// to a database server that is no longer the primary.
+    /// it. If the connection were kept, all later calls could queue behind a response that never
+    /// arrives, or go to a database server that is no longer the primary.
     pub(crate) async fn call<T, E, F>(
         &mut self,
         is_open: impl FnOnce(&C) -> bool,

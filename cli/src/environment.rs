@@ -18,7 +18,8 @@ pub(crate) fn ignore_empty(command: Command) -> Command {
     command
 }
 
-/// Returns the variables that are empty although they must not be.
+/// Returns the variables that are empty although they must not be, for a note after a usage error.
+/// clap's own message names only the flag, which the user has not typed.
 pub(crate) fn wrongly_empty() -> impl Iterator<Item = &'static str> {
     NEVER_EMPTY.into_iter().filter(|name| is_empty(name))
 }
@@ -36,7 +37,8 @@ fn is_empty(name: &str) -> bool {
 }
 
 /// The variables whose absence turns a protection off. If an empty one counted as unset, a mistake
-/// in a template would silently do so, so it is passed to the parser, which rejects it.
+/// in a template would silently remove that protection. The empty value is therefore passed to the
+/// parser, which rejects it.
 const NEVER_EMPTY: [&str; 10] = [
     "QUORATE_ACCEPT_SECRET_FILE",
     "QUORATE_AUTHORITIES",

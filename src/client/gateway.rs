@@ -18,8 +18,8 @@ use crate::client::{
 ///
 /// The adapter identifies each client by a number. A client opens or attaches one session, and its
 /// requests are then processed in FIFO order: responses arrive in request order, and a read sees
-/// exactly the client's earlier writes. Requests are queued while the member has no capacity, so
-/// the adapter must limit each client's requests in flight.
+/// all of the client's earlier writes and none of its later ones. Requests are queued while the
+/// member has no capacity, so the adapter must limit each client's requests in flight.
 ///
 /// Dropping the gateway neither closes nor renews its clients' sessions.
 pub struct Gateway {

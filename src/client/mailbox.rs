@@ -191,7 +191,8 @@ impl Mailbox {
             {
                 state.overflows += 1;
             }
-            // The refusal is recorded under the lock, so that the next call sees it.
+            // The refusal is recorded under the lock, so that the next call sees it. The gate stays
+            // closed until `unread` is dropped, when the application has seen the error.
             let unread = gate.map(RefusalGate::refuse);
             return Some(Failure::Refused(Error::Full { max: self.calls_max }, unread));
         }
@@ -421,9 +422,10 @@ impl RemovedCalls {
     }
 }
 
-/// Returns whether `call` waits for the end of a member's start. Local calls do not, because the
-/// start itself depends on them. Nor do those of remote clients, which must learn why the start
-/// takes long, and which send no requests while there is no leader.
+/// Returns whether `call` waits for the end of a member's start. Local calls, such as a status
+/// request, which the member answers without the log, do not wait, because the start itself depends
+/// on them. Nor do those of remote clients, which must learn why the start takes long, and which
+/// send no requests while there is no leader.
 fn is_deferrable(call: &Call) -> bool {
     !matches!(call, Call::Local(_) | Call::Remote { .. })
 }

@@ -30,8 +30,9 @@ impl Namespace {
     pub(super) fn remove_unused_containers(&mut self) {
         // The command has already advanced the zxid.
         let at = Stamp { zxid: self.state.zxid, ..self.stamp() };
-        // The end of a session can leave any number of deep paths unused. The containers beyond
-        // this bound become ordinary ones, which are deleted after the grace period.
+        // The end of a session can leave any number of deep paths unused. The limit on the znodes
+        // that one transaction may remove as subtrees bounds this work too. The containers beyond
+        // it become ordinary ones, which are deleted after the grace period.
         let mut removals_left = self.state.parameters.subtree_nodes_max;
 
         // Each removal appends a change, so the loop also visits the parent of that container.
@@ -107,6 +108,8 @@ impl Tree {
     /// Returns whether `znode` is transient, and has nothing that a client has given it.
     fn is_removable(&self, znode: &Znode) -> bool {
         // Releasing a lock must not delete data, an ACL or a quota that was set after the creation.
+        // `skips_grace` is `false` once the container has become an ordinary one, and `metered`
+        // returns its quota.
         znode.skips_grace()
             && znode.version == 0
             && znode.aversion() == 0

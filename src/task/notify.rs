@@ -140,7 +140,8 @@ impl Listener {
     fn replace_waker(&self, waker: &Waker) -> bool {
         let mut waker = waker.clone();
         let mut map = self.waiters.map.lock();
-        // The old waker is dropped after the lock.
+        // `waker` takes the old waker, and is dropped after `map` has released the lock. The old
+        // waker may own a task whose listeners need that lock when they are dropped.
         let Some(stored) = map.wakers.get_mut(&self.key) else { return false };
         mem::swap(stored, &mut waker);
         true

@@ -34,7 +34,7 @@ pub enum Response<'a> {
     Names(NamesResponse<'a>),
     /// The response to `getChildren2`.
     Children(GetChildren2Response<'a>),
-    /// The response to `getAllChildrenNumber`, or to `addWatch` with the value 0.
+    /// The response to `getAllChildrenNumber`, or to `addWatch`, for which the number is 0.
     Number(NumberResponse),
     /// The response to `multi` or `multiRead`, in the order of the operations.
     Multi(Vec<PartResponse<'a>>),

@@ -1,8 +1,9 @@
 //! Reads that are served from a view: children, ACLs, `multiRead` and the restoration of watches.
 //!
-//! A view is an immutable copy of the tree, which the member takes at the request's place among the
-//! responses. It checks ACLs for the identities that it was taken for. A `Numbering` maps member
-//! ids to the server numbers that clients see in `/zookeeper/config`.
+//! A view is an immutable copy of the tree, which the member takes when it serves the request, so
+//! the view has the state between the responses before and after that request. A view checks ACLs
+//! for the identities that it was taken for. A `Numbering` maps member ids to the server numbers
+//! that clients see in `/zookeeper/config`.
 
 use bytes::Bytes;
 
@@ -62,7 +63,8 @@ pub(super) fn read(
         }
         // The member usually reads a single znode itself. A view is used only if the znode holds
         // the statistics of a quota, which are computed, or if it is below `/quorate` while the
-        // option `skips_acls` is set, because ACLs still apply there.
+        // option `skips_acls` is set. ACLs still apply there, but with that option the member would
+        // read as a superuser.
         Request::Exists(request) => {
             let path = parse_path(request.path)?;
             let found = content(view, &path, numbering);
@@ -101,7 +103,8 @@ pub(super) fn read(
 
 /// Answers a `getChildren` or `getChildren2` of the missing znode `path` as if the znode were
 /// empty, and watches its children. This is for the parent of a lock, if the release of that lock
-/// has removed the parent since the client saw it.
+/// has removed the parent since the client saw it. The `PathChildrenCache` of the client library
+/// Curator would stop for good on a `NoNode`.
 pub(super) fn watch_no_children(
     request: &Request<'_>,
     path: &str,
@@ -301,5 +304,6 @@ fn code(error: OpError) -> ErrorCode {
     code_of_op(&error).unwrap_or(ErrorCode::SystemError)
 }
 
-/// The maximum response size. A `multiRead` may request the same large znode many times.
+/// The maximum response size. It bounds the memory of a `multiRead` that requests the same large
+/// znode many times.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -41,6 +41,7 @@ fn endless_input_is_refused_at_its_limit() {
 
 #[test]
 fn the_library_refuses_an_endless_secret() {
+    // The library has its own limit of 16 MiB, above the 1 MiB of the command line.
     let error = quorate::tcp::ClusterSecret::from_file("/dev/zero").expect_err("it has no end");
     assert!(error.to_string().contains("exceeds the limit of 16777216 bytes"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Hazards H: cases in which raft-rs misbehaves without a panic.
+//! The hazards whose ids begin with H: cases in which raft-rs misbehaves without a panic.
 //!
 //! docs/design/raft.md lists the hazards by their ids. A read is identified by its *context* of 16
 //! bytes, which heartbeats and their responses carry.
@@ -36,7 +36,7 @@ fn term_0_is_refused_in_every_role_and_never_lowers_a_term() {
     }
 }
 
-/// Hazard H2.
+/// Hazard H2: raft identifies a read only by the context that its caller has chosen.
 #[test]
 fn a_read_context_is_used_once_and_reads_of_peers_never_reach_raft() {
     let mut node = leader();
@@ -91,7 +91,7 @@ fn a_leader_reads_only_after_a_commit_in_its_term() {
     assert_eq!(node.read_index([1; 16]), Err(ReadError::NotReady));
 }
 
-/// Hazard H3.
+/// Hazard H3: raft trusts the indexes and terms in acknowledgements and appends.
 #[test]
 fn a_forged_acknowledgement_commits_nothing() {
     let mut node = leader();
@@ -213,7 +213,7 @@ fn a_read_waits_for_a_round_of_heartbeats() {
     assert!(cluster.reads.contains(&(1, [2; 16], 2)));
 }
 
-/// Hazard H10.
+/// Hazard H10: raft replaces a membership change that it ignores with an empty entry.
 #[test]
 fn a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -262,6 +262,7 @@ fn a_restarted_node_gets_the_changes_after_its_snapshot_again() {
 fn node_0_does_not_exist() {
     // `NodeId` excludes 0, so no sender is 0, and the absence of a vote is not a vote for node 0.
     assert_eq!(NodeId::new(0), None);
+    // The node's own id, 1, is no valid sender either.
     let result = follower().step(id(1), vote_request(VOTE, 3, 5, 2));
     assert_eq!(result, misbehaving(Misbehaving::FromSelf));
     for snapshot in [meta(9, 2, &[0, 1], &[]), meta(9, 2, &[1], &[0])] {

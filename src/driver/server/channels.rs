@@ -355,10 +355,13 @@ impl Connection {
             };
             for message in ClientMessage::all(frame) {
                 let Ok(message) = message else { return false };
+                // The backlog counts the unanswered requests, and `takes_more` limits their number.
                 self.backlog.received(&message);
                 events.push((token, ConnectionEvent::Message(Box::new(message))));
             }
         }
+        // Queued watch events do not pause the reading, which would hold up keep-alives. Too many
+        // of them close the connection instead, and the client resumes its watches on a new one.
         !self.backlog.has_too_many_events()
     }
 

@@ -56,8 +56,9 @@ impl Controller {
     /// Returns whether the other voters are a quorum without this instance.
     ///
     /// A voter is up if the leader has reported it as synced since `reported_since`, and it is
-    /// connected: a closed connection shows a crash an election timeout before the leader does. It
-    /// is down if a probe has missed it since `probed_since`. Any other may just have started.
+    /// connected: a closed connection reveals a crash one election timeout sooner than the leader's
+    /// report. A voter is down if a probe has missed it since `probed_since`. Any other may just
+    /// have started.
     pub(in crate::member) fn remainder(
         &self,
         reported_since: Duration,
@@ -88,6 +89,7 @@ impl Controller {
                 self.peers.make_due(address);
             }
         }
+        // An idle controller would skip the turn that sends these probes.
         self.report.is_idle = false;
     }
 

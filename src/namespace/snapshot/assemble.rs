@@ -1,7 +1,8 @@
 //! Encodes a snapshot from a stream of znodes, without building the tree.
 //!
-//! The import of ZooKeeper's data uses this (docs/design/zookeeper.md, "Importing"). It starts a
-//! member from an empty backup, and then puts these znodes into that member's snapshot, the *base*.
+//! The import of ZooKeeper's data uses this (docs/design/zookeeper.md, "Importing"). The importer
+//! starts a member from an empty backup, and then puts these znodes into that member's snapshot,
+//! the *base*.
 //!
 //! A znode's record precedes its descendants and includes the number of its children. The record of
 //! a parent therefore gets an empty chunk, which is filled after its last descendant.
@@ -42,7 +43,8 @@ pub(crate) struct Assembler {
     zxid: Zxid,
     /// The most recent znode and its ancestors, starting with the root.
     open: Vec<Open>,
-    /// The output. The first chunk is reserved for the head.
+    /// The output. The first chunk is reserved for the snapshot's head, which `finish` encodes from
+    /// the base.
     chunks: Vec<Bytes>,
     /// The records after the last chunk.
     pending: Vec<u8>,

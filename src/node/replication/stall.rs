@@ -20,7 +20,8 @@ pub(in crate::node) struct CommitProgress {
 }
 
 impl Node {
-    /// Notes whether the commit index has risen since the last tick, or need not.
+    /// Records progress if the commit index has risen since the last tick, or if there is a leader
+    /// and nothing to commit.
     pub(in crate::node) fn tick_commit_progress(&mut self) {
         let commit = self.consensus.commit();
         let has_risen = commit != self.commit_progress.index;

@@ -68,15 +68,20 @@ impl Node {
         // A member that leads again in a new term starts with a new `Leadership`.
         self.leadership = None;
         if leader == Some(self.config.id) {
+            // If the state has sessions or other deadlines, the new leader expects the members to
+            // resend their keep-alives.
             let has_deadlines = self.namespace.has_deadlines();
             self.leadership = Some(Leadership::begin(self.clock.tick, has_deadlines));
             // Under automatic recovery, these two steps decide whether the new leader may serve
-            // before it has renewed the anchor's record.
+            // before it has renewed the anchor's record. The first closes the gate if the log may
+            // have a `recover_after` that is not applied yet, and the second takes over the
+            // previous leader's permit to serve.
             self.find_unapplied_cluster_wait();
             self.inherit_permit();
             // The first leader of a new cluster activates the newest rules with its first entry.
             self.tick_releases();
-            // The ids of the members' stores must be proposed before any other command.
+            // The ids of the members' stores must be proposed before any other command. In a
+            // restored cluster, that first entry also advances the zxid by the wall clock.
             self.pin_members();
         } else {
             // Only a leader answers the rounds of other members.
@@ -130,7 +135,7 @@ impl Node {
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
             // Under automatic recovery, the request also carries this voter's promise, which
-            // extends the leader's permit to serve.
+            // extends the leader's permit to serve. A round is deferrable if no read waits for it.
             let promise = self.promises.latest();
             self.send(leader, Body::ReadIndex { context, is_deferrable, promise });
         }
@@ -208,6 +213,7 @@ impl Node {
     /// Asks the leader to transfer its leadership to `to`.
     pub(in crate::node) fn ask_for_transfer(&mut self, to: NodeId) -> Result<(), SubmitError> {
         let leader = self.following.leader.ok_or(SubmitError::NoLeader)?;
+        // This is input like any other, so the caller must drain the node before its next tick.
         self.drain.is_due = true;
         let term = self.following.term;
         let number = self.following.next_number();
@@ -215,8 +221,8 @@ impl Node {
         Ok(())
     }
 
-    /// Resends the pending commands, membership change and read rounds, which the leader has
-    /// rejected because it had not yet verified this member since its restart.
+    /// Resends the pending commands, membership change and read rounds, which the leader may have
+    /// rejected because it had not yet verified this member's current boot.
     pub(in crate::node) fn resend_to_leader(&mut self) {
         self.pending.resend_all();
         self.repeat_change();

@@ -88,6 +88,8 @@ fn no_change_takes_away_the_last_majority() {
     cluster.write(leader, create("/alone")).expect("written");
 }
 
+/// No write follows the last removal. If its commit were not saved, the restarted leader would wait
+/// for the vote of a member that is gone.
 #[test]
 fn the_last_change_before_a_restart_still_holds_after_it() {
     let (mut cluster, leader, followers) = three();

@@ -73,7 +73,8 @@ fn a_restored_cluster_never_reuses_identifiers() {
     let there = ["/a", "/b", "/e", "/lost"].map(|path| new.exists(at, path));
     assert_eq!(there, [true, true, false, false]);
     assert_eq!(new.nodes[&at].status().sessions, 0);
-    // Neither session exists in the restored cluster, although the secrets are right.
+    // Neither session exists in the restored cluster, although the secrets are right. The epoch 9
+    // is an arbitrary one above their epoch 1.
     for (session, secret) in [(session, 7), (other.session, 8)] {
         let ticket = new.submit(at, attach(session, Secret::from_bytes([secret; 16]), 9));
         new.settle();
@@ -130,6 +131,8 @@ fn a_watch_resumes_only_in_its_own_history() {
     let from = Zxid::new(1 << 50);
     assert_eq!(ahead, Err(SubmitError::Compacted { from, resume_at }));
     assert!(two.node(there).watch(resume(Some(other), seen)).is_ok());
+    // The history of a restored cluster begins at the restore, so zxid 0 is compacted even in its
+    // own lineage.
     let beginning = one.node(at).watch(resume(Some(lineage), Zxid::ZERO)).map(drop);
     assert!(matches!(beginning, Err(SubmitError::Compacted { .. })), "its history begins later");
 }
@@ -246,6 +249,8 @@ fn a_restored_cluster_waits_only_once() {
     new.write(id(1), create("/after")).expect("it is in service");
 }
 
+/// The cluster enters service with its one configured voter, and must not wait again when the
+/// configuration later has three.
 #[test]
 fn a_restored_cluster_that_starts_with_enough_voters_is_in_service_without_a_write() {
     let (_, backup, _) = old();
@@ -256,7 +261,8 @@ fn a_restored_cluster_that_starts_with_enough_voters_is_in_service_without_a_wri
     assert_eq!(waiting(&new, 1), None);
 }
 
-/// A server that loses its disk may restore the backup again, and so count in two majorities.
+/// A server that loses its disk may restore the backup again. If a majority were enough, that
+/// server could complete the majorities of two restored clusters.
 #[test]
 fn a_restored_cluster_of_numbered_servers_waits_for_all_of_its_voters() {
     let (_, backup, _) = old();
@@ -281,6 +287,7 @@ fn rescues_and_clusters_in_service_do_not_wait() {
     let mut used = restore_alone(&backup, 12, 1, |_, config| config);
     used.write(id(1), create("/before")).expect("no voters are configured");
     used.configure = |_, config| config.configured_voters(3);
+    // The restarted node reuses tickets, so the old replies must not be found.
     used.outputs.clear();
     used.restart(id(1));
     used.elect();
@@ -420,6 +427,7 @@ fn a_backup_that_cannot_be_used_founds_nothing() {
         let refused = open(vec![bytes.into()], Limits::default());
         assert!(matches!(refused, Err(OpenError::Backup { .. })), "{refused:?}");
     }
+    // The backup has its own limits, which replace this arbitrary small one.
     let limits = Limits { nodes_max: 7, ..Limits::default() };
     assert_eq!(open(backup, limits), Ok(()), "the limits of the backup hold");
 }

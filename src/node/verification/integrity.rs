@@ -61,6 +61,7 @@ impl Integrity {
         if let Some(quarantine) = &self.quarantine {
             return Some(Divergence::Quarantined(quarantine.mismatch));
         }
+        // A comparison is unresolved if the voters differ, and no digest has a majority.
         if let Some((index, digests)) = &self.digests.unresolved {
             return Some(Divergence::Unresolved { index: *index, digests: digests.clone() });
         }
@@ -140,6 +141,7 @@ impl Quarantine {
         let &Minority { index, zxid, last_good, ref voters, .. } = minority;
         let mismatch = Mismatch { index, last_good, first_bad: None };
         let phase = Phase::Search(last_good.unwrap_or(Zxid::ZERO));
+        // `minority` describes this member's mismatch. Its `voters` are those of the majority.
         let peer = voters.iter().copied().find(|&id| id != own);
         Self::new(mismatch, zxid, phase, peer)
     }

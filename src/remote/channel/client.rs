@@ -67,8 +67,9 @@ struct Connection {
     id: SocketId,
     member: NodeId,
     channel: Channel,
-    /// An empty frame, until it is sent. The member reports its state only after a packet has
-    /// brought the token back, and the link sends nothing before it has that state.
+    /// An empty frame, until it is sent. The member reports its state only after the client has
+    /// sent a packet with the token, which proves the client's address, and the link sends nothing
+    /// before it has that state.
     first_frame: Option<Bytes>,
 }
 
@@ -146,9 +147,11 @@ impl ClientChannels {
             dial.has_wrong_sender = true;
             return;
         }
-        // The member names the lower of the two limits, but a faulty one must not raise ours.
+        // The member names the lower of its own limit on messages and the client's, but a faulty
+        // member must not raise the client's.
         let bytes_max = bytes_max.min(self.limits.message_bytes);
-        // This estimate is too high if a packet was lost, so `Channel::new` caps it.
+        // This counts from the first `Open`, and is too high if that had to be repeated, so
+        // `Channel::new` caps it.
         let round_trip = now.saturating_sub(dial.opened_at);
         dial.accepted = Some(Channel::new(token, bytes_max, round_trip));
         self.dialer.established(id, now);

@@ -16,7 +16,8 @@
 //! - A *scan* reads many znodes in *pages*. Its first page has no `snapshot`, and the *later* ones
 //!   name that of the first. A window limits the pages in flight.
 //!
-//! The argument of `send` is the size limit of a frame, which these tests never reach.
+//! The argument of `send` is the size limit of a frame, which these tests never reach. Every
+//! transaction counts as a *write*, even one that has only an `Op::Get`.
 
 mod claims;
 mod connection;
@@ -95,6 +96,7 @@ fn nothing_waits_for_a_history_that_is_gone() {
     assert_eq!(asked_after(1, 40), Consistency::AtLeast(Zxid::new(50)));
     // Lineage 2 was restored from lineage 1, so zxid 50 no longer counts.
     assert_eq!(asked_after(2, 7), Consistency::Local);
+    // The previous read has seen zxid 7 in the new lineage.
     assert_eq!(asked_after(2, 7), Consistency::AtLeast(Zxid::new(7)));
 }
 
@@ -426,7 +428,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     let secret = Secret::from_bytes([1; 16]);
     let attach = Request::Attach { session, secret, epoch: 1, identities: Identities::none() };
     let Ticket(number) = link.submit(attach).expect("there is room");
-    // An attach has 2 s. After a timeout, the next also has a slack of 1.5 times that.
+    // An attach times out after 2 s. The next one then also has a slack of 1.5 times those 2 s.
     for expected in [2_000, 5_000] {
         fail_over(&mut link);
         assert_eq!(time_to_leave(&mut link, true), expected);
@@ -521,7 +523,7 @@ fn an_attach_does_not_pass_the_close_of_its_session() {
     assert_eq!(sent(&mut link), [attach]);
 }
 
-/// Rule 4 of docs/design/remote.md.
+/// The TTL counts from the time at which the keep-alive was sent (rule 4 of docs/design/remote.md).
 #[test]
 fn a_delayed_response_does_not_extend_a_lease() {
     let (ttl, sent) = (Duration::from_secs(10), Duration::from_secs(1));
@@ -553,6 +555,8 @@ fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
 
     link.begin_turn(Duration::from_secs(10));
     link.time_out_requests();
+    // Only write 2 has timed out, and the handles acknowledge it as they do any result. That would
+    // also discard the reply that write 1 still needs, so the link lowers `acked` to 0.
     link.submit(Request::KeepAlive { session, epoch: 1, acked: 2 }).expect("it is attached");
     let sent = ClientMessage::all(link.send(1 << 20).expect("it is sent")).flatten().last();
     let expected = Request::KeepAlive { session, epoch: 1, acked: 0 };
@@ -619,7 +623,8 @@ fn few_pages_are_in_flight_and_writes_and_later_pages_pass_the_others() {
     // The window starts with four pages.
     assert_eq!(sent(&mut link), [&first[..4], &[write.expect("there is room")]].concat());
 
-    // An empty page frees its place, and widens the window.
+    // An empty page frees its place, and widens the window. Later pages are sent before first ones,
+    // so that scans finish.
     let stat = crate::Stat::default();
     let page = crate::op::Page { children: Vec::new(), resume: None, stat, count: None };
     let page = crate::namespace::ScanPage::encode(&page);

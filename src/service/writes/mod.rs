@@ -9,7 +9,9 @@
 //! timeout.
 //!
 //! Each write has a *position*, which is its number in call order. A caller can *withdraw* a write
-//! that it no longer needs, which is then not sent.
+//! that it no longer needs, which is then not sent. A write's `Origin` says which session sends it,
+//! and its `Plan` is its next step: some writes take several transactions, such as a put that must
+//! create its parents.
 
 mod creation;
 mod pipeline;
@@ -210,8 +212,9 @@ impl WriteQueue for Inner {
     fn respond(&self, position: u64, result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
         let mut pipeline = self.writes.pipeline.lock();
         pipeline.respond(self, position, result, wakers);
-        // If no write and no callback is left, no further turn is needed. A callback runs below,
-        // but needs a turn too, in which the host handles the call that the callback makes.
+        // If no write and no callback is left, no further turn is needed. A callback that is due
+        // runs in `finish_step` below, but still counts as work: it may make a call, which the host
+        // handles only in a further turn.
         if pipeline.has_work() {
             self.wake_writes();
         }

@@ -3,6 +3,8 @@
 //!
 //! The first argument of `Deployment::ideal` is whether the pods have a `recover_after` of 20 s,
 //! and the second is the seed. `replace` kills a pod and starts another at the same position.
+//! `start_until_ready(n)` starts `n` pods, each once the previous one is ready. All pods run in one
+//! environment, `PRODUCTION`.
 //!
 //! A *pod* is one simulated instance, and is given by its position, from 0. `kill` deletes it with
 //! its disk, and `crash` restarts its process after the given time. `status` is `None` while it has
@@ -72,6 +74,7 @@ impl Deployment {
 #[test]
 fn first_calls_outlast_the_longer_wait_after_the_loss_of_all_voters() {
     let mut world = Deployment::ideal(true, 0);
+    // This is the option `outlast_anchor_outage`. The anchor itself stays up.
     world.anchor_outage = Some(seconds(100));
     world.start_until_ready(2).unwrap();
     world.run_for(seconds(3)).unwrap();
@@ -197,7 +200,7 @@ fn a_write_after_the_start_has_the_usual_timeout_even_behind_an_earlier_one() {
 
 #[test]
 fn short_lived_pods_share_the_wait_of_a_closed_record_and_do_not_shorten_it() {
-    // Each pod is replaced after `life` seconds. Only the last lives for the whole wait of 30 s.
+    // Each pod is replaced after `life` seconds. Only a life of 60 s covers the whole wait of 30 s.
     for life in [11, 20, 29, 60] {
         let mut world = Deployment::ideal(false, life);
         world.close_with_open_session();
@@ -213,6 +216,8 @@ fn short_lived_pods_share_the_wait_of_a_closed_record_and_do_not_shorten_it() {
     }
 }
 
+/// Two voters survive a loss only if the anchor can break their tie. Without it, the sole voter
+/// promotes a second instance only after that has run for a minute (`PROBATION`).
 #[test]
 fn without_the_anchor_a_second_instance_is_ready_at_once_and_votes_after_a_minute() {
     let mut world = Deployment::ideal(false, 0);
@@ -263,6 +268,7 @@ fn a_newcomer_joins_although_each_call_to_the_anchor_takes_three_seconds() {
         let mut world = Deployment::ideal(seed % 2 == 1, seed);
         world.start_until_ready(3).unwrap();
         let lineage = world.lineage();
+        // `slowness` delays the calls of each of these pods: the three that run, and the newcomer.
         world.anchor().slowness.extend((0..4).map(|at| (at, seconds(3))));
         // The seeds vary the moment of the start between the slow calls.
         world.run_for(seconds(8 + seed / 2)).unwrap();

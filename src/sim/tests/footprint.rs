@@ -23,8 +23,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// is the growth of the log on disk that triggers a snapshot.
 fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
     let retention = Retention { tail_bytes: 2 << 10, snapshot_bytes, snapshot_gap: SECOND };
+    // With even seeds, a disk thread writes the log. With odd ones, the host does so in its turns.
     let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed % 2 == 0);
-    // A snapshot includes the history of changes, so this keeps that short.
+    // A snapshot includes the history of changes, so a short history keeps snapshots small.
     let limits = Limits { history_count_max: 10, ..Limits::default() };
     let builder = builder.config(move |config| config.limits(limits.clone()).retention(retention));
     let mut cluster = builder.build().expect("a valid configuration");
@@ -75,7 +76,7 @@ fn a_member_that_lags_while_the_leader_dies_needs_no_snapshot() {
 #[ignore = "slow"]
 fn members_that_replay_a_long_log_in_pieces_agree() {
     // The first case replays the whole log. The second takes snapshots, because each round writes
-    // 160 kB.
+    // 160 kB (40 values of 4 kB), so the log exceeds 200 KiB in the second round.
     for (seed, snapshot_bytes) in [(0, usize::MAX), (1, 200 << 10)] {
         let mut cluster = cluster(seed, snapshot_bytes);
         let learner = cluster.join();

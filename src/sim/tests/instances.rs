@@ -1,6 +1,7 @@
-//! Whole runs of the simulation of instances. Each scenario also has a test of its own.
+//! Whole random runs of the simulation of instances.
 //!
-//! That simulation, in `sim::instances`, runs `Member`s through deployments and faults.
+//! That simulation, in `sim::instances`, runs `Member`s through deployments and faults. Each of its
+//! scripted scenarios also has a test of its own.
 //!
 //! `length::pick` returns its first argument by default, and its second in a run at full length.
 

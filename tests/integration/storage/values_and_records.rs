@@ -2,7 +2,8 @@
 //! behind.
 //!
 //! A *record* is a znode for operators: that of a session, a drain marker, or the recent runs of a
-//! schedule. The writer has made the same writes in four rounds. `releases` calls these checks.
+//! schedule. The writer has made the same writes in four rounds. The tests in `releases.rs` call
+//! these checks.
 
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ fn check_values(view: &View, root: &str) {
         let stat = stat(name).expect("a value with a TTL");
         assert_eq!((stat.lifetime, stat.owner), (day, None), "{root}/{name}");
     }
-    // `moved` was put once more, under a lease. The last two had TTLs of 15 s and 100 ms.
+    // `moved` was put once more, under a lease, which has raised its version to 1. `expires-later`
+    // was put with a TTL of 15 s, and `expired` with one of 100 ms.
     assert_eq!(stat("moved").expect("a leased value").version, 1, "{root}");
     assert!(stat("expires-later").is_some(), "{root}");
     assert_eq!(stat("expired"), None, "{root}");

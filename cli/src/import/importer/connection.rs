@@ -24,7 +24,8 @@ impl Connection {
     /// Opens a session at `HOST:PORT`, and authenticates if `auth` is given.
     pub(crate) fn open(server: impl ToSocketAddrs, auth: Option<(&str, &str)>) -> io::Result<Self> {
         let mut last_error = io::ErrorKind::NotFound.into();
-        // A server that is frozen or has no quorum accepts the connection, but opens no session.
+        // A server that is frozen or has no quorum accepts the connection, but opens no session, so
+        // the next address is tried. Wrong credentials would fail at every address.
         for address in server.to_socket_addrs()? {
             match Self::open_at(address, auth) {
                 Err(error) if error.kind() != io::ErrorKind::PermissionDenied => last_error = error,
@@ -92,6 +93,7 @@ impl Drop for Connection {
     /// Closes the session if the connection is still open.
     fn drop(&mut self) {
         if let Some(closed) = self.send_request(&Request::CloseSession) {
+            // This waits for the response, and ignores its content.
             let _ = closed.take(|_| Some(()));
         }
     }

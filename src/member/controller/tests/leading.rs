@@ -10,7 +10,8 @@
 //! `next_change(n)` returns the first change within that time. `change_finished` reports whether
 //! that change has succeeded. `call` delivers a peer's probe, and `hear` a response. `OWN` is the
 //! lineage of the cluster, and `at(n)` is `n` seconds. `MemberEntry::new(false, None)` is a
-//! learner.
+//! learner. `is_idle(None)` is whether the controller may sleep instead of taking its regular
+//! turns.
 
 use super::*;
 use crate::{driver::probes::stopping::Remainder, release::Release};
@@ -130,8 +131,8 @@ fn a_learner_awaits_its_promotion_if_it_holds_the_address_of_a_missing_founder()
         assert_eq!(cluster.controller.awaits_promotion(&cluster.status), awaits);
     }
 
-    // Member 2 is the sole voter. New voters are then promoted only in pairs, and the other
-    // learner, at `x:1`, is not a founder.
+    // Member 2 is the sole voter. Two voters tolerate no more failures than one, so new voters are
+    // promoted only in pairs. The other learner, at `x:1`, is not a founder.
     let mut cluster = Harness::new(&["a:1", "b:1", "x:1"], 2);
     cluster.status.members.insert(id(1), MemberEntry::new(false, None));
     cluster.run(1);
@@ -142,12 +143,13 @@ fn a_learner_awaits_its_promotion_if_it_holds_the_address_of_a_missing_founder()
 #[test]
 fn a_new_founder_that_is_not_needed_does_not_wait_for_the_probes_of_the_others() {
     let mut controller = empty(settings());
+    // Member 1 starts to join, in the first boot of its store.
     controller.node_started(id(1), 1, NodeStart::Join(Some(OWN)), at(0));
     let mut status = Status { leader: Some(id(2)), ..status() };
     status.members =
         [(id(1), MemberEntry::new(false, None)), (id(2), MemberEntry::new(true, None))].into();
-    // The leader still claims `a:1`, which has also led to this instance. `b:1` has not been
-    // probed.
+    // The leader still claims the founder address `a:1`, although a probe of that address has
+    // reached this instance itself. `b:1` has not been probed.
     controller.directory().set(id(2), Location::at("a:1"));
     hear_itself(&mut controller, "a:1", at(0));
     controller.turn(Some(status.clone()), Links::default(), at(0));

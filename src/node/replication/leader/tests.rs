@@ -7,8 +7,8 @@
 //! Most tests use `Leadership` without a node. The arguments of `take_entry` are the size limit of
 //! the entry, the time, and whether an entry is due even without commands. Those of `Entry::encode`
 //! are the microseconds by which the entry advances the replicated clock, the wall time, and the
-//! commands. `Leadership::begin(0, true)` starts a leader at tick 0 whose state has sessions or
-//! other deadlines.
+//! commands. That of `renew` lists the leases that have expired. `Leadership::begin(0, true)`
+//! starts a leader at tick 0 whose state has sessions or other deadlines.
 
 use testkit::log::LogCapture;
 
@@ -129,6 +129,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     assert_eq!(log.text().matches("writes wait for a member").count(), 1, "{}", log.text());
 }
 
+/// The first tick began before the election, so only the second advances the clock.
 #[test]
 fn the_time_before_the_first_tick_does_not_count() {
     let mut leadership = Leadership::begin(0, true);
@@ -145,7 +146,8 @@ fn at_most_three_election_timeouts_are_proposed_at_once() {
         entries.push(entry);
     }
     entries.extend(leadership.take_entry(1 << 20, NOW, true));
-    // One entry advances the clock by at most an election timeout, which is 10 ticks.
+    // One entry advances the clock by at most an election timeout, which is 10 ticks. Time beyond
+    // three entries is discarded, because no lease could be renewed while nothing was proposed.
     assert_eq!(entries, vec![Entry::encode(10 * TICK_US, 0, &[]); 3]);
 }
 

@@ -97,7 +97,8 @@ impl<'a> Plan<'a> {
         count: u32,
     ) -> Vec<(&'m Member<'m>, Vec<u32>)> {
         let mut vacant = self.vacant_shares(members);
-        // The members are sorted by age, so the last of each identity remains in the map.
+        // The members are sorted by name, which is also the order of their joining, so the last of
+        // each identity remains in the map.
         let newest =
             members.iter().map(|member| (identity_of(member.name), member.name)).collect_map();
         let is_any_proven = members.iter().any(Member::is_proven);
@@ -209,7 +210,8 @@ pub(super) fn loads(data: &[u8]) -> impl Iterator<Item = (&str, usize)> {
     shares.map(|(name, share)| (name, 1 + share.bytes().filter(|byte| *byte == b' ').count()))
 }
 
-/// Returns the lines of a plan. Data that is not text has none, and the planner reports it.
+/// Returns the lines of a plan. Data that is not text has none, and is reported by the task that
+/// revises the plan (`planner.rs`).
 fn lines(data: &[u8]) -> str::Lines<'_> {
     str::from_utf8(data).unwrap_or_default().lines()
 }

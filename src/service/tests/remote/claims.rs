@@ -36,7 +36,8 @@ struct Holder {
 
 impl Holder {
     /// Connects with this `version` of the protocol. The history keeps only 8 changes, and the
-    /// session may make only 5 requests per second.
+    /// session may make only 5 requests per second, in bursts of 5. Both limits can make a member
+    /// refuse a watch, and must not keep the holder from learning of a removal.
     fn new(version: u32) -> Self {
         let testbed = Testbed::configured(|config| {
             config.limits(Limits { history_count_max: 8, ..Limits::default() }).session_rate(5, 5)
@@ -104,6 +105,7 @@ fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_fi
     // therefore waits for most of an interval, which leaves time for the removal.
     let before = kept.state();
     out.until("a renewal", |_| (kept.state() != before).then_some(()));
+    // The link replaces the epoch with that of its current attachment.
     let keep_alive = Request::KeepAlive { session: session.id(), epoch: 0, acked: 0 };
     out.host.link.submit(keep_alive).unwrap();
     out.told.clear();
@@ -112,6 +114,7 @@ fn a_member_that_applies_a_removal_and_a_renewal_together_reports_the_removal_fi
     // The client's member misses the removal and the renewal, and then gets both at once.
     let paused = out.testbed.hosts[member as usize - 1].take();
     out.testbed.wait(out.testbed.client(leader).delete(&removed.fence().path, None)).unwrap();
+    // This is longer than the 500 ms between two batches of keep-alives.
     out.testbed.run(Duration::from_millis(600));
     out.testbed.hosts[member as usize - 1] = paused;
     out.run(Duration::from_millis(100));
@@ -132,7 +135,8 @@ fn a_new_attachment_does_not_extend_a_claim_whose_removal_has_left_the_history()
         for _ in 0..20 {
             holder.out.wait(writer.set(&path("/"), "", None)).unwrap();
         }
-        // The response to a read could wait behind any amount of data.
+        // The response to a read could wait behind any amount of data, so the holder must learn of
+        // the removal without one.
         holder.out.loses = is_a_reply;
         holder.out.go_online();
         holder.assert_only_the_removed_lock_ends(promised);
@@ -190,6 +194,7 @@ fn a_member_forgets_the_claims_that_are_released_or_whose_client_or_session_is_g
         out.go_online();
         assert_eq!(tracked(&mut out), 1);
         assert!(held(kept.state()));
+        // Attaching the session through another client takes it away from the remote one.
         let key = session.key();
         let _moved = out.wait(out.testbed.client(3).attach(key)).unwrap();
         assert_eq!(tracked(&mut out), 0);

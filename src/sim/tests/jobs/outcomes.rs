@@ -15,8 +15,8 @@
 //! spawned call cancels it. `expect` asserts that a condition first holds within a range of times
 //! from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
 //! `policy` returns a failure policy that restarts jobs, and reports to its log. Writing the marker
-//! `/quorate/drained/NAME` drains the instance of that name. A time that is later than `max_delay`
-//! is skipped.
+//! `/quorate/drained/NAME` drains the instance of that name. A time that is overdue by more than
+//! `max_delay` is skipped.
 
 use std::{future::ready, time::SystemTime};
 
@@ -98,7 +98,8 @@ impl Scene {
         Service::with_ttl(self.fleet.client(index), TTL)
     }
 
-    /// Returns a new service on the first Raft leader.
+    /// Returns a new service on the last machine, which is the one that won the first Raft
+    /// election.
     pub(super) fn operator(&self) -> Service {
         self.service(self.fleet.nodes.len() - 1)
     }
@@ -363,7 +364,8 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
         });
         scene.run_to(4);
         if !is_failing {
-            // The time passes during this run.
+            // This requests an extra run for the past time 1. That run takes 2 s, during which time
+            // 5 becomes due.
             scene.fleet.wait(scene.control.run(at(1))).unwrap();
         }
         scene.run_to(7);
@@ -396,6 +398,7 @@ fn only_the_old_times_that_a_change_drops_are_missed() {
 #[ignore = "slow"]
 fn a_restore_leaves_the_outcomes_of_the_times_that_it_skips_unknown() {
     for schedule in [from_5_every(1).at_most_once(), from_5_every(1).max_delay(SECOND / 2)] {
+        // These machines run a `Member` instead of a plain `Host`.
         let mut scene = Scene::of(Fleet::members());
         let call = scene.call_on(0, schedule.clone());
         scene.await_starts(1);

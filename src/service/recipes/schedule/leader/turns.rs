@@ -4,9 +4,9 @@
 //! and the next candidate proves to be alive and to have the same times.
 //!
 //! A *turn* is the leadership of one instance. It is over after enough runs, or if the instance
-//! leads more than its share of all schedules. Its *tenure* is the time since it began, or since it
-//! last looked for a successor. `max_delay` is the lateness beyond which the schedule skips a due
-//! time. Times without a unit are in milliseconds since the Unix epoch.
+//! leads more than its share of all schedules. The leader's *tenure* is the time since its turn
+//! began, or since it last looked for a successor. `max_delay` is the lateness beyond which the
+//! schedule skips a due time. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -31,8 +31,9 @@ impl Leader<'_> {
         let next_due = schedule.peek(self.record.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
-        // `allowance(n)` is twice the measured time of `n` writes, so half of the writes give the
-        // expected time of a handover. `RETRY_DELAY` (100 ms) serves as a lower bound.
+        // `allowance(n)` is twice the measured time of `n` writes, so the allowance for half of
+        // `HANDOVER_WRITES` is the expected time of a handover. `RETRY_DELAY` (100 ms) serves as a
+        // lower bound.
         let handover = latency.allowance(HANDOVER_WRITES / 2).max(RETRY_DELAY);
         // Asking the successor and handing over take about `handover` each. A schedule that never
         // has that much time between two runs may be late once in a while, but only with a margin
@@ -45,8 +46,8 @@ impl Leader<'_> {
 
         let candidates = self.candidates.count();
         // `begin_handover` returns whether the turn is over. Beside a candidate of release 0.5,
-        // which resigns every 5 s, this leader hands over even if it is not, or it would get nearly
-        // all runs.
+        // which resigns every 5 s, this leader hands over even before its turn is over. Otherwise
+        // it would get nearly all runs.
         if !self.turn.begin_handover(candidates) && !self.candidates.has_release_before_0_6() {
             return Ok(false);
         }
@@ -92,6 +93,7 @@ impl Leader<'_> {
                 let offset = clock::offset_of(service, successor.time);
                 // A candidate whose times have ended answers 0.
                 let next_due = schedule.peek(successor.time).unwrap_or(0);
+                // The *verdict* is the time that this leader has chosen to go by.
                 let own_offset = self.clock.verdict().offset;
                 // `agree` allows a difference of 10 s in either direction.
                 return Ok(clock::agree(offset, own_offset)
