@@ -46,7 +46,8 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
     let invalid = || CommandError::Field("acl");
     let mut grants = Vec::new();
     while bytes.has_remaining() {
-        // Checked here too, so that short records cannot make the decoder allocate without bound.
+        // `Acl::new` checks this bound only at the end. It is checked here too, so that short
+        // records cannot make the decoder allocate without bound.
         if grants.len() == Acl::GRANTS_MAX {
             return Err(invalid());
         }

@@ -142,7 +142,8 @@ impl Runtime {
     /// flag that says whether this thread sleeps.
     ///
     /// While the flag is set, the observer wakes this thread after a change of the node's status.
-    /// It also sets `node_needs_anchor` while the node's requests wait for a permit or a tie-break.
+    /// The observer also sets `node_needs_anchor` during the first part of a wait for a permit or a
+    /// tie-break.
     fn wake_on_change(
         &self,
         wake: Sender<Signal>,
@@ -226,7 +227,8 @@ impl Runtime {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between two turns when the node has just begun to wait for a permit or a tie-break. By
-/// default, this pace lasts for at most a second. Getting either takes several turns, and at the
-/// usual pace a session with a short TTL could expire meanwhile.
+/// The time between two turns when the node has just begun to wait for a permit or a tie-break.
+/// This pace lasts for at most a second for a permit, and an election timeout for a tie-break.
+/// Getting either takes several turns, and at the usual pace a session with a short TTL could
+/// expire meanwhile.
 const HURRIED_INTERVAL: Duration = Duration::from_millis(2);

@@ -38,7 +38,8 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Creates an idle contender for the lock at `path`.
+    /// Creates an idle contender for the lock at `path`. `layout` selects the names of its znodes,
+    /// so that it can contend with the clients of Curator or of kazoo.
     pub fn new(layout: Layout, path: Path) -> Self {
         Self { layout, contender: Contender::new(layout, path) }
     }
@@ -49,7 +50,8 @@ impl Lock {
     }
 
     /// Joins the queue of the lock. `id` must be 16 bytes from a good random source, generated anew
-    /// for each call. `data` is readable by other clients, and should identify the contender.
+    /// for each call: the contender finds its znode by this id if the response to the creation is
+    /// lost. `data` is readable by other clients, and should identify the contender.
     ///
     /// Call this again after [`State::Lost`] to rejoin the queue; any znode left from the previous
     /// attempt is deleted first. Does nothing if the contender is already waiting or holds the

@@ -57,7 +57,7 @@ pub struct WalStatus {
     pub room_bytes: u64,
     /// The free disk space at the last check, or `u64::MAX` if unknown.
     pub free_bytes: u64,
-    /// The error that poisoned the log, if any.
+    /// The error that poisoned the log, if any. A poisoned log refuses all further writes.
     pub poisoned: Option<String>,
 }
 

@@ -40,7 +40,8 @@ struct Observation {
     monitor: Monitor,
 }
 
-/// Installs the metrics recorder, and serves `address` until the process exits.
+/// Installs the metrics recorder, and serves `address` until the process exits. `stop` only ends
+/// the wait for a name that does not resolve to this machine yet.
 pub(super) fn spawn(address: &ListenAddress, stop: &AtomicBool) -> Result<Arc<Endpoints>, Failure> {
     let listeners = listen(address.parts(), stop, look_up, bind)?;
     let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS)?.install_recorder()?;
@@ -89,6 +90,8 @@ impl Endpoints {
         let result = match target.split('?').next() {
             Some("/metrics") => {
                 let native = self.metrics.render();
+                // `mntr` and the timings among the native metrics are also exported in ZooKeeper's
+                // form.
                 let compatible = zookeeper_metrics::render(&self.mntr(), &native);
                 return ("200 OK", native + &compatible);
             }

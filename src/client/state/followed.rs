@@ -155,6 +155,7 @@ impl FollowedCell {
             caller: self.caller(),
             // A change of the ACL carries the data of a znode that has become readable.
             kinds: vec![Created, DataChanged, Deleted, AclChanged],
+            // Each event has the content of its znode after the change, so no read is needed.
             detail: Detail::After,
             ..Watch::of(self.filter(), u32::MAX)
         }

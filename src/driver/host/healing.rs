@@ -60,7 +60,8 @@ impl Healing {
         config.id_modulus = Some(MODULUS);
         config.heals = true;
         config.addresses_by_number = true;
-        // A restored cluster serves clients only once it has a majority of `configured_voters`.
+        // A restored cluster serves clients only once it has all `configured_voters`, because a
+        // server that loses its disk could restore the backup again, and count in two majorities.
         // Zero means that the application has not set that count.
         if config.configured_voters == 0 {
             config.configured_voters = config.configured_members.len();
@@ -222,6 +223,7 @@ impl Host {
         self.next_peers_update = Duration::ZERO;
         self.next_name_probes = Duration::ZERO;
         self.deferred_ticks = 0;
+        // The failed requests have notified their handles.
         self.woke_handles = true;
     }
 }
@@ -232,7 +234,8 @@ fn store_facts(state: StoreState, id: NodeId) -> StoreFacts {
     StoreFacts { state, id, was_removed: false, hides_data: false }
 }
 
-/// The shortest time between two steps of a replacement.
+/// The shortest time between two decisions of the supervisor, each of which can start one step in
+/// the replacement of a member.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

@@ -42,8 +42,9 @@ pub enum StartCause {
 pub struct Deployment {
     /// Whether the server listens for other servers.
     pub has_peer_address: bool,
-    /// Whether the server must not be a founder: it is told to join, is an observer, has been
-    /// removed, or has data of ZooKeeper that an empty cluster would hide.
+    /// Whether the server must not be a founder: it is told to join, is an observer (ZooKeeper's
+    /// term for a server without a vote), has been removed, or has data of ZooKeeper that an empty
+    /// cluster would hide.
     pub joins: bool,
 }
 

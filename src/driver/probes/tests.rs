@@ -29,6 +29,7 @@ fn of_follower() -> (Probes, Arc<Mutex<Duration>>) {
     state.status.members = voters.map(|voter| (voter, MemberEntry::new(true, None))).into();
     state.status.configured = voters.into();
     state.status.leader = Some(id(2));
+    // The member is part of a bootstrapped cluster.
     state.status.belongs = true;
     drop(state);
     (probes, now)
@@ -53,6 +54,7 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
             stopping: Some(id(OTHER)),
         });
     };
+    // The arguments are the times since which the leader's reports and the voters' answers count.
     let remainder = || probes.remainder(since, since);
 
     // The leader's word alone is not enough. `OTHER` counts as down once its own answer is overdue.
@@ -63,7 +65,8 @@ fn a_voter_counts_if_it_has_answered_and_the_leader_reports_it_as_synced() {
     report(OTHER, None);
     assert_eq!(remainder(), Remainder::Quorum);
 
-    // A member that cannot write does not count on the holder of the permission.
+    // A member that cannot write stops without the permission, so its holder, `OTHER`, may stop at
+    // the same time, and does not count.
     probes.shared.state.lock().status.waiting = Some(Waiting::Disk);
     assert!(matches!(remainder(), Remainder::Undecided(_)));
     probes.shared.state.lock().status.waiting = None;

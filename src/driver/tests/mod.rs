@@ -302,6 +302,7 @@ fn a_session_lives_while_its_handle_does_and_is_closed_with_it() {
     let made = testbed.wait(session.create(&node, "me", CreateMode::Ephemeral));
     made.expect("the session lives");
     testbed.run(Duration::from_secs(12));
+    // `over` is the reason why the session has ended, and `until` its earliest possible expiry.
     assert_eq!(session.over(), None, "four times its time to live");
     assert!(session.until() > testbed.client(2).now(), "renewed");
     let client = testbed.client(1);
@@ -581,6 +582,7 @@ fn a_session_moves_to_another_member_and_its_old_handle_learns_of_it() {
     let made = testbed.wait(here.create(&node, "", CreateMode::Ephemeral));
     made.expect("made");
     let key = here.key();
+    // An attachment takes the session over from those with lower epochs.
     let next = crate::client::SessionKey::new(key.session, key.secret, key.epoch + 1);
     let attach = testbed.client(2).attach(next);
     let there = testbed.wait(attach).expect("the secret is right");
@@ -591,9 +593,11 @@ fn a_session_moves_to_another_member_and_its_old_handle_learns_of_it() {
     assert_eq!(there.over(), None);
     let set = testbed.wait(there.set(&node, "moved", None));
     assert_eq!(set.expect("in sequence").stat().map(|it| it.version), Some(1));
+    // The owner of an ephemeral znode is the session's own lease, which the move has kept.
     let guard = Guard { path: node.clone(), check: Check::Owner(there.id().lease()) };
     let delete = Txn::new(Op::Delete { path: node, version: None });
     testbed.wait(there.txn(delete.guard(guard))).expect("its own");
+    // `leave` gives up the handle without closing the session, and returns its current key.
     let left = there.leave();
     assert_eq!(left.epoch, key.epoch + 1);
 }
@@ -618,6 +622,7 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
         })
         .collect();
     let clients: Vec<Client> = drivers.iter().map(|it| it.client().clone()).collect();
+    // `NEVER` is a TTL that cannot run out during a test.
     let session = clients[0].open_session(testkit::wait::NEVER).wait();
     let session = session.expect("a leader is elected");
     let guard = session.lock(&path("/l")).wait().expect("free");
@@ -625,6 +630,7 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
     let find_leader = || clients[0].status().wait().expect("it runs").leader;
     let leader = testkit::wait::until_some("a leader", find_leader).as_u64() as usize - 1;
     let survivor = (leader + 1) % 3;
+    // `stop` returns a cause only if the node had already ended by itself.
     assert_eq!(drivers.remove(leader).stop(), None);
     assert!(clients[leader].status().wait().is_err());
     // In a session, requests that were sent to the former leader are resent to its successor.

@@ -12,11 +12,12 @@
 //! - `protocol/founding.rs` has the waits before a founding, and the founder's write.
 //! - `protocol/renewal.rs` and `protocol/recovery.rs` add the rules of automatic recovery, for the
 //!   leader and for the other instances.
-//! - `protocol/outage.rs` lets the voters stand in for the anchor, and reports on its outages.
+//! - `protocol/outage.rs` lets a leader serve through an outage of the anchor, while its voters
+//!   promise not to start a recovery. It also reports on such outages.
 //! - `protocol/invitation.rs` makes room between the renewals for the write of a new instance.
 //! - `protocol/tie_break.rs` makes and claims the offer with which one of two voters goes on alone.
-//! - `protocol/departure.rs` has the times of an orderly stop, and `protocol/idling.rs` makes a
-//!   kill during the wait for a successor cheap.
+//! - `protocol/departure.rs` has the times of an orderly stop, and `protocol/idling.rs` shortens
+//!   the wait for a new cluster if the last voter is killed while it waits for a successor.
 //! - `protocol/positions.rs` and `activity.rs` carry the schedules to the next cluster.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.

@@ -19,8 +19,8 @@ pub(in crate::member) struct ClusterView {
     pub(in crate::member) members: Vec<MemberView>,
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
-    /// Whether two voters would survive the loss of either. That needs a working anchor and a
-    /// finished upgrade.
+    /// Whether two voters would survive the loss of either. That needs a working anchor, an
+    /// offer of a tie-break in its record, and the rules of release 0.8.
     pub(in crate::member) breaks_ties: bool,
 }
 
@@ -128,7 +128,8 @@ impl ClusterView {
     /// Removes a voter that leaves, even if no other instance takes its vote.
     fn release_leaving_voter(&self) -> Option<Change> {
         let leaving = self.voters().filter(|voter| voter.leaves);
-        // Unhealthy voters go first, and the leader goes last.
+        // Unhealthy voters go first, because the quorum needs the healthy ones. The leader goes
+        // last, because it must hand over before it can be removed.
         let voter = leaving.min_by_key(|voter| (voter.id == self.leader, voter.is_healthy))?;
         if voter.id != self.leader {
             return Some(Change::Remove(voter.id));

@@ -12,6 +12,10 @@
 //! An *introduction* is a peer's description of itself in a probe. A claim is *verified* for as
 //! long as probes of that address have reached the member. `may_share` is true of a peer unless it
 //! is known to have another lineage.
+//!
+//! The `name` of a member's `Location` is its founder address if it has one, and otherwise its own
+//! address. A member *leaves* once it has asked to be removed, and an *applicant* is an instance
+//! that asks to be added.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -317,6 +321,7 @@ impl Controller {
             let is_admitted = contact.is_some_and(|peer| peer.stage == Stage::Member);
             // A learner that has crashed stays synced for a moment, but its connection closes.
             let may_vote = entry.voter || (is_admitted && self.links.connected.contains(&id));
+            // The id of the machine lets the leader spread the votes over machines.
             let machine = if id == status.id {
                 self.settings.anchor.and_then(|anchor| anchor.machine)
             } else {
@@ -369,9 +374,9 @@ impl Controller {
             });
         }
 
-        // A demotion needs release 0.3, and voters that agree on the founders. During a change of
-        // the founders, leaders with different lists would undo each other's demotions. A voter
-        // that lists none has only seeds.
+        // A demotion needs release 0.3, which added demotions, and voters that agree on the
+        // founders. During a change of the founders, leaders with different lists would undo each
+        // other's demotions. A voter that lists none has only seeds.
         let voters_agree = members
             .iter()
             .filter(|peer| peer.is_voter && peer.is_synced && peer.id != status.id)
@@ -388,6 +393,7 @@ impl Controller {
                 .collect(),
             founder_count: self.founders().len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
+            // A cluster that was restored from a backup serves only once it has enough voters.
             awaits_restored_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
             lacks_stand_in: self
                 .node

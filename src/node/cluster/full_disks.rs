@@ -104,6 +104,7 @@ impl Node {
         for member in self.others() {
             self.greet(member, false);
         }
+        // This limits the attempts to transfer the leadership to one per election timeout.
         if is_repeat_due {
             self.yield_leadership();
         }

@@ -214,7 +214,7 @@ impl Node {
             (None, None) => SnapshotId { index: 0, term: 0 },
         };
         // The recovered entries count towards the next snapshot, or a member that restarts often
-        // would never take one.
+        // would never take one. The schedule of snapshots starts at tick 0.
         let mut schedule = Schedule::new(snapshot_bytes, 0);
         schedule.growth.add(restored.entries.iter().filter(|entry| entry.index > snapshot.index));
         let log = RestoredLog {
@@ -274,6 +274,7 @@ impl Node {
         // the snapshot.
         let mut digests = Digests::default();
         digests.restart(EntryDigest::new(log.snapshot_index, &namespace));
+        // The disk accepts the completion of a write only if this member and this boot issued it.
         let owner = (config.id, identity.own.boot);
         Self {
             clock: Clock {
@@ -393,7 +394,8 @@ fn initial_state(
     Ok((founding.namespace, founding.membership, founding.write))
 }
 
-/// Hides the bootstrap snapshot that remains after [`Restored::abandon_bootstrap`].
+/// Hides the bootstrap snapshot that remains after [`Restored::abandon_bootstrap`], which turns a
+/// founder that has not bootstrapped into a member that joins.
 ///
 /// Every bootstrap snapshot has the same index and term, so Raft would mistake it for that of the
 /// leader. It stays on disk until the leader's snapshot replaces it.

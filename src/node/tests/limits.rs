@@ -123,6 +123,7 @@ fn a_founder_follows_its_current_configuration_until_the_bootstrap() {
 fn limits_that_cannot_be_are_refused_and_so_are_all_while_a_member_cannot_take_them() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
+    // The highest allowed value is 65,536.
     let wrong = Limits { txn_ops_max: 200_000, ..limits(&cluster, 1) };
     let refused = cluster.node(id(1)).submit(Request::SetLimits(wrong)).expect_err("too many");
     assert!(matches!(refused, SubmitError::Limits(ConfigError::OutOfRange { value: 200_000, .. })));
@@ -148,7 +149,8 @@ fn path(text: &str) -> crate::Path {
 #[test]
 #[ignore = "slow"]
 fn acls_and_paths_of_a_transaction_count_together() {
-    // These limits are so high that none of them refuses the transaction below.
+    // These limits are so high that none of them refuses the transaction below. Only the fixed
+    // bound on the size of a command does.
     let wide = Limits {
         payload_bytes_max: 64 << 20,
         window_bytes_max: 256 << 20,
@@ -168,7 +170,8 @@ fn acls_and_paths_of_a_transaction_count_together() {
         mode: CreateMode::Persistent,
         acl: Some(acl),
     };
-    // Each operation has a path of 60 kB and an ACL of 32 kB, and no data.
+    // Each operation has a path of 60 kB and an ACL of 32 kB, and no data. The paths (108 MB) and
+    // the ACLs (59 MB) exceed that bound, `COMMAND_NAMES_MAX` (118 MB), only together.
     let txn = Txn::all(std::iter::repeat_n(create, 1_800));
     let refused = cluster.node(id(1)).submit(plain(txn)).map(drop);
     assert!(

@@ -143,7 +143,8 @@ fn delay_to_batch(service: &Service) -> Duration {
 }
 
 /// The number of writes for which a call gets time after the request timeout, if writes keep
-/// succeeding. A call may have to create the parents of its lock, and each parent takes two writes.
+/// succeeding. A call may have to create the parents of its lock, and each parent takes up to two
+/// writes: a create that fails because its own parent is missing, and the retry.
 const FURTHER_WRITES_MAX: u32 = 8;
 /// The shortest period between two batches. It is 1/256 s, so that doubling it reaches whole
 /// seconds.

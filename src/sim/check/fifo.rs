@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// A checker for the order of writes, which are numbered from 1 under each name.
+/// A checker for the order of writes, which are numbered from 1 under each name. A name identifies
+/// one writer, such as a session.
 ///
 /// Use [`ExactlyOnce`] to check for duplicated and lost writes.
 ///

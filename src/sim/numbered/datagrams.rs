@@ -199,6 +199,7 @@ fn a_follower_writes_400_kb_per_second_through_small_datagrams_with_loss() {
             writes.push(service.put("/value", vec![7; 20_000]));
             network.run_for(SECOND / 20);
         }
+        // The last writes get time for several retransmissions, each of which takes a round trip.
         network.run_for(SECOND + 12 * Duration::from_millis(round_trip_ms));
         assert!(writes.iter_mut().all(|write| matches!(write.try_take(), Some(Ok(_)))));
         // The values have 4 MB in total, so each may be sent less than three times.
@@ -383,6 +384,7 @@ fn a_release_that_arrives_after_its_timeout_does_not_end_a_later_permission_to_s
     network.isolate(Some(follower));
     network.take_sent();
     network.run_for(12 * SECOND);
+    // These are the frames that the isolation has dropped. The test delivers them below.
     let mut stopped = network.take_sent();
     stopped.retain(|((from, to), _)| [*from, *to].contains(&number(follower)));
     network.isolate(None);
@@ -436,6 +438,7 @@ fn a_restored_cluster_waits_for_all_servers() {
     network.start(0, restoring).unwrap();
     network.start(1, founder("restored", 1)).unwrap();
     network.run_for(20 * SECOND);
+    // The second server has been added, but the cluster does not serve yet.
     assert_eq!(network.host(0).node().status().members.len(), 2);
     assert!(network.host(0).node().status().check_ready().is_err());
     network.start(2, founder("restored", 2)).unwrap();

@@ -22,7 +22,8 @@ use crate::{
     wal::{Fault, Fs, Keep, MemoryFs, Unsynced},
 };
 
-/// The distance between the disk operations at which a fault is injected.
+/// The distance between the disk operations at which a fault is injected. A run at full length hits
+/// every operation, and the default run only a sample.
 fn stride() -> usize {
     length::pick(37, 1)
 }
@@ -102,7 +103,7 @@ fn power_cut_at_every_operation_loses_nothing() {
 /// After an error the process keeps running, and must do no harm. The page cache either survives,
 /// or is lost in a later power failure.
 ///
-/// Storage rule S1.
+/// Storage rule S1: an error poisons the log, unless durable data is certainly unaffected.
 #[test]
 fn an_error_at_every_operation_loses_nothing() {
     for seed in 0..2 {
@@ -127,7 +128,8 @@ fn an_error_at_every_operation_loses_nothing() {
                 check(&fs, &states, &format!("seed {seed}, error {nth}, {keep:?}"));
             }
         }
-        // Failures to rename or remove a file are harmless, and are not reported.
+        // Failures to rename or remove a file are harmless, and are not reported. The bound is
+        // loose, and only checks that the log does not ignore errors in general.
         assert!(survived < 60, "{survived} errors were not told");
     }
 }
@@ -198,7 +200,7 @@ fn power_cut_during_recovery_loses_nothing() {
     }
 }
 
-/// Storage rule S1.
+/// Storage rule S1: a failed sync poisons the log, which then refuses all writes.
 #[test]
 fn after_a_failed_sync_only_durable_data_counts() {
     for seed in 0..4 {

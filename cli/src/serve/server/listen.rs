@@ -11,8 +11,8 @@ use std::{
 
 use super::console;
 
-/// Resolves and binds the address of an option. Retries while the name does not resolve, or
-/// resolves to another machine.
+/// Resolves and binds `address`. `option` is the name of its setting, for messages. Retries while
+/// the name does not resolve, or resolves to another machine.
 ///
 /// # Errors
 ///

@@ -77,6 +77,7 @@ fn problems(survey: &Survey, troubles: &[String], is_fresh: bool) -> Markup {
     let found =
         survey.jobs.iter().flat_map(|job| job.problems.iter().map(move |problem| (job, problem)));
     let mut found: Vec<_> = found.collect();
+    // The kinds are ordered by urgency.
     found.sort_by_key(|(_, problem)| problem.kind);
     // A marker is the znode that `quorate drain` creates for an instance.
     let count = troubles.len() + found.len() + survey.markers.len();
@@ -135,6 +136,7 @@ fn trouble_items(troubles: &[String]) -> Markup {
 
 fn row(job: &Job, survey: &Survey) -> Markup {
     let holders = job.holders_by_session();
+    // The row shows only one holder, by its oldest claim, and counts the others.
     let first = holders.values().next().map(|claims| oldest(claims));
     let mut remarks = job.remarks(survey.now_ms);
     if let Kind::Partitions { count } = job.kind {
@@ -172,7 +174,9 @@ fn chart(job: &Job, survey: &Survey) -> Option<Markup> {
     Some(html! { section { h2 { (job_link(&job.path)) small { (job.kind.name()) } } (chart) } })
 }
 
+/// The most problems of jobs, and the most drained instances, that the page lists.
 const PROBLEMS_MAX: usize = 20;
+/// The most charts that the page shows below the table.
 const CHARTS_MAX: usize = 12;
 /// The number of partitions in a chart. The page of the job shows them all.
 const CELLS_MAX: u32 = 1_024;

@@ -13,7 +13,9 @@
 //! `own_wait` is this instance's `recover_after`. In a node's `Status`, `recovery` is the cluster
 //! wait, and `working_leader()` is the leader unless that seems unable to commit. The `Relation`
 //! says whether the record describes this member's cluster as running (`Current`), has marked it
-//! (`Rescuing`), or names a cluster that knows nothing of it (`Unrelated`).
+//! (`Rescuing`), is blank or names a predecessor (`Outdated`), shows that it has closed or has a
+//! successor (`Replaced`), or names a cluster that knows nothing of it (`Unrelated`). The option
+//! `never_found` forbids a cluster with an empty tree.
 
 use std::time::Duration;
 
@@ -69,7 +71,8 @@ impl Protocol {
             // A follower with a working leader cancels an operator's mark (`is_marked` is true only
             // of an automatic one). The rescue would wait only for leases, but a leader that cannot
             // see the mark may have minutes of its permit left. This member does not know that
-            // time, so it writes `own`, whose wait is endless.
+            // time, so it writes `own`, which states no wait. No instance may recover from such a
+            // record, however long it stays unchanged.
             Relation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()
@@ -102,7 +105,8 @@ impl Protocol {
             return;
         }
 
-        // A founder renews nothing while it writes a large tree, and any other would take as long.
+        // A founder does not renew the record while it writes a large tree. Replacing it would gain
+        // nothing, because any other founder would take as long.
         if self.is_founder_at_work(facts.now) {
             return;
         }
@@ -127,6 +131,8 @@ impl Protocol {
         };
         let for_any_instance = remaining(wait, reading.unrenewed_for());
         // A cluster that outlasts outages of its anchor gives its own voters a shorter wait.
+        // `passed` counts from the last renewal, or from this voter's last promise to the leader
+        // not to mark the record, whichever is later.
         if let Some((short_wait, passed)) = self.wait_as_voter(reading, facts) {
             let for_voter = remaining(short_wait, passed);
             if for_voter < for_any_instance {
@@ -221,7 +227,8 @@ impl Protocol {
             return Decision::step(Step::Retire);
         }
         // This member has long had no quorum, so it moves to the record's cluster once that admits
-        // it.
+        // it. `None` says that it is no former member of that cluster, and so needs proof that the
+        // cluster uses this anchor.
         if member.is_isolated {
             if self.joinable_cluster(None, facts).is_some() {
                 return Decision::step(Step::Retire);

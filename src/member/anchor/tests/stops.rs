@@ -18,6 +18,10 @@
 //! that state and a wait in seconds. `voter_with_leader(leader)` is member 1 of `OLD`, and `OTHER`
 //! is another lineage. `set_suspended(ttl)` is the node's confirmation of `Step::Suspend`, with the
 //! longest TTL of its leases. `is_awaited` is whether a successor needs the process to stay.
+//!
+//! `keep_data` gives an instance without a node the data of `OLD`. `hear` makes a peer report the
+//! given state in every turn, until `peer` is cleared. `founds_within(n)` runs for `n` seconds, and
+//! returns whether the last step was a founding.
 
 use super::*;
 use crate::{
@@ -161,6 +165,7 @@ fn an_idle_node_serves_again_only_after_it_has_replaced_the_idle_record() {
 
 #[test]
 fn a_voter_that_may_have_a_partner_never_writes_the_idle_line_anew() {
+    // The *idle line* is the line of the record that has the idle wait.
     // The partner has won the offer, and may even have become idle itself.
     for idle_voter in [None, NodeId::new(2)] {
         let mut voter = Instance::idle(0);
@@ -279,7 +284,8 @@ fn a_founder_that_answers_is_neither_marked_nor_replaced() {
         assert_eq!(survivor.run(100), None);
         assert_eq!(survivor.record().state, state);
         survivor.peer = None;
-        // A founder counts as at work for 10 s after its last answer.
+        // A founder counts as at work for 10 s after its last answer. A mark and its wait may still
+        // have to follow.
         assert!(!survivor.founds_within(9));
         assert!(survivor.founds_within(10));
     }
@@ -368,7 +374,8 @@ fn an_idle_voter_without_its_anchor_leaves_the_record_to_a_successor_that_has_ca
     voter.member().successor = Successor::CaughtUp;
     voter.fails_reads = true;
     assert_eq!(voter.run(1), Some(Step::AllowPartner));
-    // With any other successor, it would close the cluster after 225 s.
+    // With any other successor, it would close the cluster after at most 225 s, three quarters of
+    // the longest patience.
     assert_eq!(voter.run(240), None);
     assert!(!voter.protocol.is_awaited(voter.now));
 

@@ -38,7 +38,7 @@ pub(super) struct Planner<'a> {
     pub(super) retrier: &'a Retrier,
     pub(super) paths: &'a Paths,
     pub(super) options: &'a Partitioning,
-    /// The term of the membership.
+    /// The term of this member's claim in the group. Its fence has the path of the member's znode.
     pub(super) term: &'a Term,
     pub(super) plan: Followed<Option<Bytes>>,
     /// The data of the znode `owners`, which has the number of partitions.

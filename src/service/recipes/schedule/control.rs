@@ -117,6 +117,7 @@ impl ScheduleControl {
                 None => Vec::new(),
             };
 
+            // No time after `TIME_MAX` is due, and a larger number could overflow a `SystemTime`.
             let next = upcoming.first().copied().filter(|due| *due <= TIME_MAX);
             let runs = Run::parse_all(&runs.unwrap_or_default());
             Ok(ScheduleStatus {
@@ -142,9 +143,9 @@ impl ScheduleControl {
     }
 
     /// Ends a pause. The times within it are not run, and get the outcome
-    /// [`Paused`](super::ScheduleOutcome::Paused). Earlier times still run, except that one that
-    /// has already had an attempt is given up. Resuming a schedule that is not paused has no
-    /// effect.
+    /// [`Paused`](super::ScheduleOutcome::Paused). Times that were due before the pause still run,
+    /// unless they have already had an attempt, in which case they are given up. Resuming a
+    /// schedule that is not paused has no effect.
     ///
     /// # Errors
     ///

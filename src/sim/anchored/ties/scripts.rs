@@ -11,6 +11,9 @@
 //! cuts it off from the other pods, and `cut_off` also from the anchor. `expect_survival(pod,
 //! bytes, time)` makes writes of that size through a pod for that time, and checks that they never
 //! pause for longer than `BOUND`, 3 s. `without_recovery` checks that the same cluster goes on.
+//!
+//! `replace` kills pods and starts as many new ones. `check_origin("survivor")` checks that a new
+//! cluster has kept the tree. `chance` takes parts per million.
 
 use std::time::Duration;
 
@@ -151,6 +154,7 @@ impl Deployment {
                 }
                 world.expect_survival(0, 0, BOUND + Duration::from_millis(100))?;
                 world.crash(1, Duration::ZERO);
+                // The loss in the next round ends the process that has just started, after `life`.
                 let life = world.rng.between(Duration::ZERO, seconds(3));
                 world.run_for(life)?;
                 ensure(world.holds_own_lock(0), "the first pod has lost its lock")?;
@@ -198,7 +202,8 @@ impl Deployment {
         })
     }
 
-    /// No tie can be broken, so the voter must accept its restarted partner.
+    /// The offer is deleted with the record, so no tie can be broken, and the voter must accept its
+    /// restarted partner.
     fn delete_the_record_and_restart_a_voter(&mut self) -> Result<(), String> {
         self.without_recovery(|world| {
             world.delete_the_record_now();
@@ -298,6 +303,7 @@ impl Deployment {
         // The claim and its reply can be on their way while the record is marked.
         let slowness = self.rng.between(Duration::ZERO, seconds(3));
         self.anchor().slowness.insert(0, slowness);
+        // The survivor reaches the anchor again at a random time, 8 s to 22 s after the loss.
         self.run_for(seconds(8))?;
         self.run_for_up_to(seconds(14))?;
         self.anchor().unreachable_from.clear();
@@ -313,6 +319,7 @@ impl Deployment {
     fn fill_the_disk_of_a_partner_without_an_offer(&mut self) -> Result<(), String> {
         let lineage = self.lineage();
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        // No voter can claim the offer until the test has removed it from the record.
         self.anchor().refuses_writes = true;
         self.lose(1 - leader, Loss::FullDisk, Duration::ZERO);
         let mut write = None;
@@ -327,6 +334,7 @@ impl Deployment {
         self.heal();
 
         if self.recover_after.is_none() {
+            // This rescue does not allow an empty tree.
             self.request_rescue(leader, false)?;
         }
         let replaced = self.run_until(seconds(70), |world| {
@@ -341,6 +349,7 @@ impl Deployment {
 
     /// The offer costs an idle cluster no call: each voter reads in every interval, and one writes.
     fn rest(&mut self) -> Result<(), String> {
+        // The time between two renewals of the record.
         let interval_seconds = if self.recover_after.is_some() { 2 } else { 5 };
         let offer = self.anchor().record().and_then(|record| record.offer);
         let before = self.anchor().calls;

@@ -89,12 +89,14 @@ fn a_younger_member_moves_no_partition_because_of_its_load_elsewhere() {
     let _oldest = Instance::join(&mut scene, &older, "/group", 1);
     let _other = Instance::join(&mut scene, &younger.service, "/other", 4);
     scene.fleet.run_for(5 * SECOND);
+    // A single term shows that the partition has not moved away and back.
     assert_eq!((younger.share(), younger.terms.len()), (1, 1));
 }
 
 #[test]
 fn a_revision_is_no_error_if_the_probation_that_it_ends_has_just_been_deleted() {
     let mut scene = Scene::single();
+    // A job of `web` fails, so the next instance with that identity starts on probation.
     Instance::start(&mut scene, named("web")).fail(&mut scene);
     let service = scene.service(0);
     let writer = service.clone();

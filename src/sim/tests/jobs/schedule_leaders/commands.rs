@@ -32,8 +32,9 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
     // The election's znode has gone with its last candidate. It is created again, so that it can
     // get an ACL.
     scene.fleet.wait(scene.fleet.service(0).put("/job/leader", "")).unwrap();
-    // Each row leaves everyone only `rights` on `path`, which denies the command. A resumption
-    // writes the pause. A request reads the candidates, and creates a child of `/job`.
+    // Each row leaves everyone only `rights` on `path`, which denies the command, and `ADMIN`,
+    // which lets the test restore the ACL. A resumption writes the pause. A request reads the
+    // candidates, and creates a child of `/job`.
     for (path, rights, command) in [
         ("/job/quorate-paused", Rights::READ, control.resume()),
         ("/job/leader", Rights::WRITE, control.run(at(1))),
@@ -44,6 +45,7 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
         assert!(matches!(error.op_cause(), Some(OpError::NoAuth { .. })), "{path}: {error}");
         scene.set_rights(path, Rights::ALL);
     }
+    // A request also succeeds without the election's znode.
     scene.delete("/job/leader");
     scene.fleet.wait(control.run(at(1))).unwrap();
 }
