@@ -70,6 +70,7 @@ impl DiskUsage {
             );
         }
         let row = |(depth, Usage { path, totals, children, .. }): (usize, &Usage)| {
+            // The path is escaped, and is cut after 200 characters to keep the table readable.
             let path = format!("{}{}", "  ".repeat(depth), format::text(path.as_str(), 200));
             vec![format::bytes(totals.bytes), totals.znodes.to_string(), children.to_string(), path]
         };

@@ -201,6 +201,7 @@ impl Staging {
         })?;
         let path = target.join(STAGING);
         // This is left from a restore that was killed. A running one would hold the lock.
+        // `when_unused` retries on Windows while another program has one of the files open.
         if path.exists() {
             when_unused(|| fs::remove_dir_all(&path))?;
         }
@@ -234,8 +235,8 @@ impl Drop for Staging {
     }
 }
 
-/// Returns an entry of `dir`, other than the `lost+found` of a new volume and the remains of a
-/// restore that was killed.
+/// Returns an entry of `dir`, other than the `lost+found` of a new volume, the staging directory of
+/// a restore, and the file with which `lock_directory` locks `dir` on Windows.
 fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -103,9 +103,10 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 impl Target {
-    /// Fails if a candidate may ignore the command. Release 0.5 added both the obedience and
-    /// the *record*, the znode in which an instance publishes its name. A claim without a record
-    /// therefore suggests an older release. The placeholder of an evicted claim is no candidate.
+    /// Fails if a candidate may ignore the command. Since release 0.5, an instance obeys these
+    /// commands, and also publishes its name in a znode, its *record*. A claim without a record
+    /// therefore suggests an older release. A *placeholder* only stands in for a claim that is
+    /// being evicted, so it is no candidate.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
         if !self.force {
@@ -165,8 +166,9 @@ impl Action {
                 control.run(*due).wait()?;
                 (true, RUNS, ALREADY_REQUESTED)
             }
-            // The creation time of this znode becomes the run's due time, so that does not depend
-            // on the clock of the operator's machine. Instances of release 0.5 obey it too.
+            // The creation time of this znode becomes the run's due time, which therefore does not
+            // depend on the clock of the operator's machine. Instances of release 0.5 also
+            // understand this form of the request.
             Self::Run { due: None, .. } => {
                 let created = client.create(&paths.request, "", CreateMode::Persistent).wait();
                 (has_effect(created)?, RUNS, ALREADY_REQUESTED)
@@ -185,7 +187,8 @@ fn has_effect<T>(result: Result<T, Error>) -> Result<bool, Error> {
     }
 }
 
-/// Parses a time as the command shows it. One without a zone could be meant as a local time.
+/// Parses a time as the command shows it. A time without a zone is refused, because it could be
+/// meant as a local time.
 fn time(text: &str) -> Result<SystemTime, String> {
     humantime::parse_rfc3339(text)
         .map_err(|error| format!("{error}: must be in UTC, such as 2026-01-15T01:30:00Z"))

@@ -139,9 +139,9 @@ macro_rules! calls {
         /// [`List::recursive`], that is a whole subtree. The list's limit is the size of a page,
         /// and [`List::scan_limit`] limits the whole scan.
         ///
-        /// A missing znode has no children, so there is always a zxid to watch from. A znode that
-        /// the caller may not read, in the snapshot or now, has neither data nor stat, and its
-        /// descendants are left out.
+        /// The scan of a missing znode is empty and does not fail, so it still has a zxid to watch
+        /// from. A znode that the caller may not read, in the snapshot or now, has neither data nor
+        /// stat, and its descendants are left out.
         ///
         /// ```no_run
         /// # fn example(client: quorate::Client) -> Result<(), quorate::Error> {
@@ -247,7 +247,8 @@ macro_rules! calls {
             self.request(identity, |promise| Call::Watch { watch, promise })
         }
 
-        /// Returns the node's tree together with its state at every retained zxid.
+        /// Returns the member's tree together with its state at every zxid that is still in its
+        /// history. Fails on a remote client.
         ///
         /// ```no_run
         /// # fn example(client: quorate::client::Client, seen: quorate::Zxid)

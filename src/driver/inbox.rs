@@ -138,9 +138,9 @@ impl Inbox {
     /// - ACLs are checked against the `identities` of a worker's first message. The transport must
     ///   authenticate them. Changing the membership and taking an image need
     ///   [`Identities::superuser`].
-    /// - The host calls `reply` with each message for the worker, within its turns. It may drop the
-    ///   message, and must not block. The host keeps the `reply` of the latest message, and drops
-    ///   that once the worker has left or fallen silent, so you need no table of routes.
+    /// - The host calls `reply` with each message for the worker, within its turns. `reply` may
+    ///   drop the message, and must not block. The host keeps the `reply` of the latest message
+    ///   until the worker has left or fallen silent, so you need no table of routes.
     ///
     /// Returns `false` and drops the message if the host is gone, or if as many messages of workers
     /// are waiting as the inbox takes frames. This is safe, because the worker retransmits.
@@ -176,8 +176,8 @@ impl Inbox {
     /// Reports that the connection on which `peer` sends to this member has closed. Call this after
     /// delivering the last frame of that connection.
     ///
-    /// This is optional. After a process has died, it speeds up the election, and makes a worker
-    /// move at once. See
+    /// This is optional. If the process of `peer` has died, the report speeds up the election. On
+    /// the inbox of a worker, it makes the worker fail over to another member at once. See
     /// [`Node::disconnected`](crate::node::Node::disconnected).
     pub fn disconnected(&self, peer: NodeId) {
         let Some(mut queue) = self.lock_if_open() else { return };
@@ -188,7 +188,7 @@ impl Inbox {
     /// Reports that `peer` is in the middle of a frame that takes long to arrive.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn partial_frame(&self, peer: NodeId) {
-        // The host takes this with its next turn, which is at the latest the one of its next tick.
+        // The host is not woken. It takes the report in its next turn, at the latest with a tick.
         add_peer(&mut self.queue.lock().arrivals.mid_frame, peer);
     }
 

@@ -6,7 +6,8 @@
 //! cryptographic.
 //!
 //! Members of different releases compare their digests. A field that a later release has added is
-//! therefore hashed only if it is in use, which it never is while an earlier member may run.
+//! therefore hashed only if it is in use, which it never is while a member of an earlier release
+//! may run.
 
 use std::num::NonZeroU64;
 
@@ -138,6 +139,7 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if head.ancestry.is_anchored {
         hash.word(2);
     }
+    // `inherited` is the number of predecessors whose tree this cluster continues.
     if let Some(inherited) = head.ancestry.inherited {
         hash.word(3);
         hash.word(inherited.into());
@@ -203,6 +205,7 @@ pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
     if let Some(special) = &znode.special {
         hash.word(special.aversion);
         hash.lifetime(special.lifetime);
+        // `since_us` is the time from which a TTL, or the grace period of a container, counts.
         hash.word(special.since_us);
         hash.word(special.acl.as_ref().map_or(0, StoredAcl::hash));
         hash.transience(special.is_transient);
@@ -230,7 +233,9 @@ pub(super) fn of_quota(path: &str, metered: &Metered) -> u64 {
 }
 
 /// Hashes a session, including the sum of its cached replies. Its znodes and leases are separate
-/// items that refer to it.
+/// items that refer to it. `acked` is the sequence number up to which the client has all replies,
+/// `keep_alive` the number of the newest keep-alive, and `opener` the member and boot whose request
+/// to open the session has created the current epoch.
 pub(super) fn of_session(id: SessionId, session: &Session) -> u64 {
     let mut hash = Hash::new(Kind::Session);
     hash.bytes(&session.secret.0);
@@ -349,8 +354,10 @@ pub(super) fn of_change(path: u64, before: [u64; 2], change: &Change) -> u64 {
         Some(EventKind::DataChanged) => 2,
         Some(EventKind::Deleted) => 3,
         Some(EventKind::AclChanged) => 4,
+        // A change of a quota has no event.
         None => 5,
     };
+    // For a creation or a deletion, this is the previous state of the parent.
     let Parent { listing, since_us } = change.parent;
     for word in [
         change.zxid.as_u64(),

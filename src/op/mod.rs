@@ -182,7 +182,7 @@ pub enum Op {
     ///
     /// A move increments the [version](Stat::version) like any other put. **Under the rules of
     /// release 0.4 it resets the version to 0**, so that [`Check::Version`] does not notice it.
-    /// Compare [`Field::Mzxid`] until the upgrade to 0.5 is finished.
+    /// Until the upgrade to 0.5 is finished, guard on [`Field::Mzxid`] instead.
     ///
     /// Requires the rules of release 0.4.
     PutLeased {
@@ -276,7 +276,7 @@ impl Op {
     }
 
     /// Returns the length of the path, including a sequence number, and then the lengths of the
-    /// four bounds on names that a list or a range can have.
+    /// four bounds on names that a list or a range can have: `prefix`, `start`, `after` and `end`.
     pub(crate) fn name_bytes(&self) -> [usize; 5] {
         let path = match self {
             Self::Create { path, mode, .. } => {
@@ -445,7 +445,8 @@ pub enum Lifetime {
     /// The znode is neither a container nor a TTL znode.
     #[default]
     Unlimited,
-    /// The znode is deleted some time after its last child, but not if it never had a child.
+    /// The znode is deleted some time after the deletion of its last child. It stays if it has
+    /// never had a child.
     Container,
     /// The znode is deleted once it has no children and its data has not been set for this long.
     Ttl(Duration),
@@ -514,8 +515,8 @@ pub struct LeaseStat {
     pub session: SessionId,
     /// The time that the lease lasts without a keep-alive.
     pub ttl: Duration,
-    /// The remaining time on the replicated clock, which advances at least once per renewal
-    /// interval. The lease ends earlier if its session does.
+    /// The remaining time on the cluster's replicated clock. That clock advances in steps, at least
+    /// once per renewal interval (500 ms by default). The lease ends earlier if its session does.
     pub remaining: Duration,
     /// The number of ephemeral znodes that the lease owns.
     pub nodes: u64,

@@ -1,8 +1,8 @@
 //! Incoming connections after their handshake: frames from members, and discovery requests.
 //!
 //! Invariants: the number of connections is bounded, and each member id has at most two. A newer
-//! one never closes one that is alive, because it may come from another cluster, or from a *copy*:
-//! a process that runs on a copy of the member's store.
+//! connection never closes the oldest one while that is alive, because the newer one may come from
+//! another cluster, or from a *copy*: a process that runs on a copy of the member's store.
 //!
 //! A member sends on the connection that it has dialed, so little travels back on it: one byte in
 //! response to each *liveness probe* (an empty frame), and the *returned frames*, which are for a
@@ -254,9 +254,11 @@ impl Inbound {
         local: &LocalContext,
         now: Duration,
     ) {
+        // `welcome` is the last message of the handshake, which is sent only on admission.
         let Authenticated { number, stream, address, hello, welcome } = new;
         let options = &local.options;
         let from = hello.from;
+        // A discovery request is addressed to a special id, in place of this member's.
         let is_discovery = Some(hello.to) == local.discovery_receiver();
         let has_room = if hello.is_member {
             // Discovery connections have their own limit, and a connected member only replaces one
@@ -508,13 +510,13 @@ const PROBE_RESPONSE: u8 = 1;
 pub(super) const RETURNED_FRAME_TAG: u8 = 2;
 /// The size above which a frame is dropped instead of being returned.
 pub(super) const RETURNED_FRAME_BYTES_MAX: usize = 4 << 10;
-/// The limits of the returned frames of one probe interval. If only a few were kept, the responses
-/// to heartbeats would displace all others.
+/// The limits of the returned frames of one probe interval. The oldest frames are dropped first, so
+/// under a small limit the frequent responses to heartbeats would push out all other frames.
 const RETURNED_FRAMES_MAX: usize = 1_024;
 const RETURNED_TOTAL_BYTES_MAX: usize = 48 << 10;
 /// The output buffer limit for a peer that does not read.
 const UNSENT_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of blocks read from one member in a turn.
+/// The maximum number of reads from one member's socket in a turn.
 const READS_PER_TURN: usize = 16;
 /// The interval at which the inbox is told that a frame is still arriving. These reports stand in
 /// for the heartbeats that wait behind the frame, so this equals the default heartbeat interval.

@@ -43,8 +43,8 @@ impl ClientSocket {
         }
     }
 
-    /// Discards a connection that the client has closed while it resumes a session, without reading
-    /// the rest of its input.
+    /// Discards the connection, without reading the rest of its input, if the client has closed it
+    /// while its request to resume a session is pending.
     ///
     /// Reading up to the end can take several turns. The member could resume the session meanwhile,
     /// and apply the writes in that input after those of the client's next connection.
@@ -76,7 +76,8 @@ impl ClientSocket {
     /// Writes pending output, and returns the number of bytes written.
     pub(super) fn send(&mut self) -> io::Result<usize> {
         let output = self.connection.output();
-        // With TLS, the cursor makes each packet end a TLS record, which the client kazoo needs.
+        // With TLS, the cursor makes each packet end a TLS record. The client kazoo reads one
+        // packet whenever its socket is readable, and would miss a second one in the same record.
         #[cfg(feature = "tls-no-provider")]
         if let ClientTls::Certified(cursor) = &mut self.tls {
             return cursor.write(&mut self.stream, output);

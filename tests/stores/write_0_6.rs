@@ -23,6 +23,7 @@ use crate::common::{Cluster, Contents, Result};
 fn main() -> Result<()> {
     common::write(Contents {
         release: Release { major: 0, minor: 6 },
+        // This permits the session with a TTL of 500 ms that `write_0_5.rs` describes.
         configure: |config| config.fast_takeover(Duration::from_millis(500)),
         use_later_operations,
     })?;
@@ -30,16 +31,17 @@ fn main() -> Result<()> {
     anchored::write(&Dir::new(&dir).join("anchored"))
 }
 
-/// Makes the writes of one of four rounds, of which the last is only in the log.
+/// Makes the writes of one of four rounds. The last round follows the last snapshot, so its writes
+/// are only in the log.
 fn use_later_operations(cluster: &mut Cluster, client: &Client, round: u32) -> Result<()> {
     let service = Service::new(client.clone());
-    // The schedule is written first, because that takes longer than the shorter TTLs of `values`.
+    // The schedule is written first, because values with a short TTL would expire while that runs.
     if round == 1 {
         cluster.wait(outcomes::write(&service))?;
     }
     values::use_operations(cluster, client, round)?;
-    // This release deletes a value only after its TTL and a safety margin. The stores must have the
-    // deletion of `expired`, so wait for it.
+    // `use_operations` has written `expired` with a TTL of 100 ms, and the stores must have its
+    // deletion. This release deletes a value only after its TTL and a safety margin.
     while cluster.wait(service.get(format!("/values/{round}/expired")))?.is_some() {
         cluster.run(Duration::from_millis(100));
     }

@@ -60,6 +60,7 @@ pub(crate) fn next(count: &[u8]) -> String {
     (count + 1).to_string()
 }
 
+/// Opens a session on the member `at`, with a TTL that outlasts the test.
 pub(crate) async fn session(cluster: &Cluster, at: usize) -> Session {
     cluster.handle(at).open_session(testkit::wait::NEVER).await.expect("a session")
 }

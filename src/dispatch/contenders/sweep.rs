@@ -1,4 +1,4 @@
-//! Periodic checks for changes of permissions, which no event reports.
+//! Periodic checks that make up for events which an ACL hides, and retries of refused deletes.
 //!
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
 //! whether it still exists. Observers check the znode that they watch in the same way. A contender
@@ -41,6 +41,7 @@ impl Sweep {
         let needs_checks = match machine {
             Machine::Contender(contention) => contention.contender.predecessor().is_some(),
             Machine::Orphan(..) | Machine::Observer(..) => true,
+            // This is a copy of a queue that contenders share. Their own checks find its errors.
             Machine::Queue(..) => false,
         };
         if needs_checks {

@@ -2,13 +2,14 @@
 //!
 //! A *handle* is a value through which the application calls the host, such as a `Client` or a
 //! `Session`. Each call has a *promise*, which receives its result. A *waiter* is the recipient of
-//! the response to a request. *Runners* drive contenders and observers. *Followers* are local
-//! copies of paths, and those that share a watch form a *group*. A *connection* is a client in
-//! another process, which identifies each of its requests and watches by a number.
+//! the response to a request. *Runners* drive contenders, and the observers of elections.
+//! *Followers* are local copies of paths, and those that share a watch form a *group*. A
+//! *connection* is a client in another process, which identifies each of its requests and watches
+//! by a number.
 //!
-//! Invariants: every promise is filled, by an output or when the endpoint ends. Waiters are woken
-//! only after a whole batch of promises is filled. Otherwise each response would cost two thread
-//! switches.
+//! Invariants: every promise is filled, by an output or when the endpoint ends. The callers are
+//! woken only after a whole batch of promises is filled. Otherwise each response would cost two
+//! thread switches.
 
 mod deferred;
 mod sessions;
@@ -128,6 +129,7 @@ impl Dispatcher {
             Call::Shorten { session, ttl } => {
                 self.routes.sessions.shorten(endpoint, &session, ttl, self.now);
             }
+            // This stops the keep-alives, but does not close the session.
             Call::Leave(cell) => self.leave_session(&cell, endpoint),
             Call::Contend { session, start, ownership, promise } => {
                 self.contend(start, session, ownership, promise)
@@ -268,6 +270,8 @@ impl Dispatcher {
     /// endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let has_requests = self.runners.pump(endpoint, &mut self.routes);
+        // `adopt` starts the followers that handles have created, or that the member's previous
+        // node has handed back.
         let has_new_followers = self.follows.adopt(endpoint, &mut self.routes);
         has_requests || has_new_followers
     }
@@ -279,7 +283,7 @@ impl Dispatcher {
         self.runners.give_up(cutoff);
     }
 
-    /// Returns whether the release of a guard or the closing of a session is in flight.
+    /// Returns whether the release of a claim or the closing of a session is in flight.
     pub(crate) fn is_releasing(&self) -> bool {
         self.runners.is_releasing() || self.routes.is_closing_session()
     }
@@ -402,7 +406,8 @@ impl Dispatcher {
         // write and of a request without an outcome.
         let wakers = &mut self.wakers;
         match waiter {
-            // `Barrier` and `Check` are reads on behalf of followers.
+            // Followers wait for a `Barrier`, a linearizable read, to know that the tree is
+            // current. A `Check` is a group's periodic read for changes that an ACL has hidden.
             Waiter::Barrier => {
                 let result = found(Ok(output)).map(drop);
                 self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);

@@ -34,6 +34,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     // A new cluster may replace a blank record, or one that is marked as `Rescuing`, after this
     // time without a renewal.
     let wait = Some(Duration::from_secs(30));
+    // `allows_empty` lets the rescue start the next cluster with an empty tree.
     let records = [
         Record { wait, ..Record::new(State::Blank, Vec::new(), 0) },
         Record { wait, state: State::Rescuing { allows_empty: true }, ..running.clone() },

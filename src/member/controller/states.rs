@@ -71,8 +71,8 @@ impl Controller {
         let found = find_cluster(&self.settings, &self.peers, now).map(|cluster| cluster?.lineage);
         match (target, found) {
             (None, Ok(Some(lineage))) => self.transition(Event::ClusterFound(Some(lineage))),
-            // There are two clusters, and both would add an instance that names no lineage, so the
-            // node gives up its id.
+            // There are two clusters, and this instance has named no lineage in its probes. Both
+            // could therefore add its id, so the node gives up that id.
             (None, Err(_)) => self.transition(Event::Superseded),
             // The first cluster may have added this id, so the second needs another.
             (Some(first), Ok(Some(second))) if first != second => {
@@ -146,7 +146,8 @@ impl Controller {
         // finishing its bootstrap.
         self.report.for_node.suspends_bootstrap = self.node.is_some()
             && match self.bootstrap_check.decide(now) {
-                // The node's own handshake waits for a silent founder.
+                // A silent founder needs no suspension, because the node waits for that founder in
+                // its own handshake with the other founders.
                 Ok(_) | Err(Wait::SilentFounders(_)) => false,
                 Err(_) => true,
             };
@@ -170,6 +171,8 @@ impl Controller {
                 }
                 Some(STARTING.to_owned())
             }
+            // After a store was set aside, the search starts with a delay, so that an instance that
+            // is rejected again and again does not fill its disk with old stores.
             Lifecycle::Discovering(since) if now < *since => {
                 Some("waiting before rejoining the cluster with an empty store".to_owned())
             }

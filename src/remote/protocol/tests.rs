@@ -88,7 +88,8 @@ fn reads() -> Vec<Read> {
         ReadOp::Descendants { path: path("/a"), max: 9 },
         ReadOp::Barrier,
     ];
-    // Each operation is sampled once with each consistency, by the caller at the same index.
+    // Each operation is sampled three times, with the consistencies in `all`. Each consistency is
+    // paired with the entry of `callers` that has the same index.
     let all = [Consistency::Local, Consistency::AtLeast(Zxid::new(7)), Consistency::Linearizable];
     let callers = [Caller::world(), Caller::Session(session()), Caller::world()];
     let read = |op: &ReadOp| {
@@ -318,7 +319,7 @@ fn truncated_messages_are_refused() {
             assert_eq!(read, Err(ProtocolError("request")));
         }
     }
-    // This record has only the number of a message, and no payload.
+    // These bytes are a length of 2, and then a message with the number 1 and no payload.
     assert!(ServerMessage::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
 }
 

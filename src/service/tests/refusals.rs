@@ -86,10 +86,14 @@ fn expected(refusal: &SubmitError) -> (Fates, Fates) {
         // A write that waited would hold up the deletes that free space. A remote client tries
         // other members.
         SubmitError::DiskFull => ([Fails, Waits, Waits], WAIT),
-        // A service goes on in its next session. A remote client attaches its session again.
+        // These mean that the session is lost. On a member, the service continues its writes and
+        // locks in its next session, but nothing restarts the observer. A remote client attaches
+        // its session again.
         SubmitError::NotAttached { .. } | SubmitError::Ended(_) => ([Waits, Waits, Fails], WAIT),
+        // A remote client attaches its session again, so that both sides agree on the number.
         SubmitError::OutOfSequence { .. } => (FAIL, WAIT),
-        // Only a watch gets this. It is transient, so a recipe starts over.
+        // In practice only a watch gets this. The refused request is not repeated, which ends the
+        // write and the observer. The error counts as transient, so the lock starts over.
         SubmitError::Compacted { .. } => ([Fails, Waits, Fails], [Fails, Waits, Fails]),
         // No member sends this, so the protocol carries it as an unknown refusal.
         SubmitError::Unreachable { .. } => (WAIT, FAIL),
@@ -151,7 +155,7 @@ fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
     let service = Service::with_ttl(client, Duration::from_secs(60));
     for refusal in refusals() {
         // No node returns this refusal. A remote client gets it in place of those for which the
-        // protocol has no code.
+        // protocol has no code, so the cases of those refusals cover it.
         if !is_exact && matches!(refusal, SubmitError::Refused { .. }) {
             continue;
         }
@@ -225,7 +229,8 @@ fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() 
     let guard = world.lock(&session);
     let other = world.testbed.session(2);
     let mut waiter = other.lock(&path("/lock"));
-    // One turn of member 2 submits the waiter's znode. The listing that follows is refused.
+    // One turn of member 2 submits the waiter's znode. The listing that follows is refused. The
+    // wall-clock time of the turn is arbitrary.
     world.testbed.hosts[1]
         .as_mut()
         .unwrap()
@@ -256,6 +261,7 @@ fn a_bare_recipe_fails_on_a_reserved_path() {
     assert!(matches!(lock.action(), Some(Action::Submit(_))));
     let failure = Failure::from(SubmitError::Reserved { path: "/quorate/stopping/".into() });
     lock.handle(Input::Replied { zxid: Zxid::ZERO, result: Err(failure) });
+    // A recipe can report only an `OpError`, so the refusal becomes a denied creation.
     let denied = OpError::NoAuth { path: path("/quorate/stopping"), right: Rights::CREATE };
     assert_eq!(lock.state(Duration::ZERO), State::Failed(denied));
 }

@@ -51,7 +51,8 @@ pub(super) fn check(
     // can still lose one voter, so the asker may stop. Once `last` has failed too, it may not.
     let (last, first) =
         others[..spare].split_last().map_or((None, &[][..]), |(last, first)| (Some(*last), first));
-    // They must stay down for the two decisions that follow.
+    // They must stay down for the two decisions that follow and the waits before those, which this
+    // time covers generously.
     for other in first {
         cluster.crash(*other, None, 4 * DECISION_MAX + 2 * bounds.catch_up());
     }
@@ -64,9 +65,9 @@ pub(super) fn check(
     }
     let leader = cluster.leader().filter(|leader| *leader != asker && Some(*leader) != last);
     match (last, leader.filter(|_| rng.chance(500_000))) {
-        // In half of the runs with a third voter as the leader, `last` is only cut off from that
-        // leader. It still responds to the asker, but gets no entries, and so must not count for
-        // the quorum.
+        // If the leader is neither the asker nor `last`, then in half of the runs (500,000 in a
+        // million) `last` is only cut off from the leader. It still responds to the asker, but gets
+        // no entries, and so must not count for the quorum.
         (Some(last), Some(leader)) => {
             cluster.cut(leader, last);
             cluster.run_for(LAG + bounds.catch_up())?;
@@ -100,7 +101,7 @@ fn ask(
     })
 }
 
-/// The request timeout, and a margin.
+/// The request timeout of 10 s, within which `may_stop` decides, and a margin.
 const DECISION_MAX: Duration = Duration::from_secs(12);
 /// The time after which a voter without entries is known to lag, and a silent leader is replaced.
 const LAG: Duration = Duration::from_secs(3);

@@ -128,7 +128,8 @@ fn tree_of(subtree: &Path) -> Path {
 }
 
 /// Returns the expectation, for the check of lifetimes, that the child of `subtree` never
-/// disappears after the transaction `made`.
+/// disappears after the transaction `made`. `until` and `promised` are the earliest times at which
+/// it may expire. `due` is set by the check, and `again` would rewrite the child before its expiry.
 fn stays(subtree: &Path, made: Zxid) -> Lifetime {
     let path = tree_of(subtree);
     Lifetime {

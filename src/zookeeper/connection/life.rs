@@ -155,6 +155,7 @@ impl Connection {
     /// Handles a session that has ended or moved to another connection.
     pub(super) fn handle_detach(&mut self, cause: Detach) {
         self.session = None;
+        // `Leave` tells the member that this connection no longer uses the session.
         self.member_requests.push(GatewayRequest::Leave);
         match cause {
             // The session was closed. The response to the close is the last output, and must be
@@ -179,5 +180,6 @@ const KEEP_ALIVES_PER_TIMEOUT: u32 = 6;
 ///
 /// A crash of the member can lose the keep-alive for the client's last packet. The session must
 /// then still last for its timeout after that packet. A leader delays expiry by its renewal
-/// interval (500 ms by default), which covers this interval plus the listener's tick (100 ms).
+/// interval, the time for which it collects keep-alives (500 ms by default). That delay covers this
+/// constant plus the listener's tick (100 ms).
 const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(400);

@@ -62,6 +62,7 @@ impl Port {
     /// Returns a port whose watcher lags, and has used up this turn's share of current connections.
     fn lagging() -> Self {
         let mut port = Self::new(usize::MAX);
+        // `BUSY` notifications make the turn busy, and `FEW` more make the watcher lag.
         port.change(BUSY + FEW);
         take_packets(&mut port.connections.0[WATCHER]);
         port
@@ -203,12 +204,14 @@ fn a_writer_is_held_while_the_queue_has_too_many_of_its_notifications() {
     port.confirm();
     port.send(WRITER, &set("/a", -1));
     port.change(1);
+    // The response gets a later zxid than that change, which is thus another client's.
     port.zxid += 1;
     port.confirm();
     port.write(BUSY / 2);
     assert!(!port.is_held());
     port.write(BUSY / 2);
     assert!(port.is_held());
+    // These later changes keep the watcher lagging after the writer's have been delivered.
     port.change(4 * BUSY);
     port.end_turn();
     assert!(port.is_held(), "its first transaction is still being delivered");
@@ -224,6 +227,7 @@ fn a_writer_is_held_while_the_queue_has_too_many_of_its_notifications() {
 #[test]
 fn a_held_writer_is_released_after_a_third_of_its_timeout() {
     let mut port = Port::lagging();
+    // The two turns below deliver only a small part of so many notifications.
     port.write(9 * BUSY);
     // The session's timeout is 6 s.
     for (ms, is_held) in [(1_999, true), (2_000, false)] {

@@ -2,8 +2,8 @@
 //!
 //! A lock costs two writes: one that joins its queue and creates any missing parents, and one that
 //! leaves it. In Curator's layout the parents are containers, which the cluster deletes once they
-//! have been empty for a while. A *turn* is one acquisition. `World::run` takes seconds, and
-//! returns bytes.
+//! have been empty for a while. A *turn* is one acquisition. `World::run` lets a number of seconds
+//! pass, and returns the bytes that were sent to and from workers meanwhile.
 //!
 //! A `World` is one member and its workers, in virtual time. `warm_services` returns a service on
 //! the member and one on a worker, which have made their one-time writes. `set_step_ms` sets the
@@ -41,6 +41,8 @@ fn an_unused_lock_stays_in_the_layout_of_kazoo_which_creates_its_path_only_once(
     for lock in all_kinds(&service.with_layout(Layout::Kazoo), |kind| format!("/orders/{kind}")) {
         writes_of(&mut world, &lock);
     }
+    // The transaction that creates the lock's path normally has the data twice. This data fits into
+    // a transaction only once, so the contender must create the path separately.
     let large = service.with_layout(Layout::Kazoo).lock("/orders/large").data(vec![0; 600_000]);
     writes_of(&mut world, &large);
     let before = world.wait(service.list("/orders")).unwrap();
@@ -58,7 +60,8 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
     for lock in &locks {
         writes_of(&mut world, lock);
     }
-    // An idle service would close its session, and pay for the next one.
+    // The registration keeps the session in use. An idle service would close its session, and
+    // opening the next one would add a write.
     let _registration = world.wait(service.register("/instances", "")).unwrap();
     // Each level of containers is deleted 60 s after it has become empty.
     world.run(200);
@@ -71,6 +74,7 @@ fn an_unused_lock_vanishes_with_its_parents_and_then_takes_two_writes_again() {
 #[test]
 #[ignore = "slow"]
 fn a_turn_at_a_lock_takes_at_most_twice_the_bytes_with_ten_times_the_waiters() {
+    // The second pair is for a run of the tests at full length.
     let [few, many] = length::pick([5, 50], [30, 300]).map(bytes_per_turn);
     assert!(many <= 2 * few, "{few} bytes have become {many}");
 }
@@ -103,6 +107,7 @@ fn bytes_per_turn(workers: usize) -> u64 {
     for service in &services {
         world.spawn(service.ready());
     }
+    // The start of the workers is not measured, and neither is the forming of the queue below.
     world.run(2);
     let idle = world.run(10);
     for service in services {

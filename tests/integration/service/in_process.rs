@@ -69,7 +69,8 @@ fn a_standalone_member_keeps_its_data_only_in_a_directory() {
     for (directory, expected) in [(None, None), (Some(data.path()), Some("12".into()))] {
         let start = || {
             let since = Instant::now();
-            // A member that waited for an election timeout would fail its requests.
+            // The member must lead at once. If it waited for this election timeout of more than
+            // eight minutes, its requests would fail.
             let builder = Member::standalone().configure(|config| config.election_ticks(10_000));
             let builder = directory.into_iter().fold(builder, |builder, it| builder.data(it));
             let member = builder.start().unwrap();
@@ -103,7 +104,8 @@ fn a_standalone_member_refuses_addresses_and_the_data_of_a_cluster() {
 
     let (cluster, _founder) = Members::single();
     let data = tempfile::tempdir().unwrap();
-    // A learner of another cluster leaves its store in `data`.
+    // A learner of another cluster leaves its store in `data`, which overrides the fixture's
+    // directory that the empty string names.
     let learner = cluster.builder("").data(data.path()).start().unwrap();
     learner.put("/price", "12").wait().unwrap();
     drop(learner);
@@ -128,6 +130,7 @@ async fn a_test_cluster_keeps_its_data_across_restarts() {
 
     let running = cluster.member(0);
     let job = hold_lock(running.service()).await;
+    // The restart of a running member stops it first, which ends its job.
     let restarted = cluster.restart(0).await.unwrap();
     assert!(job.await.unwrap().is_err() && running.health().alive.is_err());
     restarted.put("/price", "13").await.unwrap();

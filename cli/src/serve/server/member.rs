@@ -32,7 +32,7 @@ pub(super) struct Member {
     /// `None` for a server without a peer address.
     pub(super) transport: Option<TcpHandle>,
     /// ZooKeeper's data that has not been imported, if the member waits to join a cluster because a
-    /// bootstrap would hide that data.
+    /// bootstrap would *hide* that data, by serving an empty tree in its place.
     pub(super) unimported: Option<ZooKeeperData>,
 }
 
@@ -85,7 +85,8 @@ impl Member {
             let cluster = config.cluster();
             let inbox = inbox.clone();
             let tcp_options = tcp_options.clone();
-            // `listen` needs the system's own error, to retry if the address is not local yet.
+            // `listen` needs the system's own error, to retry if the address is not local yet. It
+            // retries until `stop` is set.
             TcpTransport::bind_with(id, cluster, found, inbox, tcp_options).map_err(|error| {
                 match error {
                     TcpError::Listen { source } => source,
@@ -192,6 +193,7 @@ fn configure(
     let at_once = options.peer.is_none() || options.found_at_once == Some(true);
     let config = ensemble.member_config(options.cluster(), store.id, role, has_state);
     let config = config.never_found(options.never_found == Some(true)).logger(logger.clone());
-    // The options do not include the size of the watch history, so a new cluster chooses it.
+    // The options do not include the size of the watch history. `default_history` lets a new
+    // cluster use its default size, although `limits` is called.
     Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)
 }

@@ -10,7 +10,8 @@ use crate::console;
 /// Prints the reason for a wait whenever it changes.
 pub(super) struct WaitReporter<'a> {
     options: &'a Options,
-    /// ZooKeeper's data that a bootstrap would hide, if that is why the member waits to join.
+    /// ZooKeeper's data in the data directory, if the member waits to join because a bootstrap
+    /// would serve an empty tree in its place. It displays as instructions for the import.
     unimported: Option<ZooKeeperData>,
     /// Short waits at the start are normal, and are not reported.
     quiet_until: Duration,
@@ -103,8 +104,8 @@ pub(super) fn stopped(stop: &Stop, options: &Options) -> String {
             options.data.clone().unwrap_or_default().display()
         );
     };
-    // The store was lost, rolled back, removed from the cluster or damaged, so a restart on it
-    // would fail again.
+    // The store was lost, was rolled back, lacks entries that the member has confirmed (`Forgot`),
+    // was removed from the cluster or is damaged, so a restart on it would fail again.
     let is_store_unusable = matches!(
         why,
         Ended::Wiped { .. }

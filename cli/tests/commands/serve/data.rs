@@ -1,10 +1,12 @@
 //! `serve` and `import` on data directories that already hold ZooKeeper's files or a store.
 //!
-//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
-//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
-//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
-//! the given text in its output. In ZooKeeper's files, `/plain` has the value `two`, so reading
-//! that shows that the import has reached a server.
+//! The first argument of a method of `Servers` is a server's number. `start` starts or restarts
+//! that server. It also takes text for its `zoo.cfg`, such as the `server.N` lines from `lines`,
+//! and options of `serve`. `configure` only writes that file, and returns a command that uses it.
+//! Every server has the superuser `super` with the password `test`. `refused` returns the log of a
+//! start that must fail. `wait_for` repeats a command until it succeeds with the given text in its
+//! output. In ZooKeeper's files, `/plain` has the value `two`, so reading that shows that the
+//! import has reached a server.
 
 use std::path::Path;
 
@@ -24,7 +26,7 @@ fn copy_zookeeper_files(servers: &Servers, n: usize) {
 fn an_ensemble_waits_for_the_import_on_one_server_and_joins_it() {
     let mut servers = Servers::new();
     let lines = servers.lines(&[1, 2, 3]);
-    // Server 3 is new.
+    // Server 3 has none of ZooKeeper's files.
     [1, 2].into_iter().for_each(|n| copy_zookeeper_files(&servers, n));
     (1..=3).for_each(|n| servers.start(n, &lines, &[]));
     [1, 2].into_iter().for_each(|n| servers.wait_for_log(n, "`quorate import --config"));

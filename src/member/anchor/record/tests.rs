@@ -9,7 +9,8 @@
 
 use super::*;
 
-/// A record of the cluster `orders` without any optional line.
+/// A record of the cluster `orders` without any optional line. `renewal` and `nonce` are random
+/// numbers that writes change. `generations` counts the lineages that share the present tree.
 const TEXT: &str = "quorate-anchor 1\ncluster orders\nstate closed\nzxid 7\nwait 30\n\
     renewal 4\nnonce 5\ngenerations 1\nlineages 01010101010101010101010101010101\n\
     applicants 8 9\nmembers 10.0.0.1:7001 [::1]:2";
@@ -148,8 +149,9 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
     let rescuing = State::Rescuing { allows_empty: false };
     // The member is in cluster 2, which has succeeded cluster 1. Each case has the lineages in the
     // record, and the expected relation for each of the four `states` below. Cluster 3 succeeds
-    // cluster 2 only if the record lists 2 after it. A record is `Outdated` if it is blank, or
-    // describes a predecessor of the member's cluster.
+    // cluster 2 only if the record lists 2 after it. A closed record of cluster 2 counts as its
+    // replacement too. A record is `Outdated` if it is blank, or describes a predecessor of the
+    // member's cluster.
     for (listed, expected) in [
         (&[2, 1][..], [Current, Current, Rescuing, Replaced]),
         (&[3, 2, 1], [Replaced; 4]),

@@ -32,8 +32,10 @@ fn founding_server() -> Fixture {
 fn an_empty_server_ignores_a_caller_with_data_that_does_not_know_it() {
     let call = |hello| vec![greeting(8, 8, 1, hello)];
     let pins_this_store = Hello { pins: vec![pin(1, boot(1, 1))], ..member_hello(9) };
-    // A caller of an earlier release could not answer probes, and would have to be trusted.
+    // Release 0.3 is the first that answers probes. A caller of an earlier release could never be
+    // reached, so its call alone would have to be trusted.
     let oldest_that_answers = Hello { release: Release::V0_3, ..member_hello(9) };
+    // Empty founders also send each other this refusal, so it is no sign of a cluster.
     let not_listed = frame(8, boot(8, 1), rejection(Refusal::NotAMember, boot(1, 1), None));
     let empty_answer = || probing(2, empty_probe());
     let asks_all = "probe 2, probe 8";
@@ -135,6 +137,8 @@ fn no_probe_of_an_empty_server_applies_to_a_cluster_that_it_has_not_reached() {
 
 #[test]
 fn only_a_joining_server_answers_a_probe_again() {
+    // Neither fixture applies to a cluster: `joiner` is no `numbered` server, so an operator must
+    // add it, and a founder does not wait to be added.
     let mut joiner = Fixture::joiner();
     joiner.dial(2);
     for mut fixture in [joiner, founding_server()] {
@@ -160,6 +164,7 @@ fn an_unreached_caller_does_not_keep_an_empty_server_from_its_own_cluster() {
 
 #[test]
 fn an_ignored_caller_forbids_a_bootstrap_if_it_knows_the_server_and_otherwise_delays_it() {
+    // The `Hello` records a store for this server, whereas `traffic()` says nothing about it.
     for (body, is_forbidden) in [(Body::Hello(member_hello(9)), true), (traffic(), false)] {
         let mut fixture = numbered(Fixture::open(founding(&[1]), None));
         fixture.receive_all(&[frame(8, boot(8, 1), body)]);
@@ -212,6 +217,7 @@ fn a_server_remembers_a_bounded_number_of_the_processes_and_clusters_that_it_has
     let stores = (1..=u8::MAX)
         .filter(|store| admission.may_join_cluster_of(&cx, id(8), boot(*store, 1).store));
     let clusters = (1..=u8::MAX).filter(|number| admission.may_join_cluster(&cx, lineage(*number)));
+    // There must be room for all members of a cluster, and the limit is twice that.
     for count in [stores.count(), clusters.count()] {
         assert!((MEMBERS_MAX..=2 * MEMBERS_MAX).contains(&count), "{count}");
     }

@@ -125,8 +125,8 @@ fn the_pace_recovers_slowly_after_a_second_refusal() {
     link.disconnected();
     let writes = Vec::from_iter((1..=200).map(|seq| session_write(&mut link, session, seq)));
     let mut in_flight = move_session(&mut link, session);
-    // Each round runs for the pause of 100 ms and almost a second. The first sends at the rate that
-    // the refusal names, 80 per second, and the second is an eighth slower.
+    // Each round runs for the pause of 100 ms and a further 990 ms. In the first round, the link
+    // sends at the rate that the refusal names, 80 per second. In the next, it is an eighth slower.
     for expected in [80, 70] {
         for number in numbers_of(&in_flight) {
             refuse(&mut link, number, rate_limited(session, 80, 100 * MS));

@@ -8,9 +8,10 @@
 //!
 //! The tests play the member, and `tell` the link its messages, each with the number of the request
 //! that it answers. `connect` fails over to the next member, and returns what the link sends to it.
-//! `move_session` also confirms the attachment there. `attach_request` returns the number and the
-//! epoch of such a request. The session has the id 7, and starts at epoch 1. The number passed to
-//! `attached` is an epoch, and that of `take_over` is the epoch of the key.
+//! `move_session` also confirms the attachment there. `attach_request` finds the request to attach
+//! among sent messages, and returns its number and epoch. The session has the id 7, and starts at
+//! epoch 1. The number passed to `attached` is an epoch, and that of `take_over` is the epoch of
+//! the key.
 
 use super::{fixtures::*, *};
 use crate::{
@@ -203,6 +204,7 @@ fn a_session_that_arrives_after_its_caller_has_timed_out_is_left_to_expire() {
     connect(&mut link);
     let number = request_session(&mut link, TTL);
     run_for(&mut link, SECOND);
+    // This event is the timeout.
     assert_eq!(reported(&mut link).len(), 1);
     tell(&mut link, number, attached(SessionId::new(7).unwrap(), 1, TTL));
     assert_eq!(reported(&mut link), []);
@@ -222,6 +224,7 @@ fn the_remaining_watches_of_a_session_end_with_it() {
             detach(&mut link, session, 1, Detach::Expired);
             let ended = Output::WatchEnded { watch: WatchId(remaining), cause: WatchEnd::Detached };
             let events = reported(&mut link);
+            // The last event, which is left out, is the end of the session itself.
             assert_eq!(events[..events.len() - 1], [LinkEvent::Output(ended)]);
         }
 
@@ -257,6 +260,7 @@ fn a_member_that_rejects_a_call_for_a_session_is_not_left() {
 #[test]
 fn a_call_to_attach_a_session_of_this_link_ends_the_earlier_attachment() {
     let (mut link, session) = link_with_session();
+    // The key has the first epoch of the next holder.
     let ticket = Ticket(take_over_with_valid_key(&mut link, session, 1 << 20));
     let (number, epoch) = attach_request(&all_sent(&mut link));
     tell(&mut link, number, attached(session, epoch, TTL));
@@ -324,6 +328,7 @@ fn a_key_of_the_holder_that_this_link_is_trying_is_checked_like_any_other() {
     take_over_with_valid_key(&mut link, session, 2);
     let (_, tried) = attach_request(&all_sent(&mut link));
     assert_eq!(attach_request(&connect(&mut link)).1, tried + 1);
+    // Adding a small number keeps the holder bits of the epoch that the link is trying.
     let number = take_over(&mut link, session, tried + 9);
     assert_eq!(attach_request(&all_sent(&mut link)), (number, 1));
 }
@@ -347,6 +352,7 @@ fn a_link_without_a_member_forgets_only_the_reads_that_nobody_waits_for() {
     let read =
         Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };
     let [_abandoned, awaited] = [(); 2].map(|()| link.read(read.clone()).unwrap());
+    // The closure says whether a read is abandoned. A connected link keeps such reads too.
     link.forget_abandoned_reads(|ticket| ticket != awaited);
     assert_eq!(link.pending.len(), 2);
 

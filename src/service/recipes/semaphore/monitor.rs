@@ -1,8 +1,9 @@
 //! A copy of a semaphore's [`Queue`] that all waiters of a service share.
 //!
 //! Holders have *permits*, and waiters have *places*, which are sequential znodes below the
-//! *mutex*. A place is *covered* once the limit is enough for it and for all before it. A waiter is
-//! *distant* while many uncovered places are ahead of it.
+//! *mutex*, the znode that ZooKeeper's clients use as the semaphore's lock. A place is *covered*
+//! once the limit is enough for all permits, all earlier places and itself. A waiter is *distant*
+//! while many uncovered places are ahead of it.
 //!
 //! A task on the host lists the znodes and then applies their events, so a change costs the same
 //! for any number of waiters, and wakes only those that it covers. While all waiters are far back
@@ -152,6 +153,7 @@ impl Waiter {
         let copy = state.copy.as_ref()?;
         // A copy that has not reached the waiter's own place may miss an earlier one.
         let coverage = if copy.complete_to >= self.czxid {
+            // `is_covered` returns `None` if the copy does not have the place.
             if copy.queue.is_covered(&self.key)? {
                 Coverage::Covered(copy.stored.clone())
             } else {
@@ -373,14 +375,14 @@ impl Task {
             _ => Bytes::new(),
         };
 
-        // A persistent znode would take a permit for ever. If this listing alone has failed, the
-        // next load looks again.
+        // A persistent znode would take a permit for ever, so `foreign` reports it as a conflict.
+        // If this listing alone has failed, the next load looks again.
         if let Some(child) = persistent.await.ok().and_then(|mut page| page.children.pop()) {
             return Err(foreign(&permits.join(&child.name)?, &definition.data()));
         }
 
-        // Data without a limit covers nothing. Each waiter checks the data, and reports the
-        // conflict.
+        // `marker` is the prefix that identifies the data of a semaphore. Data without a limit
+        // covers nothing. Each waiter checks the data, and reports the conflict.
         let limit = Size::parse(definition.marker, &stored).map_or(0, |size| size.value);
         // `capacity` is the limit, unless a mutant is active.
         let mut queue = Queue::new(capacity(limit));

@@ -12,7 +12,9 @@
 //!
 //! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
 //! goes on. `expect_recovery` checks that a new cluster grants the application's lock within a
-//! bound, and `forget_writes` permits the loss of the writes so far.
+//! bound, and `forget_writes` permits the loss of the writes so far. `scale_to_listed` sets the
+//! number of pods, and waits until the record lists their voters. `start_with_long_ttl` starts a
+//! pod with the longest TTL, 30 s. All pods are in the environment `PRODUCTION`.
 
 use super::{OUTAGE, Outage};
 use crate::{
@@ -39,10 +41,11 @@ impl Deployment {
         self.without_recovery(|world| world.without_pause(|world| world.run_for(OUTAGE)))
     }
 
-    /// The cluster keeps serving without its leader's anchor, even for longer than the option
-    /// covers.
+    /// The cluster keeps serving while only its leader cannot reach the anchor, even for longer
+    /// than the option covers.
     pub(super) fn leave_the_anchor_to_the_followers(&mut self) -> Result<(), String> {
         self.scale_to_listed(3)?;
+        // In an outage of `OUTAGE`, the leader only warns, and neither it nor the lock moves.
         self.outlast(Outage::LeaderCutOff)?;
         // Near the end of the extensions, the leader hands over.
         self.begin_outage(Outage::LeaderCutOff);
@@ -68,7 +71,7 @@ impl Deployment {
         let follower = self.leave_the_anchor_to_a_follower()?;
         self.run_for(seconds(15))?;
         ensure(!self.voters(PRODUCTION).contains(&follower), "it has kept its vote")?;
-        // The wait is 70 s and a recovery may take 11 s more, of which 15 s have passed.
+        // `long_wait` is 70 s and a recovery may take 11 s more, of which 15 s have passed.
         self.expect_recovery(seconds(66))?;
         self.forget_writes(PRODUCTION);
         Ok(())
@@ -80,7 +83,7 @@ impl Deployment {
         self.scale_to_listed(2)?;
         let new = self.start(PRODUCTION);
         self.leave_the_anchor_to(new);
-        // The bound is the longer wait, and 15 s for the founding.
+        // The bound is the longer wait of 90 s, and 15 s for the founding.
         self.with_lock_kept(|world| world.expect_recovery(OUTAGE + seconds(45)))?;
         self.forget_writes(PRODUCTION);
         Ok(())
@@ -99,7 +102,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// The record lists a third voter, and the leader does not know whether it does.
+    /// A write that lists a third voter takes effect, but its reply is lost, so the leader does not
+    /// know whether the record lists that voter.
     pub(super) fn lose_the_reply_that_lists_a_new_voter(&mut self) -> Result<(), String> {
         self.anchor_outage = Some(3 * OUTAGE);
         self.scale_to_listed(2)?;
@@ -124,7 +128,8 @@ impl Deployment {
     /// A deposed leader must not renew the record. It would list itself, and its successor would
     /// not ask for its promises.
     pub(super) fn wake_a_leader_with_an_old_list(&mut self) -> Result<(), String> {
-        // In a cluster without writes, the zxid would not expose the old leader either.
+        // A higher zxid in the record would show the old leader that it is outdated. Resetting the
+        // zxid imitates a cluster without writes, where only the term of the last commit shows it.
         self.wake_an_old_leader(|record| record.zxid = 0)
     }
 
@@ -197,6 +202,7 @@ impl Deployment {
         self.wait_until("the wait is longer", |world| wait(world) > Some(seconds(30)))?;
         self.anchor().latency = Latency::default();
         self.wait_until("the wait is shorter", |world| wait(world) < Some(seconds(30)))?;
+        // The anchor goes down while a pod keeps the lock for as long as it may.
         self.hold_through_outage(BOUND)?;
 
         self.heal();
@@ -216,7 +222,8 @@ impl Deployment {
         })?;
         self.heal();
 
-        // The size of the cluster, the pods that join, and the part of a call before its effect.
+        // Each case has the size of the cluster, the number of pods that join, and the percentage
+        // of the anchor's latency that passes before a call takes effect.
         for (replicas, count, percent_before) in [(1, 1, 0), (1, 1, 50), (1, 5, 100), (3, 5, 0)] {
             self.anchor().latency = Latency::default();
             self.scale_to(replicas)?;

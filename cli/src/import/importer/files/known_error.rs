@@ -23,7 +23,8 @@ pub(super) struct KnownError {
 }
 
 impl KnownError {
-    /// Starts with the tree of a snapshot that began after `zxid`.
+    /// Starts with the tree of a snapshot. `zxid` is the last transaction before ZooKeeper began to
+    /// write that snapshot.
     pub(super) fn new(tree: &Tree, zxid: i64) -> Self {
         let root = tree.root();
         // If the root was ever written, the last write may have come just before the snapshot.
@@ -47,7 +48,8 @@ impl KnownError {
     }
 
     /// Returns `true` if `logged` is the digest of the tree, apart from this mistake. `was_equal`
-    /// tells whether the previous digest matched, and was of the same epoch.
+    /// tells whether the previous digest matched, and was logged in the same epoch, which is
+    /// ZooKeeper's term of a leader.
     pub(super) fn matches(&mut self, tree: &Tree, logged: u64, was_equal: bool) -> bool {
         let digest = tree.digest();
         let is_in_flight = self.root_written.is_some_and(|zxid| tree.zxid - zxid <= IN_FLIGHT_MAX);

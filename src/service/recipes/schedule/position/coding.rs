@@ -1,7 +1,8 @@
 //! The numbers of which a position consists.
 //!
-//! A position is the short form of a schedule's state that the anchor carries to the next tree. Its
-//! times are in milliseconds since the Unix epoch, and at most [`TIME_MAX`].
+//! A position is the short form of a schedule's state. If a cluster is lost with its tree, the
+//! anchor's record carries the position to the next cluster. Its times are in milliseconds since
+//! the Unix epoch, and at most [`TIME_MAX`].
 //!
 //! Each number is a varint, as in Protocol Buffers. The first is the *base*, a time from which all
 //! other times are stored as a distance, because the room in the anchor's record is scarce.
@@ -54,7 +55,8 @@ impl Writer {
         self.time(time.unwrap_or(0));
     }
 
-    /// Writes the number of attempts, and their due time if there are any.
+    /// Writes the number of attempts that have started for one due time, and then that due time if
+    /// there are any.
     pub(in super::super) fn count(&mut self, count: AttemptCount) {
         self.number(count.started.into());
         if count.started > 0 {

@@ -50,6 +50,8 @@ struct Running(Job);
 
 impl Instance {
     pub(super) fn new(client: Client, name: &str, make_call: Call) -> Self {
+        // A failed job is restarted, and the closure ignores the report of its failure. A scheduled
+        // run that lasts for `RUN_TIMEOUT` is ended.
         let policy = FailurePolicy::restart(|_| {}).run_timeout(RUN_TIMEOUT);
         let service = Service::with_ttl(client, TTL).with_failure_policy(policy);
         service.set_name(name).unwrap();
