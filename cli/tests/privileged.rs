@@ -59,12 +59,14 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
         command.args([PROGRAM, "lock", "/job", "--grace=200ms", "--", "sh", "-c", script]);
         command
     };
+    // The job must inherit from `nohup` that SIGHUP is ignored, and so survives this signal.
     assert_exit(&lock("nohup", "kill -HUP $$").output().unwrap(), 0, "/proc is missing");
 
     let file = server.path("child");
     // The job leaves a child behind, and writes its id to `file`. That child must end with the
     // lock.
     let script = r#"sleep 100 >/dev/null 2>&1 & echo $! > "$0""#;
+    // Opening `/dev/ptmx` creates a pseudoterminal, which becomes the standard input.
     let terminal = fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     assert_exit(&lock("env", script).arg(&file).stdin(terminal).output().unwrap(), 0, "");
     // The state `Z` is that of a zombie: it has ended, but nobody has reaped it yet.
@@ -75,6 +77,7 @@ fn without_proc_a_job_keeps_nohup_and_ends_whole_on_a_terminal() {
     };
     assert!(is_gone());
 
+    // The child must also end if the job kills its supervisor.
     let script = format!("{script}; sleep 1; kill -KILL $PPID");
     assert_exit(&lock("env", &script).arg(&file).output().unwrap(), 125, "supervisor");
     wait::until("the end of the child", is_gone);
@@ -166,6 +169,7 @@ fn lock_reports_sigint_as_the_first_process_of_a_namespace() {
     let server = Server::start();
     let mut command = Command::new("unshare");
     // Process 1 cannot kill itself with SIGINT, so `lock` must exit with 128 + 2 instead.
+    // `env --default-signal` keeps it from inheriting an ignored SIGINT.
     command.args(["--map-root-user", "--pid", "--fork", "--mount-proc", "env", "--default-signal"]);
     command.args([env!("CARGO_BIN_EXE_quorate"), "lock", "/a", "--", "sh", "-c", "kill -INT $$"]);
     command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));

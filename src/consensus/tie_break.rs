@@ -1,7 +1,7 @@
 //! The rules by which one of two voters goes on alone (docs/design/tie-break.md, "The rules").
 //!
 //! Two voters both have every committed entry, so either may continue without the other, its
-//! *partner*, if only one does. The steps are:
+//! *partner*, provided that the partner does not do the same. The steps are:
 //!
 //! - The leader keeps an *offer*, a random number, in the anchor's record. It commits a
 //!   *confirmation*, a membership entry that names the offer and the processes of both voters. The
@@ -216,7 +216,8 @@ impl Consensus {
     pub(crate) fn partner(&self) -> Option<Partner> {
         let confirmation = self.tie_break.confirmation?;
         let member = self.other_voter()?;
-        // A rolled-back or copied store may lack entries that the named process has acknowledged.
+        // Only the named process may claim the offer. Another process of this member may run on a
+        // rolled-back or copied store, which lacks entries that the named one has acknowledged.
         let boot_nonce = confirmation.boot_nonce_of(self.id)?;
         let is_named = boot_nonce == self.options.boot_nonce || Mutant::AnyProcessClaims.active();
         // `may_vote` is `false` if this member has lost the end of its own log. An overruled
@@ -284,9 +285,9 @@ impl Consensus {
     /// with another process of its partner than the confirmed one.
     ///
     /// That process may run on a copy of the store, while the original wins the offer and goes on
-    /// alone. This member must win the offer instead. The messages of a leader are accepted,
-    /// though. That sender has been elected without this member's vote, and may be the winner after
-    /// a restart.
+    /// alone. To commit again, this member must therefore win the offer itself. The messages of a
+    /// leader are accepted, though. That sender has been elected without this member's vote, and
+    /// may be the winner after a restart.
     pub(crate) fn must_ignore(&self, sender: Process, message: &RaftMessage) -> bool {
         let Some(partner) = self.partner() else { return false };
         let is_other_process = partner.member == sender.member
@@ -306,8 +307,8 @@ impl Consensus {
         let raft = &self.raw.raft;
         let is_confirming =
             raft.has_pending_conf() && raft.pending_conf_index == self.tie_break.proposed_index;
-        // A confirmation that this member commits alone would let a partner go on that lacks
-        // entries.
+        // If this member committed a confirmation alone, the overruled partner could claim its
+        // offer and go on without the entries that were committed in its absence.
         let is_alone = self.tie_break.overruled.is_some() && !Mutant::ConfirmsWhileAlone.active();
         is_confirming || is_alone
     }

@@ -76,7 +76,8 @@ impl Member {
     /// keeps it until the instance has stopped, however long that takes. Learners may always stop.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
-    /// quorum. It then takes no part for a minute, even if its disk recovers.
+    /// quorum. It then neither votes nor acknowledges writes for a minute, even if its disk
+    /// recovers.
     ///
     /// Usually returns after one write and one exchange with the leader. It waits for a voter that
     /// is running but has not caught up, for at most the request timeout (10 s by default).
@@ -157,6 +158,7 @@ impl Prober {
         if let Ok(id) = ready {
             self.release_permission_once(id);
         }
+        // `for_node` is the part of the controller's report that the node repeats in its status.
         warnings.extend_from_slice(&self.controller.lock().report().for_node.warnings);
         Health::new(ready.err(), warnings, &self.state.has_been_ready)
     }
@@ -193,6 +195,7 @@ impl Prober {
             return Ok(());
         }
 
+        // The request calls the closure to make the controller take a turn.
         let request = stop_request(&self.client, Arc::clone(&self.controller), || {
             // A full channel already has a signal.
             let _ = self.signals.try_send(Signal::Wake);
@@ -261,8 +264,8 @@ pub(crate) fn readiness(
         None => controller.describe(cause),
     });
     // A node is stalled if its cluster commits nothing. With an anchor, the stalled node may be one
-    // of two voters that still hear each other. The node would then blame an election or the
-    // transport, and the controller knows the real reason.
+    // of two voters that still hear each other but cannot commit, as when a disk is full. The node
+    // would then blame an election or the transport, and the controller knows the real reason.
     let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
     if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
         if let Some(reason) = controller.waiting() {

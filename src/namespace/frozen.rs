@@ -29,11 +29,12 @@ pub(crate) struct Frozen {
     /// The release whose rules are active.
     pub(super) release: Release,
     /// Tells this cluster's zxids from those of any other. It is the random id of the first store
-    /// that the log names, in its first entry with commands.
+    /// that the log pins, and `Lineage::NONE` until then.
     pub(super) lineage: Lineage,
     /// The clusters that this one was restored from, or has replaced.
     pub(super) ancestry: Ancestry,
-    /// Whether a keep-alive can lower the TTL of its session below the minimum.
+    /// Whether a keep-alive can lower the TTL of its session below the minimum
+    /// (docs/design/sessions.md, "Short sessions").
     pub(super) allows_short_sessions: bool,
     /// The zxid of the latest transaction.
     pub(super) zxid: Zxid,
@@ -66,7 +67,8 @@ impl Frozen {
     }
 
     /// Returns the *mark* (unrelated to that in an anchor): a digest that omits the parameters, and
-    /// is cheap enough for every transaction.
+    /// is cheap enough for every transaction. After a divergence, members compare their marks to
+    /// find the first bad transaction.
     pub(super) fn mark(&self) -> u64 {
         let numbers = [self.zxid.as_u64(), self.clock_us, self.wall_ms, self.sessions.next_id()];
         digest::mark(numbers, self.sums())

@@ -14,7 +14,8 @@ use crate::{
 /// The part of a transaction's bounds that is available for creating missing parents.
 #[derive(Clone, Copy)]
 pub(super) struct ParentBudget {
-    /// The remainder of `subtree_nodes_max`.
+    /// The remainder of `subtree_nodes_max`, which bounds the znodes that one transaction may
+    /// create as parents, remove as subtrees or count.
     pub(super) nodes_left: u64,
     /// The part of [`Txn::PARENT_PATH_BYTES_MAX`] that earlier operations have used.
     pub(super) path_bytes_used: usize,

@@ -51,9 +51,11 @@ pub(super) struct Inner {
     pub(super) client: Client,
     pub(super) session: SessionSlot,
     pub(super) writes: Writes,
-    /// The semaphores at which calls wait, by the path of their mutex.
+    /// The semaphores at which calls wait, by the path of their queue of waiters, which Curator
+    /// calls the mutex.
     pub(super) semaphores: Registry<Monitor>,
-    /// The semaphores that this service has used recently, for which a call can skip a read.
+    /// The semaphores that this service has used recently, which a call assumes to exist instead of
+    /// reading that first.
     pub(super) recent_semaphores: RecentSemaphores,
     /// The calls of `update` in progress, by the path of their znode.
     pub(super) updates: Registry<Mutex<LocalQueue>>,
@@ -192,8 +194,9 @@ impl Inner {
 
         let inner = Arc::clone(self);
         let began_at = self.client.now();
-        // The host counts the shutdowns in progress, and notes the time from which no scheduled run
-        // starts.
+        // The host counts the shutdowns in progress, and notes when they began. No scheduled run
+        // starts after that time, so an anchor passes it to the next cluster as the time at which
+        // the schedules stopped.
         self.client.shared().services.begin_shutdown(self.client.shared().clock.wall());
         self.client.spawn(async move {
             let notice = async {

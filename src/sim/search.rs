@@ -188,9 +188,10 @@ pub fn search(
 
 /// Removes faults from a failing run for as long as the same check fails (delta debugging).
 ///
-/// The check that fails first may change with the faults, and a removed fault may still matter with
-/// another seed. At most 200 runs are made. A run that panics counts as a different failure and is
-/// ignored, so `run` may be called again after a panic.
+/// A run in which another check fails first does not count. The result holds only for this seed:
+/// with another one, the failure may need a fault that was removed here. At most 200 runs are made.
+/// A run that panics counts as a different failure and is ignored, so `run` may be called again
+/// after a panic.
 pub fn shrink(
     violation: Violation,
     mut run: impl FnMut(&Plan) -> Result<(), Violation>,

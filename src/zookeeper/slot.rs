@@ -113,7 +113,7 @@ pub(super) enum Awaited {
     Exists(Path, bool),
     /// A read of one znode's data, and whether to set a watch.
     Data(Path, bool),
-    /// A read barrier for the `sync` in this packet.
+    /// A linearizable read without a result, which completes the `sync` in this packet.
     Sync(Bytes),
     /// A view from which to answer the request in this packet.
     View(Bytes),
@@ -248,7 +248,8 @@ fn steps_of(
         Request::Delete(VersionRequest { path, version }) => {
             let quota = quota::implied_op(path, None)?;
             let path = checked_path(path)?;
-            // The root, `/zookeeper` and its two children cannot be deleted.
+            // The root, `/zookeeper` and its children `config` and `quota` cannot be deleted,
+            // because ZooKeeper's clients rely on them.
             if path.is_root() || reserved::ZOOKEEPER.contains(&path.as_str()) {
                 return Err(ErrorCode::BadArguments);
             }
@@ -334,7 +335,7 @@ pub(super) fn checked_path(path: &str) -> Result<Path, ErrorCode> {
 }
 
 /// Returns the request that the member gets for a read, and the result to wait for. An invalid path
-/// is `NoNode`.
+/// is `NoNode`, because no znode can have it.
 pub(super) fn read_of(
     request: &Request<'_>,
     packet: &Bytes,

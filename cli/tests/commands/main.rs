@@ -266,6 +266,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
     assert_eq!(files(&data), before);
 
     let new = server.path("new");
+    // A restore must accept a directory that has only `lost+found`, as a new volume does.
     fs::create_dir_all(Path::new(&new).join("lost+found")).expect("the root of a volume");
     server.say(&["restore", &backup, "--data", &new]);
     // A second restore must not overwrite the store.
@@ -285,7 +286,8 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         .expect("it starts");
     server.wait_until_healthy();
     assert_eq!(server.say(&["get", "/config/color"]), "blue");
-    // Inspect a copy of the old store in which one sector of the log is overwritten.
+    // Inspect a copy of the old store in which the sector after a log segment's header is
+    // overwritten.
     let segment = before.iter().find(|it| it.0.to_string_lossy().contains("wal-")).expect("a log");
     let (damaged, mut bytes) = (server.path("damaged"), segment.1.clone());
     bytes[512..1_024].fill(0x55);
@@ -367,12 +369,14 @@ fn empty_servers_join_the_one_with_the_restored_backup() {
     [2, 3].into_iter().for_each(|id| ensemble.start(id));
     ensemble.wait_for(1, &["status"], "3, of which 3 vote");
     ensemble.wait_for(1, &["status", "--json"], r#""depends_on_one_voter":false"#);
-    // A later write makes the commit of the last promotion durable.
+    // A later write makes the commit of the last promotion durable, so that servers 2 and 3 know
+    // after their restart that they are voters.
     ensemble.wait_for(3, &["set", "/shape", "round"], "");
     ensemble.stop();
 
     // Servers 2 and 3 must have the data and a quorum without the restored one.
     [2, 3].into_iter().for_each(|id| ensemble.start(id));
+    // `zookeeper` is the default name of a cluster of servers.
     ensemble.wait_for(3, &["--cluster", "zookeeper", "get", "/color"], "blue");
     ensemble.wait_for(2, &["set", "/color", "red"], "");
 }

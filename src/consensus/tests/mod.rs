@@ -10,8 +10,8 @@
 //! ticks.
 //!
 //! A *barrier* is a write of a term, a vote or a snapshot, during which the node takes no input. It
-//! is *out* until `persisted` is called. A snapshot is *staged* once its data has arrived, which
-//! happens outside raft.
+//! is *out* until `persisted` is called, which returns the messages that were held for the write. A
+//! snapshot is *staged* once its data has arrived, which happens outside raft.
 
 mod churn;
 mod commands;

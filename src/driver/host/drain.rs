@@ -25,8 +25,8 @@ impl Host {
     /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
     fn flush_output(&mut self) {
         self.transport.flush();
-        // This passes the queued responses to the connections. The name of this process is for a
-        // client that has asked for the report of the load.
+        // This passes the queued responses to the connections. It also answers requests for a
+        // report of each client's load, which includes the name of this process.
         self.server.hand_over(&mut self.node, &mut self.dispatcher.routes, &self.shared.name);
         self.dispatcher.wake();
     }
@@ -73,6 +73,7 @@ impl Host {
             self.renew_view();
         }
         for output in ready.outputs {
+            // The dispatcher routes each output. The server then takes those for its connections.
             self.dispatcher.deliver(output, &mut self.node);
             self.server.deliver(&mut self.node, &mut self.dispatcher);
         }

@@ -42,7 +42,8 @@ impl PlaceholderMeter {
         series::describe();
         self.series.gauge("quorate_has_leader", &[], 0);
         self.series.gauge("quorate_waiting", &[], 1);
-        // This ends the publication, so that the drop finds its gauges.
+        // This ends the publication. `take_gauges`, which `drop` calls, returns only the gauges of
+        // a publication that has ended.
         self.series.retire_others();
     }
 

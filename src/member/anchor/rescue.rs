@@ -1,7 +1,8 @@
 //! An operator's request to replace a dead cluster (docs/design/anchor.md, "Rescue").
 //!
 //! The instance that gets the request only checks it, and marks the record. The instance with the
-//! best data then founds the next cluster, as it would in place of any vacant record.
+//! best data then founds the next cluster, by the same steps as when the record names no living
+//! cluster for any other reason.
 //!
 //! The *record* is the content of the external anchor, which a living cluster *renews* at
 //! intervals. It names that cluster by its *lineage*. The *mark* changes its state to `Rescuing`,
@@ -74,7 +75,8 @@ impl Rescue {
         let Some(reading) = register.reading() else { return Ok(false) };
         let Some(record) = &reading.record else { return Ok(false) };
         let first = self.first_record.get_or_insert_with(|| record.clone());
-        // The rescue has succeeded once the next cluster has renewed its record.
+        // The rescue has succeeded once the next cluster has renewed its record, which ends the
+        // state `Founding`.
         if is_successor(record, first.lineage()) {
             self.is_marked = true;
             return Ok(record.state != State::Founding);

@@ -36,7 +36,8 @@ impl Builder {
     /// - Up to three healthy instances vote, on different machines if possible. If one of two
     ///   voters is lost, the anchor lets the other go on alone within 3 s, with its sessions and
     ///   locks.
-    /// - The first start takes about 17 s, and a later one up to 32 s. Calls wait for that: their
+    /// - The first start waits about 17 s for an existing cluster to appear. A later one waits up
+    ///   to 32 s for the leases of the previous cluster to expire. Calls wait for that: their
     ///   timeout counts from 40 s after the start, plus any `recover_after`.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
@@ -93,9 +94,10 @@ impl Builder {
     ///   remove it. [`Status::recover_after`](crate::status::Status::recover_after) is the value in
     ///   force.
     ///
-    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. The start fails
-    /// otherwise, without an anchor, or if [`session_ttl`](Self::session_ttl) exceeds the limit.
-    /// Other TTLs are shortened to it. [The manual](crate::manual::recovery) helps to choose.
+    /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. The start fails if
+    /// `wait` is outside that range, if there is no anchor, or if
+    /// [`session_ttl`](Self::session_ttl) exceeds the limit on TTLs. Other TTLs are shortened to
+    /// that limit. [The manual](crate::manual::recovery) helps to choose.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -117,8 +119,9 @@ impl Builder {
     ///
     /// **If all voters are lost at once, the recovery takes a little more than `outage` longer**,
     /// unless an operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a
-    /// process wait for that. While the anchor works, the loss of the only replica, a loss that a
-    /// voter survives, and an orderly stop take no longer than without this option.
+    /// process wait for that. While the anchor works, the loss of the only replica, a loss of
+    /// quorum in which at least one voter survives, and an orderly stop take no longer than without
+    /// this option.
     ///
     /// The cluster follows the option of its leader, so a rolling update can add, change or remove
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.
@@ -146,9 +149,10 @@ impl Builder {
     /// a successor that takes its tree. Default: true.
     ///
     /// Turn this off if the application does not need its tree, as when it has only locks,
-    /// elections and schedules. A `Recreate` or a scale to zero is then 20 s shorter, but **the
-    /// drain of a single replica starts an empty tree**. Schedules keep their positions and tokens
-    /// keep growing either way, and an instance that has joined already still gets the tree.
+    /// elections and schedules. In Kubernetes, an update with the strategy `Recreate` or a scale to
+    /// zero is then 20 s shorter, but **draining the node of a single replica starts an empty
+    /// tree**. Schedules keep their positions and tokens keep growing either way, and an instance
+    /// that has joined already still gets the tree.
     ///
     /// ```no_run
     /// # use quorate::member::{Anchor, Builder};
@@ -173,6 +177,7 @@ impl Builder {
             return Err(MemberError::OutageTooLong { outage: self.anchor_outage });
         }
         // The limit on TTLs lets a successor of this cluster know when all leases have expired.
+        // `fast_takeover` is a TTL that replaces `session_ttl`.
         let ttl = self.fast_takeover.unwrap_or(self.session_ttl);
         let max = self.recovery_wait()?.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
         if ttl > max {

@@ -214,8 +214,8 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::BadSecret { session } => plain(12, session.as_u64(), 0),
         OpError::Gap { expected, actual } => plain(13, *expected, *actual),
         OpError::AlreadyAcknowledged { seq } => plain(14, *seq, 0),
-        // Only the placeholder view in a remote client returns this error, so the decoder does not
-        // accept its code.
+        // This error arises only locally, when a remote client reads a view although it has no
+        // tree. It is never stored or sent, so the decoder does not accept its code.
         OpError::NoView { path } => with_path(21, path, 0, 0),
         OpError::NoAuth { path, right } => with_path(15, path, right.bits().into(), 0),
         OpError::InvalidAcl { path } => with_path(16, path, 0, 0),

@@ -4,7 +4,7 @@
 //! [`Admission`] is a sans-IO state machine inside the node. Its inputs are frames and ticks, each
 //! with a read-only [`Context`] that describes the rest of the node. Its outputs are a [`Verdict`]
 //! on each frame, [`Action`]s that the node carries out in order, and the local record, which the
-//! node persists. `node::cluster::admitting` connects the two.
+//! node persists. `node::cluster::admitting` connects the admission to the node.
 //!
 //! These words are used in all of its files:
 //!
@@ -99,7 +99,7 @@ pub(super) enum Action {
     Send(NodeId, Body),
     /// Stop the node.
     End(Ended),
-    /// Report to Raft that this member is unreachable.
+    /// Report to Raft that the given peer is unreachable.
     ReportUnreachable(NodeId),
     /// Record the facts that a peer has announced in an accepted `Hello`.
     RecordAnnouncement { peer: NodeId, release: Release, is_disk_full: bool },
@@ -124,6 +124,7 @@ impl Admission {
     /// Advances the bootstrap, and sends the greetings and probes that are due.
     ///
     /// `awaits_voters` is `true` in a restored cluster that has too few voters to serve clients.
+    /// Its leader then also probes the configured peers that are learners.
     pub(super) fn tick(&mut self, cx: &Context<'_>, awaits_voters: bool, out: &mut Vec<Action>) {
         self.refusals.start_tick();
         self.tick_founding(cx, out);
@@ -178,7 +179,8 @@ impl Admission {
         self.identity.needs_barrier()
     }
 
-    /// Returns the local record of an empty joining member that continues this boot.
+    /// Returns the local record for an empty joiner that replaces this node on the same open store,
+    /// and so continues this boot.
     #[cfg(feature = "driver")]
     pub(super) fn record_of_joiner(&self) -> Bytes {
         self.identity.record_of_joiner()
@@ -220,7 +222,8 @@ impl Admission {
         self.identity.pinned_members()
     }
 
-    /// Returns `true` if a crash could forget the boot of `peer`, so that nothing may depend on it.
+    /// Returns `true` if a crash could forget the boot of `peer`, because its pin is not durable
+    /// yet. The node drops that peer's Raft messages meanwhile.
     pub(super) fn is_unrecorded(&self, peer: NodeId) -> bool {
         self.identity.is_unrecorded(peer)
     }

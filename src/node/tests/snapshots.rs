@@ -303,7 +303,8 @@ fn replies_from_an_installed_snapshot_follow_the_earlier_events() {
     assert_eq!(cluster.reply(at, plain), unknown);
 }
 
-/// A copy of an attach request that has taken effect is refused as if another client had attached.
+/// If an attach request has taken effect, sending it again would get it refused, as if another
+/// client had attached.
 #[test]
 fn an_attach_request_is_sent_again_only_if_the_installed_snapshot_lacks_its_epoch() {
     for has_arrived in [false, true] {
@@ -427,7 +428,8 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
         write(&mut cluster, format!("/n{n:0>50}"));
     }
     assert_eq!(cluster.nodes[&only].log.snapshot_index, before, "5,000 bytes after {large:?}");
-    // The next snapshot follows only after many more of the long paths.
+    // The log must grow by about 15 kB more before the next snapshot, which takes over 40 of the
+    // long paths.
     let more = (0..1_000).find(|n| write(&mut cluster, format!("/m{n:0>200}")) > bytes);
     assert!(cluster.nodes[&only].log.snapshot_index > before && more > Some(40), "{more:?}");
 }

@@ -156,7 +156,8 @@ fn a_snapshot_replaces_a_paused_entry_and_those_behind_it() {
     cluster.assert_agreement();
 }
 
-/// An image would apply the rest of a paused entry to a state that already includes it.
+/// An image completes a paused entry on a copy of the state. If a state from a peer included that
+/// entry already, the image would apply its remaining commands twice.
 #[test]
 fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
     // The members compare their states after four entries. The follower's state is corrupt, so it
@@ -181,6 +182,7 @@ fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
     cluster.lose = Box::new(|_| false);
     for _ in 0..25 {
         run_with(&mut cluster, at, one_step, 1);
+        // The index of an image counts a paused entry, so a pause would put it beyond the leader's.
         assert!(cluster.node(at).image().index() <= cluster.node(leader).image().index());
     }
     assert!(!cluster.node(at).is_quarantined());

@@ -84,7 +84,8 @@ impl LinkOptions {
     pub(crate) const DEFAULT: Self =
         Self { max_drift_ppm: 10_000, request_timeout: Duration::from_secs(10) };
 
-    /// Returns the options with this timeout, clamped to one tick of the client and to an hour.
+    /// Returns the options with this timeout, clamped to at least `BUSY_TICK_INTERVAL`, at which
+    /// timeouts are checked, and at most an hour.
     pub(crate) fn with_request_timeout(self, timeout: Duration) -> Self {
         let request_timeout = timeout.clamp(Duration::from_millis(100), Duration::from_secs(3_600));
         Self { request_timeout, ..self }
@@ -145,8 +146,8 @@ pub(crate) struct Link {
     claim_updates: VecDeque<(WatchId, ClaimStatus)>,
     /// New watches that are not established yet, each with the time of its last progress.
     arming_watches: BTreeMap<u64, Duration>,
-    /// The watches of followers whose znodes are requested again as soon as no request is in
-    /// flight.
+    /// The watches that keep a local copy of znodes current, and whose znodes must be loaded again.
+    /// That starts as soon as no request is in flight.
     reloads: Vec<u64>,
     /// The protocol version of the connected member.
     member_version: u32,
@@ -193,7 +194,8 @@ enum ConnectionState {
     New { since: Duration },
     /// The member has no leader, and receives only admin requests that need none.
     Leaderless {
-        /// The time of the first state or of the last chunk.
+        /// The time at which the member first reported its state, or at which the last chunk of an
+        /// admin response arrived. The link leaves the member `SILENCE_MAX` later.
         since: Duration,
         /// Whether the member may be asked for an image.
         allows_images: bool,
@@ -402,6 +404,8 @@ impl Link {
 
     /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
+        // The first call notes that the member is alive, and the second advances the receive
+        // window.
         self.note_data_received();
         self.note_received(frame.len());
         for message in ServerMessage::all(frame) {

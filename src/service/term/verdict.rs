@@ -1,5 +1,5 @@
-//! Runs the code of a job, and records its failure: a panic, an error or a timeout. The call takes
-//! the failure when the job has ended.
+//! Runs the code of a job, and records its failure: a panic, an error or a timeout. The call that
+//! has started the job, such as `lead`, takes the failure when the job has ended.
 //!
 //! The thread also remembers which job it is running, so that a lock that is requested there can be
 //! recorded in that job's term (`inner_lock.rs`).
@@ -86,7 +86,8 @@ impl Term {
         Some(cause)
     }
 
-    /// Takes the failure of a job that has ended. After this, only a panic is still recorded.
+    /// Takes the failure of a job that has ended. After this, only a panic is still recorded,
+    /// because a job on its own thread can panic after its term has ended.
     pub(in crate::service) fn take_failure(&self) -> Option<Failure> {
         match mem::replace(&mut *self.0.verdict.lock(), Verdict::Taken) {
             Verdict::Failed(failure) => Some(failure),

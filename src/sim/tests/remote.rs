@@ -89,8 +89,8 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
 #[test]
 #[ignore = "slow"]
 fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
-    // The session's rate limit and burst, and the writes per second. A burst is the most per tick
-    // of 50 ms, so a burst of 1 lowers the limit of 40 to 20.
+    // Each case has the session's rate limit and burst, and the writes per second. A session gets
+    // at most one burst per tick of 50 ms, so a burst of 1 lowers the limit of 40 per second to 20.
     for (limit, burst, per_second) in [(20, 2, 15), (40, 1, 12)] {
         for results in writes_around_an_outage(limit, burst, per_second) {
             let last = results.last().expect("it has written");
@@ -157,6 +157,7 @@ fn writes_around_an_outage(limit: u32, burst: u32, per_second: u32) -> Vec<Write
         })
     });
     let mut cluster = builder.build().expect("a valid configuration");
+    // The clients open their sessions and begin to write before the outage.
     cluster.run_for(Duration::from_secs(7)).expect("nothing breaks");
     let nodes = cluster.nodes();
     // This cuts all three links, so there is no quorum.

@@ -21,6 +21,8 @@ use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, pat
 /// would have been reaped by then too.
 fn await_reaping(sim: &mut Sim) {
     let service = sim.service(sim.peer);
+    // A container that a lock creates is deleted together with its last child. One that is created
+    // explicitly waits for the grace period.
     sim.wait(service.client().create(&path("/control"), "", CreateMode::Container)).unwrap();
     sim.wait(service.with_lock("/control/a/b/c", |_| ready(()))).unwrap();
     assert_eq!(sim.read("/control"), value(""));
@@ -244,6 +246,7 @@ fn a_term_write_whose_response_is_delayed_is_applied_once() {
 fn assert_term_lost(error: &Error, lock: &str) {
     assert!(matches!(error, Error::TermLost { path, .. } if path.as_str() == lock), "{error:?}");
     assert!(error.to_string().contains(&format!("{lock} was lost")), "{error}");
+    // A later term can succeed, but a retry with the same term cannot.
     assert!(error.is_transient() && !error.is_retryable());
 }
 

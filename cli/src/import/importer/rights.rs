@@ -86,12 +86,14 @@ pub(crate) fn convert(acl: &[AclItem]) -> Result<Acl, String> {
         ),
         ImportError::AclEntry { .. } => format!("{error}; replace it with --map-acl"),
         _ if acl.is_empty() => "--map-acl removes every entry of its ACL".to_owned(),
+        // The ACL exceeds a limit, such as that on the number of its entries.
         _ => format!("{error}; remove some with --map-acl"),
     })
 }
 
-/// Returns `true` if a server may have hidden the password hashes, as it does from a client without
-/// the admin permission, and one of them is still in `mapped`, the ACL of the copy.
+/// Returns `true` if the copy of a znode would get a placeholder instead of a password hash. `acl`
+/// is the ACL as the server has returned it, and `mapped` is the ACL for the copy, after
+/// `--map-acl`.
 pub(crate) fn is_masked(acl: &[AclItem], mapped: &[AclItem]) -> bool {
     // A server replaces each hash with `x`, unless the client may administer the znode. If everyone
     // may, an `x` is the real content.

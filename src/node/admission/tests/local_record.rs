@@ -54,7 +54,8 @@ fn a_store_that_has_abandoned_its_restore_joins_like_an_empty_one() {
     restored.local = Fixture::restorer().record;
     restored.abandon_bootstrap();
     // An empty server refuses the frame of a cluster that has not answered its probes, and probes
-    // the sender. One that still counted as restoring a backup would accept the frame.
+    // the sender. One that still counted as restoring a backup would accept the frame. The case has
+    // a name, the frames, the expected verdict and the expected actions.
     check(
         || numbered(Fixture::open(joining(), restored.local.clone())),
         vec![("a caller", vec![plain(8, 8, 1)], UNREACHED, "probe 8")],
@@ -89,7 +90,8 @@ fn a_founder_rejects_a_replaced_store_even_after_a_restart() {
     let hello_of = |store| greeting(2, store, 1, founder_hello());
     let mut fixture = Fixture::founder();
     fixture.receive_all(&[hello_of(2)]);
-    // Before the bootstrap, a founder can replace a store that has been silent for this long.
+    // Before the bootstrap, a founder can replace a store that has been silent for an election
+    // timeout.
     fixture.pass_elections(1);
     fixture.receive_all(&[hello_of(9)]);
     fixture.persist();
@@ -109,9 +111,9 @@ fn the_start_and_the_end_of_a_recovery_are_durable_before_the_node_continues() {
     }
 }
 
-/// Returns whether a store stops for a peer that has pinned the boot whose record it has lost with
-/// the tail of its log. It had `boots_before` boots before that one, and has since recovered and
-/// restarted.
+/// Returns whether a member stops when a peer rejects it for a boot that the member has forgotten,
+/// because the record of that boot was lost with the tail of its log. The store had `boots_before`
+/// boots before that one, and has since recovered and restarted.
 fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
     let mut record = None;
     for counter in 1..=boots_before {

@@ -1,8 +1,8 @@
 //! Tests that the progress check reports slow clusters, and excuses only the clients that it must.
 //!
 //! The clusters run only the probes. The first two tests make a cluster slower than its bounds
-//! assume, so the check must fail. In the others, each `run_for` that succeeds shows that it has
-//! found nothing.
+//! assume, so the check must fail. In the others, each `run_for` that succeeds shows that the check
+//! has found no violation.
 //!
 //! A *probe* is the application whose calls and leases the check times. A fault *excuses* the
 //! clients that it may affect, until the time `calm_from`. `Bounds::new` takes the round trips and
@@ -68,7 +68,8 @@ fn a_dead_follower_excuses_only_itself_and_a_dead_leader_the_others_for_a_time()
     cluster.kill(leader);
     cluster.run_for(3 * SECOND).expect("nothing breaks");
     let excused = progress.borrow().calm_from(&cluster, &others) - began;
-    // The bound for a leader whose process has ended is 1.45 s.
+    // Without latency, the end of the leader's process excuses all clients for 1.45 s (see
+    // "Excuses" in `bounds.rs`).
     assert!((SECOND..2 * SECOND).contains(&excused), "{excused:?}");
     let coverage = progress.borrow().coverage;
     assert_eq!(coverage.failovers, 1);
@@ -83,7 +84,8 @@ fn small_datagrams_with_loss_and_jitter_carry_400_kb_per_second_in_time() {
     // The bounds allow for no loss, and a lost message is repeated after about 300 ms. The bounds
     // for the longest supported round trip are therefore used, which cover two repetitions.
     let mut bounds = Bounds::new(&World::apart(Duration::from_millis(300)), false);
-    // A lost keep-alive waits longer: for up to a renewal interval and an election timeout.
+    // A lost keep-alive waits longer: for up to a renewal interval (0.5 s) and an election timeout
+    // (randomized, at most 1 s).
     bounds.keep_alive_retry = Duration::from_millis(1_500);
     for seed in 0..length::pick(1, 20) {
         let builder = world.configure(Cluster::builder()).seed(seed);

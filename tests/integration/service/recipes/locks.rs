@@ -179,6 +179,7 @@ fn a_pending_claim_does_not_hold_up_a_release_during_an_outage() {
         }));
         sim.run_for(SETTLE);
         sim.lose_quorum();
+        // This claim of the same service cannot commit. The holder's call must still return.
         let _waiter = sim.spawn(service.semaphore("/limit", 1).run(async |_| ()));
         // The results are those of the lock and of the job's sleep.
         assert_eq!(sim.join(holder), Ok(Ok(())));
@@ -216,7 +217,8 @@ fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
             drop((tasks, closed.close()));
         }
         let tree = sim.wait(service.follow_tree("/all")).unwrap();
-        // Each level of empty containers is deleted after a grace period of one second.
+        // Each level of empty containers is deleted within a grace period of one second, so this
+        // wait is generous.
         sim.run_for(8 * SECOND);
         // Only `/all` itself is left.
         assert_eq!(tree.latest().len(), 1, "{:?}", tree.latest());

@@ -52,6 +52,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let mut builder =
         Member::builder("example").data(data).listen(listen).founders(founders.split(','));
     if rest.first().is_some_and(|argument| argument == "leave") {
+        // The duration is the timeout for leaving.
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
     builder = credentials::configure(builder)?;
@@ -98,8 +99,8 @@ async fn work(term: Term, service: Service) {
             Ok(count) => println!("counted {count}"),
             Err(why) => eprintln!("{why}"),
         }
-        // `/config/pace` is the pause in milliseconds. A change takes effect immediately on every
-        // instance.
+        // `/config/pace` is the pause in milliseconds. It is read in each round, so a change needs
+        // no restart, whichever instance leads.
         let pace = service.get("/config/pace").await.ok().flatten();
         let pace = pace.and_then(|data| String::from_utf8_lossy(&data).parse().ok());
         sleep(Duration::from_millis(pace.unwrap_or(100))).await;

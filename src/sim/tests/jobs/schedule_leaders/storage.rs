@@ -19,8 +19,9 @@ use super::*;
 
 #[test]
 fn a_loss_is_reported_before_a_long_run_and_is_marked_without_waiting_for_one() {
-    // At 7.5 s, time 5 is later than `max_delay`. With an interval of 2 s, each leader also starts
-    // time 7, which never returns. `starts` is the number of runs for each leader.
+    // At 7.5 s, time 5 is overdue by more than `max_delay`, and so is missed. With an interval of
+    // 2 s, each leader also starts time 7, which never returns. `starts` is the number of runs for
+    // each leader.
     for (interval, starts) in [(2, 1), (3_600, 0)] {
         let mut scene = Scene::single();
         let schedule = from_5_every(interval).max_delay(2 * SECOND);
@@ -45,8 +46,8 @@ fn a_loss_that_is_unmarked_is_reported_although_the_record_was_set_back() {
     let call = scene.call_on(0, schedule);
     scene.run_to(7);
     drop(call);
-    // Byte 84 holds the flags of the first entry. 2 is `UNREPORTED`, as a crash before the report
-    // leaves it.
+    // The marker has 17 bytes, the header 46 and an entry 22, so byte 84 is the last of the first
+    // entry, which holds its flags. 2 is `UNREPORTED`, as a crash before the report leaves it.
     let mut outcomes = scene.get("quorate-outcomes").to_vec();
     outcomes[84] = 2;
     scene.put("quorate-outcomes", outcomes);
@@ -85,6 +86,7 @@ fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
         scene.abandon(from_5_every(3_600).offset(SECOND));
         let outcomes = scene.get("quorate-outcomes");
         scene.delete("/job/quorate-outcomes");
+        // Without `CREATE`, the leader cannot replace the deleted znode.
         scene.set_rights("/job", Rights::READ | Rights::WRITE | Rights::ADMIN);
         let _call = scene.call_on(0, from_5_every(30));
         scene.fleet.run_for(PROMPT);
