@@ -171,6 +171,7 @@ async fn silent_connections_cost_one_call() {
 
     proxy.freeze();
     proxy.thaw();
+    // The first call hangs on the silent connection, and is dropped. The next must use a new one.
     assert!(timeout(Duration::from_millis(100), anchor.read()).await.is_err());
     timeout(DEADLINE, anchor.read()).await.unwrap().unwrap();
 }
@@ -179,6 +180,7 @@ async fn silent_connections_cost_one_call() {
 async fn a_connection_is_established_even_if_that_outlasts_a_call() {
     create(&Api::default_namespaced(client().await), "slow").await;
     let (_proxy, mut anchor) = through_proxy("slow", SLOW).await;
+    // This repeats the read as a member does, and drops each call after 5 s.
     read_until(&mut anchor, Result::is_ok).await;
 }
 
@@ -227,6 +229,7 @@ async fn config() -> Config {
     let path = env::var("TEST_KUBECONFIG").expect("run this through tests/deploy/test_anchors.py");
     let file = Kubeconfig::read_from(path).unwrap();
     let mut config = Config::from_custom_kubeconfig(file, &Default::default()).await.unwrap();
+    // The API server is local, so an HTTP proxy from the environment must not be used.
     config.proxy_url = None;
     config
 }

@@ -119,6 +119,7 @@ impl HandleLoop for PlaceholderLoop<'_> {
     }
 
     fn takes_input(&self) -> bool {
+        // There is no node to submit calls and writes to, so they stay queued.
         false
     }
 
@@ -133,7 +134,8 @@ impl HandleLoop for PlaceholderLoop<'_> {
         let cutoff = shared.start.cutoff(*request_timeout, now);
         // The error is `NotStarted` instead, while the member has yet to start.
         let error = shared.start.timeout_error(RequestError::NoLeader);
-        // This fails the calls from before `cutoff`, and returns all requests for the status.
+        // This fails the calls from before `cutoff`, and returns all requests for the status. A
+        // host would pass the calls that it has already taken, but the placeholder takes none.
         for promise in shared.mailbox.give_up(&mut Calls::new(), cutoff, &error).status {
             let mut status = node.status();
             status.waiting = Some(Waiting::Cluster(why.lock().clone()));

@@ -47,7 +47,8 @@ impl RandomSource {
         if source.0.is_some() {
             return Entropy::new(move || source.bytes());
         }
-        // Each lock needs a draw, so one system call supplies several.
+        // Each attempt to acquire a distributed lock draws an id for its znode. Draws are thus
+        // frequent, so one system call supplies 16 of them.
         let mut unused = Vec::new();
         Entropy::new(move || {
             loop {

@@ -56,7 +56,7 @@ impl Repair {
         self.is_confirmed
     }
 
-    /// Describes the wait for the operator.
+    /// Tells the operator what the instance is waiting for.
     pub(super) fn describe(&self) -> String {
         format!(
             "the store is damaged, and will be replaced once the cluster confirms a quorum without \
@@ -133,7 +133,7 @@ impl Challenges {
 }
 
 /// The time for which a confirmation is returned. It covers two probes of the damaged instance,
-/// each of up to five round trips of 300 ms.
+/// each of up to five round trips of 300 ms, the longest that the defaults support.
 const VALIDITY: Duration = Duration::from_secs(4);
 /// The number of challenges that are kept, which is one for each member of the largest cluster.
 const CHALLENGES_MAX: usize = 64;

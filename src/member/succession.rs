@@ -117,7 +117,7 @@ impl RescuedState {
 pub(super) struct Succession {
     /// Writes below `/quorate`, which ordinary clients may not change.
     znodes: ReservedZnodes,
-    /// A local copy of the znodes of the list, which are named after the lineages.
+    /// A local copy of the list: the children of `/quorate/succeeded`, each named after a lineage.
     followed: Followed<Arc<BTreeMap<Path, Bytes>>>,
     pending: Option<Pending>,
 }

@@ -3,8 +3,8 @@
 //! No event reports that a znode has become unreadable, or that an unreadable znode was deleted. A
 //! recipe that depends on a [`Followed`] therefore runs [`recheck`] beside it.
 //!
-//! A *follower* is such a local copy, and not a Raft follower. It *shows* a znode if its copy has
-//! it.
+//! A *follower* here is the local copy of znodes behind a `Followed`, and not a Raft follower. It
+//! *shows* the znodes that the copy contains.
 
 use std::{future::pending, mem, time::Duration};
 
@@ -69,9 +69,9 @@ pub(super) async fn check(
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.checked_znode().path;
     let (_, version) = followed.read();
-    // A version above 0 means that the follower is loaded. Look at it at once then: an earlier call
-    // may have marked the load as seen, and a hidden znode has no further change, so `changed`
-    // could wait forever.
+    // A version above 0 means that the follower is loaded. The first wait is then skipped: an
+    // earlier call may have marked the load as seen, and a hidden znode has no further change, so
+    // `changed` could wait forever.
     let mut skips_first_wait = version > 0;
     while mem::take(&mut skips_first_wait) || followed.changed().await.is_ok() {
         // A znode that this service may not read appears as absent too, so only a read can confirm

@@ -44,9 +44,9 @@ pub enum FaultKind {
     MajorityRing,
     /// A member's clock runs up to 0.4 % too fast or too slow. Lasting.
     Drift,
-    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend. The process is
-    /// really paused for the part that a leader may count, which is at most two election
-    /// timeouts.
+    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend. A leader
+    /// counts up to two election timeouts of a jump against the leases. The process is really
+    /// paused for that part, so that no lease ends early.
     ClockJump,
     /// A member's wall clock jumps by up to an hour, either way.
     WallJump,
@@ -80,8 +80,8 @@ pub enum FaultKind {
     /// members are running and know of that start. Destructive.
     Rollback,
     /// A member restarts on a copy of its disk that is as old as the duration of this fault.
-    /// Destructive. Lasting. Not part of [`swarm`](Faults::swarm), because only peers that it told
-    /// about the lost data can detect this, and only if they have not restarted since.
+    /// Destructive. Lasting. Not part of [`swarm`](Faults::swarm), because only the peers to which
+    /// the member had reported the lost data can detect this, and only until they restart.
     Rewind,
     /// A member restarts on an empty disk. Destructive.
     Wipe,
@@ -93,7 +93,8 @@ pub enum FaultKind {
     /// are committed.
     Forgery,
     /// A bit flips in a member's in-memory state, in the modification time of the root. This
-    /// affects one member of the minority, once per run. The member recovers from its peers' state.
+    /// happens once per run, to a member of the minority that destructive faults may affect. The
+    /// member recovers from its peers' state.
     MemoryRot,
 }
 
@@ -233,7 +234,8 @@ impl Faults {
         Self { swarm: true, ..Self::none() }
     }
 
-    /// Injects `script` regardless of the seed. Times count from the end of the grace period.
+    /// Injects `script` regardless of the seed. Times count from the end of the grace period,
+    /// the initial time without faults.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn scripted(mut script: Vec<FaultEvent>) -> Self {
         script.sort_by_key(|event| std::cmp::Reverse(event.at));
@@ -329,7 +331,8 @@ impl FromStr for FaultId {
 pub struct FaultEvent {
     /// The id of the fault.
     pub id: FaultId,
-    /// The start time, since the start of the run. For an injected fault, this is the actual time.
+    /// The start time, since the start of the run. Once the fault has been injected, this is the
+    /// time at which it really began, and not the scheduled one.
     pub at: Duration,
     /// The duration, if the kind is lasting.
     pub lasts: Duration,

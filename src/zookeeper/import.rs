@@ -222,6 +222,7 @@ impl StoreBuilder {
         let Self { assembler, config, .. } = self;
         let backup = assembler.empty_backup(&config, Lineage::from_bytes(LINEAGE), last_zxid);
         let image = restore(&config, backup, dir).map_err(io::Error::other)?;
+        // The member's image supplies all of the state other than the tree, such as the membership.
         let snapshot = assembler.finish(config.cluster(), image.chunks());
         replace_state(&config, image.index(), snapshot, dir).map_err(io::Error::other)
     }
@@ -461,8 +462,8 @@ mod tests {
             // The root is not counted, and the three system znodes are. 100 only caps the count.
             assert_eq!(view.descendants(&Path::root(), 100).unwrap().0, count as u64 + 2);
             let stat = view.stat(&Path::root()).unwrap().unwrap();
-            // The version is -2 in 32 bits. `cversion` counts the 9 creations, and the deletion of
-            // each of those children that does not exist.
+            // The version is -2 in 32 bits. `cversion` counts creations and deletions of children:
+            // 9 were created, and `9 - stat.children` of them count as deleted.
             assert_eq!((stat.version, stat.cversion), (0xffff_fffe, 18 - stat.children));
             assert!(view.zxid() > Zxid::new(5));
         }
@@ -475,7 +476,7 @@ mod tests {
         assert_eq!(add(&mut builder, "/a", b""), Err(ImportError::OutOfOrder));
         add(&mut builder, "/", b"").unwrap();
         add(&mut builder, "/b", b"").unwrap();
-        // Added already, before `/b`, added already, and without its parent.
+        // `/` and `/b` were added already, `/a` sorts before `/b`, and `/c/d` has no parent.
         for path in ["/", "/a", "/b", "/c/d"] {
             assert_eq!(add(&mut builder, path, b""), Err(ImportError::OutOfOrder), "{path}");
         }

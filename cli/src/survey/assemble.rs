@@ -25,7 +25,7 @@ use super::{
     index::{Index, is_hidden, kazoo_mutex},
 };
 
-/// The data and the stat of a znode, or `None` if it is missing or hidden.
+/// The data and the stat of a znode, or `None` if it is missing or an ACL hides it.
 type Znode = Option<(Vec<u8>, Stat)>;
 
 /// Returns the jobs in `index`. Each takes its claims out of the index, so that those which remain
@@ -152,8 +152,8 @@ fn split_queue(claims: Vec<Claim>) -> (Vec<Claim>, Vec<Claim>) {
     // The readers at the front hold together. Otherwise, the first claim holds alone.
     let waiters = holders.split_off(readers.max(1).min(holders.len()));
     // The znode of a holder was created when it began to wait, so its age is only an upper bound of
-    // the time for which it has held. A placeholder, which stands in for an evicted claim, has
-    // never waited.
+    // the time for which it has held. That time is exact only for a placeholder, which stands in
+    // for an evicted claim, and has never waited.
     for claim in &mut holders {
         claim.is_exact = claim.is_placeholder();
     }
@@ -222,6 +222,7 @@ const READS_MAX: usize = 64;
 /// The most claims whose data is read. Further holders without a record are shown by their sessions
 /// alone.
 const DATA_READS_MAX: usize = 1_024;
+/// The number of characters of a claim's data that are kept to describe its holder.
 const DATA_CHARS_MAX: usize = 200;
 /// The number of bytes that are kept of each znode. No znode of a recipe is larger.
 const DATA_BYTES_MAX: usize = 16 << 10;

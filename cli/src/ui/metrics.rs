@@ -17,7 +17,8 @@ use crate::http::{self, Request, Response, Server};
 pub(super) fn serve(address: SocketAddr, state: Arc<State>) -> io::Result<SocketAddr> {
     let listener = http::bind(address)?;
     let bound = listener.local_addr()?;
-    // With a server of its own, no request can reach the page or use up its connections.
+    // The metrics have a server of their own, so that a request at this address can neither reach
+    // the web page of `quorate ui` nor use up that page's connections.
     let server = Server::new(move |request: &Request| match request.target.split('?').next() {
         Some("/metrics") => Response::text("200 OK", render(&state.latest())),
         _ => Response::text("404 Not Found", "use /metrics\n"),

@@ -162,7 +162,7 @@ impl Churn {
     }
 
     /// Puts a message in flight. With faults, one in 20 is lost, one in 30 of the rest is
-    /// duplicated, and each is delayed by up to two ticks.
+    /// duplicated, and each is delayed by up to two ticks. A duplicate is delayed by up to 19.
     fn post(&mut self, tick: u64, sent: (u64, u64, RaftMessage), faulty: bool) {
         self.number += 1;
         if !faulty {
@@ -234,6 +234,7 @@ impl Churn {
         };
         let taken = self.cluster.node(lead).propose_change(change, Bytes::new());
         if taken.is_ok() && change == MembershipChange::AddLearner(id(self.next_id)) {
+            // The learner starts with an empty log (`nothing`).
             self.cluster.add(self.next_id, nothing());
             self.next_id += 1;
         }

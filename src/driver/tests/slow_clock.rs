@@ -87,14 +87,15 @@ fn lost_time_counts_against_earlier_leases_and_not_against_later_ones() {
     assert_eq!(laptop.log.text().matches("has fallen behind").count(), 1);
 }
 
-/// Otherwise a leader would expire leases early.
+/// A leader whose time ran fast would expire leases early.
 #[test]
 fn stale_readings_do_not_make_the_time_run_fast() {
     let mut laptop = Laptop::new();
     let client = laptop.host.client();
     let hour = Duration::from_secs(3_600);
-    // Each round jumps ahead of the host's time, and then passes an older reading. If the host
-    // counted each jump after such a step back as new time, it would gain many hours.
+    // `Host::now` reads the machine's clock, so each round passes a reading of about two hours, and
+    // then an older one. The host's time must stay at about two hours. If the host counted each
+    // jump after such a step back as new time, it would gain an hour in each round.
     for _ in 0..10 {
         let now = Now { mono: laptop.host.now().mono + 2 * hour, wall_ms: 7 };
         laptop.host.turn(now);

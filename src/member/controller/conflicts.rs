@@ -6,8 +6,8 @@
 //!
 //! An *introduction* is a peer's description of itself in a probe. A *lineage* identifies one
 //! history of a cluster. A restore or a *rescue* starts a new one, whose *predecessor* is the old
-//! cluster. Members of release 0.2 send no lineage. `may_share` is therefore true unless both
-//! lineages are known and differ.
+//! cluster. Members of release 0.2 send no lineage. `peer.may_share(lineage)`, which asks whether
+//! the peer may have that lineage, is therefore true unless both lineages are known and differ.
 
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ impl Controller {
         if !self.lifecycle.is_member() {
             return report;
         }
-        // A cluster that is found through an anchor reuses addresses at random, so other clusters
-        // are expected there. The anchor's record shows whether one of them is a rival.
+        // With an anchor, instances have no fixed addresses, so another cluster may well answer at
+        // the former address of a peer. The anchor's record shows whether that cluster is a rival.
         if self.anchor.is_some() {
             report.for_node.warnings = self.copy_warnings(now);
             return report;
@@ -110,8 +110,8 @@ impl Controller {
     fn is_foreign(&self, peer: &Introduction, status: &Status) -> bool {
         match peer.lineage {
             Some(_) => !peer.may_share(self.lineage()),
-            // Without a lineage, the peer is foreign if neither lists the other. One that has just
-            // started has no log, and knows no members yet.
+            // Without a lineage, the peer is foreign if neither it nor this instance lists the
+            // other as a member. A peer that has just started has no log, and knows no members yet.
             None => {
                 let is_listed = peer.id.is_some_and(|id| status.members.contains_key(&id));
                 peer.log_end.index > 0 && !is_listed && !peer.lists(Some(status.id))
@@ -124,6 +124,8 @@ impl Controller {
         if status.predecessors.iter().any(|lineage| peer.may_share(Some(*lineage))) {
             return true;
         }
+        // `succeeded` has the clusters that this one has replaced in a rescue. Unlike
+        // `predecessors`, it also covers the rescues of releases before 0.3.
         let Some(node) = &self.node else { return false };
         node.succeeded.iter().any(|lineage| peer.may_share(Some(*lineage)))
     }

@@ -7,7 +7,7 @@
 //! `Fixture::plain` applies a transaction outside any session, and `txn` one in a session.
 //! `Seq::new(n).acked(m)` is the sequence number `n`, and releases the cached replies up to `m`.
 //! `begin_entry(advance_us, wall_ms)` advances the replicated clock and sets the wall clock.
-//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`.
+//! `restored(ns, n)` encodes a state as a snapshot and decodes it. The chunk size `n` is arbitrary.
 
 use std::time::Duration;
 
@@ -119,6 +119,7 @@ fn a_corrupt_state_is_detected() {
     good.plain(create("/a", "data", CreateMode::Persistent));
     good.plain(set("/a", "next", None));
     assert_ne!(fixture.ns.state.digest(), good.ns.state.digest());
+    // The copy from before the bit flip is intact, so `corrupt` has changed only the tree's znode.
     assert_eq!(znode.data(), b"data");
 }
 

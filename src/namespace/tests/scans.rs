@@ -110,7 +110,8 @@ fn the_limit_on_bytes_applies_to_a_whole_page() {
 fn a_last_page_does_not_drop_the_snapshot_of_another_scan() {
     let mut member = Member::new(1);
     let snapshot = member.begin();
-    // The last page, the one after `/b`, is repeated, or belongs to a scan that has failed over.
+    // A page does not name its scan. These last pages (the one after `/b`) may be repetitions, or
+    // belong to scans that have failed over, so the scan that began above may still be running.
     member.next(snapshot, "b").unwrap();
     member.next(snapshot, "b").unwrap();
     member.overwrite();
@@ -132,7 +133,8 @@ fn finished_and_stale_scans_are_evicted_before_a_new_one() {
         member.pass(pause);
         let snapshot = member.begin();
         member.overwrite();
-        // The new snapshot was kept, or it could not be read after the overwrite.
+        // The new snapshot was kept, or it could not be read after the overwrite. It has "new",
+        // because it was taken after the overwrites of the loop.
         assert_eq!(member.next(snapshot, "a").unwrap(), "new");
     }
 }
@@ -245,6 +247,7 @@ fn scans_that_have_failed_over_keep_their_snapshot_if_one_of_them_ends() {
     let snapshot = member.begin();
     // This member has never seen the scans' first pages, as after a failover.
     member.scans.clear();
+    // Two scans each read their second page here, and then one of them ends.
     (0..2).for_each(|_| assert_eq!(member.next(snapshot, "a").unwrap(), "old"));
     member.scans.end(snapshot.1);
     (0..2).for_each(|_| member.overwrite());

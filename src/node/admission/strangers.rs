@@ -73,7 +73,7 @@ impl Admission {
         // `receiver` is the store that the sender's log records for this member's id.
         if let Body::Hello(hello @ Hello { receiver: Some(expected), .. }) = &frame.body {
             self.note_existing_cluster(cx, frame.from, frame.incarnation.store);
-            // The sender's cluster knows this member's id with another store, so there are two.
+            // If the sender's cluster knows this id with another store, there are two clusters.
             if self.has_state(cx) && *expected != self.identity.own.store {
                 self.handle_duplicate_cluster(cx, frame, hello, *expected, out);
             }
@@ -180,9 +180,11 @@ impl Admission {
                 && self.may_join_cluster_of(cx, from, store))
     }
 
-    /// Marks the store of a sole voter as unusable if another cluster has removed its id. Its
-    /// numbered server has been replaced there before, and has now founded a second cluster under
-    /// its first id.
+    /// Marks the store of a sole voter as unusable if another cluster has removed its id.
+    ///
+    /// A server with a fixed number starts under its *first id*, and gets a new id whenever it
+    /// replaces a lost store. The other cluster has removed the first id in such a replacement. The
+    /// server has since lost its store again, and has founded a second cluster under that id.
     pub(super) fn mark_if_second_cluster(&mut self, cx: &Context<'_>, ended: &Ended) {
         let is_removed = matches!(ended, Ended::Removed { .. });
         if is_removed && cx.addressing.is_numbered() && self.is_sole_founder_and_voter(cx) {
@@ -319,7 +321,8 @@ impl Admission {
     ) -> Result<(), StepError> {
         let from = frame.from;
         let store = frame.incarnation.store;
-        // This holds if a member has reported the sender, or the sender's log lists this store.
+        // The sender would be pinned if a member has reported it, or if the sender's log lists this
+        // member's store. The latter alone does not satisfy `knows_of` below.
         let would_be_pinned = self.identity.accepts_unlisted(from, store, frame.body.hello());
 
         // A copy of this cluster has its lineage, and may have added members of its own. A real

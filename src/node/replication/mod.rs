@@ -9,8 +9,8 @@
 //! - With automatic recovery, [`gate`] stops a leader that has not renewed the anchor's record.
 //!   `permits` prepares those renewals, and [`promises`] lets the leader go on while the anchor is
 //!   unreachable, if all voters promise not to begin a recovery.
-//! - [`suspension`] stops the last voter from serving while it waits for a successor, and
-//!   `longest_ttl` tells a successor how long leases may last.
+//! - [`suspension`] stops the last voter from serving while it waits for an instance to take over.
+//!   `longest_ttl` tells a cluster that replaces this one how long the old leases may last.
 
 pub(super) mod apply;
 mod delays;

@@ -48,7 +48,8 @@ impl Node {
         self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
-            // The faster the log grows, the faster the snapshot is written.
+            // The faster the log grows, the faster the snapshot is written. The pace counts the
+            // node's writes, to spread the chunks of a tick evenly over them.
             let grown_bytes = self.log.schedule.growth.data_bytes;
             let log_chunks = grown_bytes / self.config.limits.snapshot_chunk_bytes;
             local.pace.tick(self.disk.writes_issued(), log_chunks);
@@ -68,6 +69,7 @@ impl Node {
 
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
+        // A snapshot that is `decoded` has arrived completely, and needs no further pull.
         let is_overdue = incoming.decoded.is_none() && incoming.is_overdue(tick, election_ticks);
         if is_overdue && !Mutant::TransferNotResumed.active() {
             // The request or its response appears to have been lost.
@@ -197,8 +199,8 @@ impl Node {
             self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
             // This snapshot replaces any diverged one on disk, so the durable flag of a divergence
-            // is cleared, which an index of 0 does. The snapshot becomes durable before that
-            // change.
+            // is cleared, which an index of 0 does. The snapshot reaches the disk before the
+            // cleared flag does.
             self.admission.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }
@@ -366,6 +368,7 @@ impl Node {
         self.log.demand_snapshot();
         let election_ticks = u64::from(self.config.election_ticks);
         self.disk.next_staging_tick = self.clock.tick + election_ticks * RETRY_ELECTIONS;
+        // Like any other input, this call must be followed by a drain before the next tick.
         self.drain.is_due = true;
     }
 

@@ -46,7 +46,8 @@ pub(super) struct Pending {
     /// Whether this is a session's write whose caller was told that it has timed out. The write is
     /// still sent, because the session's later writes cannot be applied before it.
     pub(super) timeout_reported: bool,
-    /// Whether the request timeout applies.
+    /// Whether the request timeout applies. The writes of a `Service` are exempt, because its queue
+    /// has deadlines of its own, and must learn the outcome of each write.
     pub(super) has_timeout: bool,
     /// Whether this opens a session with a generated secret, so that a retry may use a new one.
     pub(super) has_generated_secret: bool,
@@ -122,7 +123,8 @@ impl Link {
     pub(super) fn submit_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
         self.check_request_version(&request)?;
         // The handles acknowledge every write that has had a result, even a timeout. That may
-        // include the reply that an earlier, unanswered write still needs, so the link lowers it.
+        // include the reply that an earlier, unanswered write still needs, so the link lowers
+        // `acked`.
         if let Request::KeepAlive { session, acked, .. }
         | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
         | Request::CloseSession { seq: Seq { session, acked, .. } } = &mut request
@@ -219,6 +221,7 @@ impl Link {
     /// Fails unless the connected member runs `needed` or a later release. An earlier one would
     /// close the connection, or ignore a field.
     pub(super) fn check_version(&self, needed: Release) -> Result<(), SubmitError> {
+        // `member_version` is the member's version of the protocol, which implies a release.
         let known = match self.member_version {
             ..=1 => Release::V0_2,
             2 => Release::V0_3,
@@ -277,7 +280,8 @@ impl Link {
 
         self.send_request(number);
         if let Some(pending) = self.pending.get_mut(&number) {
-            // This decides whether a temporary refusal is retried, or reported to the caller.
+            // The link retries a temporary refusal of a delayed request, and reports that of any
+            // other to the caller.
             pending.is_delayed = is_throttled || !pending.in_flight;
         }
         Ok(Ticket(number))
@@ -549,7 +553,8 @@ impl Link {
         Some(pending)
     }
 
-    /// Fails the requests of an ended session. The outcome of its writes is unknown.
+    /// Fails the requests of a session that has ended or moved. The outcome of a write that was
+    /// sent is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
         for number in self.requests_of(session).map(|(number, _)| number).collect::<Vec<_>>() {
             let Some(pending) = self.remove_request(number) else { continue };

@@ -60,10 +60,11 @@ pub(crate) enum ClientPayload {
         /// in place of the whole data.
         takes_edits: bool,
     },
-    /// Checks a claim, and tracks it until [`Unwatch`](Self::Unwatch).
+    /// Asks the member to check that the znode of a claim still exists, and to report its removal
+    /// until [`Unwatch`](Self::Unwatch).
     Claim(Claim),
-    /// Allows data to be sent until the frames of the connection have this many bytes in all. Has
-    /// no response.
+    /// Allows the member to send data until its frames on this connection have this many bytes in
+    /// all. Has no response.
     WindowEnd(u64),
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum. Has no
     /// response.

@@ -104,7 +104,7 @@ impl Run {
         // The machine may have been the leader.
         self.world.run_for(self.world.recovery_time())?;
         self.write((at + 1) % self.world.size, "/missed")?;
-        // A starved machine receives only small frames, and the write is larger.
+        // A starved machine receives only small frames, and `write` has stored a larger value.
         self.world.starve(at);
         self.world.cluster.machines[at].start_at(self.world.cluster.now);
         let ready = self.world.run_until(RETURN_TIME, |world| world.is_ready(at).then_some(()))?;
@@ -151,7 +151,7 @@ impl Run {
         self.write(at, "/after-the-return")
     }
 
-    /// Returns a random permanent machine that is not `other`.
+    /// Returns a random machine that is neither `other` nor that of a temporary learner.
     fn any_but(&mut self, other: usize) -> usize {
         (other + 1 + self.rng.below(self.world.size as u64 - 1) as usize) % self.world.size
     }

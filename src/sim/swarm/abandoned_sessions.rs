@@ -69,6 +69,7 @@ impl AbandonedSessions {
         }
     }
 
+    /// Returns whether a request to open a session still has no response.
     pub(super) fn is_waiting(&self) -> bool {
         self.opening.is_some()
     }

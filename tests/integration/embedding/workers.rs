@@ -63,6 +63,7 @@ fn the_load_of_a_server_still_counts_the_clients_of_a_gateway_that_has_ended() {
         let rows = clients.iter().filter(|client| client.kind == kind);
         rows.map(|client| client.load.writes).sum::<u64>()
     };
+    // The closure would announce the gateway's events, which this test does not read.
     let gateway = world.client(server).gateway(|| {});
     let open = GatewayRequest::Open {
         secret: Secret::from_bytes([7; 16]),
@@ -78,6 +79,7 @@ fn the_load_of_a_server_still_counts_the_clients_of_a_gateway_that_has_ended() {
     drop(gateway);
     world.run_for(SECOND);
     assert_eq!(writes_of(&mut world, ClientKind::Gateway), 0);
+    // The row `Closed` has the sum of all connections that have closed.
     assert_eq!(writes_of(&mut world, ClientKind::Closed), 1);
 }
 
@@ -107,6 +109,7 @@ fn a_worker_has_its_own_logger_and_request_timeout() {
         world.workers.insert("worker".to_owned(), host);
         world.finish(read).unwrap_err();
         assert_eq!(world.now().as_secs(), expected);
+        // The warning follows only once the worker has failed to reach each of its servers.
         world.run_for(20 * SECOND);
         assert!(log.text().contains("no member is reachable"));
     }

@@ -65,6 +65,7 @@ fn a_session_moves_to_another_member_with_its_leases() {
     key.epoch += 1;
     let moved = sim.wait(there.attach(key)).unwrap();
     assert_eq!(moved.id(), session.id());
+    // The old handle learns that it has lost the session.
     sim.run_until(|| session.over().is_some());
     let adopted = sim.wait(moved.lease(lease.id())).unwrap();
     assert_eq!(sim.wait(adopted.remaining()).unwrap().nodes, 1);
@@ -100,6 +101,7 @@ fn a_superuser_changes_the_voters_and_the_limits() {
         let members = sim.wait(admin.status()).unwrap().members;
         members.values().filter(|member| member.voter).count()
     };
+    // All members run this release, so the call succeeds. The steps below do not test its effect.
     sim.wait(admin.finish_upgrade()).unwrap();
     let joiner = sim.add_machine();
     sim.wait(admin.add_learner(joiner)).unwrap();
@@ -117,5 +119,6 @@ fn a_superuser_changes_the_voters_and_the_limits() {
     let mut limits = sim.wait(admin.status()).unwrap().limits;
     limits.session_ttl_min = 20 * SECOND;
     sim.wait(admin.set_limits(limits)).unwrap();
+    // A shorter TTL is raised to the new minimum.
     assert_eq!(sim.wait(admin.open_session(SECOND)).unwrap().ttl(), 20 * SECOND);
 }

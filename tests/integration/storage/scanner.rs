@@ -54,6 +54,7 @@ fn a_member_writes_snapshots_and_restarts_beside_a_scanner() {
     let [address] = ports::addresses();
     let builder = || {
         let mut limits = Limits::default();
+        // Each round writes 80 kB, which is then enough for a snapshot.
         limits.snapshot_log_bytes = 16 << 10;
         let builder = Member::builder("scanned").data(dir.path()).listen(&address);
         builder
@@ -96,7 +97,8 @@ fn has_snapshot(dir: &Path) -> bool {
     OsFs.list(dir).expect("it exists").iter().any(|name| name.ends_with(".snap"))
 }
 
-/// The time for which the scanner holds a file.
+/// The time for which the scanner holds a file. It is far below the 10 s for which a file operation
+/// retries.
 const SCAN_TIME: Duration = Duration::from_millis(60);
 /// Windows' `FILE_SHARE_READ`. `FILE_SHARE_WRITE` is 2, and `FILE_SHARE_DELETE` is 4.
 const SHARE_READ: u32 = 1;

@@ -51,6 +51,7 @@ fn run() -> Result<(), Failure> {
     })?;
     let poll_interval = Duration::from_millis(100);
     let typing = || quit.recv_timeout(poll_interval) == Err(mpsc::RecvTimeoutError::Timeout);
+    // This prints on standard error why the member is waiting, for example for its peers.
     let mut waits = wait_reporter::WaitReporter::new(driver.client().clone());
     while driver.is_running() && typing() {
         waits.poll();
@@ -110,6 +111,8 @@ impl Console {
             // later.
             _ => self.submit(&id, &words).unwrap_or_else(|why| Box::new(|| Err(why))),
         };
+        // `wait` blocks until the request has its result, so another thread calls it. The console
+        // exits if no thread can be spawned.
         self.workers.run(Box::new(move || answer(&id, wait())))
     }
 

@@ -6,9 +6,9 @@
 //!
 //! `import` returns the command's output, as an error if it fails. `write_log` takes the first zxid
 //! of the log, whose upper 32 bits are its *epoch*. `Txn::create` takes a path, data, an ACL and an
-//! owning session, `Txn::set` a path, data and the new version, and `Txn::close` a session and its
-//! ephemeral znodes, which old servers do not log. `children_made` is a znode's next sequence
-//! number.
+//! owning session, `Txn::set` a path, data and the new version, and `Txn::close` a session and the
+//! paths of its ephemeral znodes, or `None` as in a log from before ZooKeeper 3.6. `children_made`
+//! is a znode's next sequence number.
 //!
 //! An ACL entry has permission bits (31 for all, 1 for reading), a scheme and an id. `SASL` gives
 //! all rights to `sasl:kafka`, whose scheme quorate lacks, and lets everyone read. `DUPLICATES` has
@@ -61,8 +61,9 @@ fn a_znode_that_replaced_an_ephemeral_one_during_the_snapshot_keeps_its_data() {
 #[test]
 fn ephemeral_znodes_are_told_from_ttl_znodes_whatever_their_server() {
     let hour = 3_600_000;
-    // A session id starts with its server's id, so those of server 255 look like TTLs. These are
-    // recognized by the snapshot's list, by the log, and by bits that are zero in a TTL.
+    // A session id starts with its server's id, so those of server 255 look like TTLs. The three
+    // are recognized as sessions by, in turn, the snapshot's list of sessions, the logged creation
+    // of an ephemeral znode, and bits that are zero in a TTL.
     let [listed, logged, unlisted] = [TTL | 0x1234_0001, TTL | 0x1234_0002, TTL | 0x12 << 40];
     let owned = |path, owner| Znode { owner, ..znode(path) };
     let znodes = &[
@@ -190,6 +191,7 @@ fn an_acl_whose_hashes_the_source_hides_is_not_copied() {
         |options: &[&str]| Migration::new().import_from(&["--from", &source.address()], options);
     // ZooKeeper's protocol hides the hashes from a client that lacks the admin permission.
     let wrong_password = ["--from-auth", "digest:super:wrong"];
+    // The last options give everyone that permission in the copy, but not at the source.
     for options in [&[][..], &wrong_password, &["--map-acl", "ip", "world:anyone"]] {
         let output = import(options).unwrap_err();
         assert_contains(&output, "/readable: the source hides the password hashes");
@@ -224,8 +226,8 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
     use std::os::unix::fs::{MetadataExt as _, chown};
 
     let migration = Migration::of(&Snapshot::default());
-    // Only root can give a directory away, and not in a user namespace without other users. In all
-    // other cases, a directory of the system belongs to another user.
+    // Only root can give a directory away, and not in a user namespace without other users. If
+    // `chown` fails, the test uses a directory of the system that belongs to another user.
     let _ = chown(migration.dir(), Some(1), None);
     let user = rustix::process::geteuid().as_raw();
     let is_foreign = |dir: &&Path| fs::metadata(dir).is_ok_and(|found| found.uid() != user);
@@ -235,5 +237,6 @@ fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
     fs::write(&config, format!("clientPort=2181\ndataDir={}\n", data_dir.display())).unwrap();
     let output = migration.import(&["--config", config.to_str().unwrap()]).unwrap();
     assert_contains(&output, "but the import runs as user");
+    // The group may not write, and other users have no permission at all.
     assert_eq!(fs::metadata(migration.dir().join("store")).unwrap().mode() & 0o027, 0);
 }

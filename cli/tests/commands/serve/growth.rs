@@ -1,4 +1,5 @@
-//! ZooKeeper's procedures for growing an ensemble. `tests/interop/growth.py` compares them.
+//! ZooKeeper's procedures for growing an ensemble. `tests/interop/growth.py` runs such procedures
+//! both on Apache's servers and on `quorate serve`.
 //!
 //! The tests send ZooKeeper's `reconfig` request over a plain socket. Its `joining` has `server.N`
 //! lines, its `leaving` has numbers, and its `members` replaces the whole list. A `config_id` of -1
@@ -17,7 +18,8 @@ use super::*;
 const SETTINGS: &str = "reconfigEnabled=true\nstandaloneEnabled=false\nskipACL=yes\n";
 
 impl Servers {
-    /// Returns the `server.N` line of a server in this role, with its client address.
+    /// Returns the `server.N` line of a server in this role, with its client address. The 0 is in
+    /// the place of ZooKeeper's election port.
     fn line(&self, n: usize, role: &str) -> String {
         format!("server.{n}={}:0:{role};127.0.0.1:{}", self.peers[n], self.clients[n])
     }
@@ -172,6 +174,8 @@ fn an_observer_is_promoted_by_removing_and_adding_its_number() {
 
 #[test]
 fn skip_acl_leaves_the_member_port_closed() {
+    // `skipACL` applies only to the ZooKeeper port. At the member port, a change of the membership
+    // still needs a superuser.
     let servers = first_server();
     let mut command = quorate();
     let output =

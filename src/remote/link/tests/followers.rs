@@ -117,6 +117,8 @@ fn a_follower_resumes_after_a_failover_and_requests_wait_for_it() {
 #[test]
 fn a_follower_is_loaded_again_after_two_failed_replays() {
     let (mut link, _) = following();
+    // The first two failovers each ask for a replay, which the next failover interrupts. A member
+    // closes a connection with too many queued events, so further replays might never complete.
     assert_eq!([(); 3].map(|()| requests_content(&connect(&mut link))), [false, false, true]);
 }
 
@@ -134,7 +136,8 @@ fn a_follower_whose_events_are_gone_is_loaded_again_before_any_response() {
         assert!(numbers(&mut link).contains(&read));
     }
 
-    // Responses may be in flight that reflect the missed events, so only a move keeps the order.
+    // Here the gap occurs without a failover. Responses that reflect the missed events may be in
+    // flight, so the link must leave the connection, or they would arrive before the new content.
     let (mut link, number) = following();
     tell(&mut link, number, COMPACTED);
     assert!(link.reason_to_leave().is_some());

@@ -92,11 +92,12 @@ impl Run {
     fn stalled_member(&mut self) -> Result<(), String> {
         let leader = self.wait("there is a leader", |world| world.leader())?;
         let Some(at) = self.any_spare().filter(|at| *at != leader) else { return self.burst() };
-        // A starved machine receives only small frames, so it cannot get past this write.
+        // A starved machine receives only small frames. `write` stores a value that needs a larger
+        // one, so the machine cannot get past this write.
         self.world.starve(at);
         self.write(leader, "/too-large-for-the-stalled-member")?;
         // The lease runs out within a TTL. The instance gives up its session after a stall of 5 s,
-        // and the session expires within another TTL.
+        // and the session expires within another TTL. The sixth second is a margin.
         let limit = self.ttl() * 2 + Duration::from_secs(6) + self.takeover_time();
         self.expect_work(&self.all_but(at), limit)?;
         self.expect_return()
@@ -132,6 +133,7 @@ impl Run {
         let (backup, taken_at) = self.take_backup()?;
         self.bill()?;
         self.lose_everything(taken_at);
+        // A restore starts a new lineage, which the checks accept only if it was announced.
         self.world.checks.histories_allowed += 1;
         let at = self.any_founder();
         self.restore(at, &backup)?;
@@ -139,11 +141,11 @@ impl Run {
         self.bill()
     }
 
-    /// Runs an at-most-once schedule on a random machine, for two more due times.
+    /// Runs a billing job on a random machine, as an at-most-once schedule, for two more due times.
     fn bill(&mut self) -> Result<(), String> {
         let at = self.any();
         self.call(at, "an at-most-once schedule", |caller| caller.bill(2))?;
-        // The schedule is due every second.
+        // The schedule is due every second, so 8 s are a generous limit for two runs.
         self.expect_results(|_| Duration::from_secs(8), self.world.call_time() * 20)
     }
 
@@ -190,7 +192,8 @@ impl Run {
             "barrier" => 1,
             _ => few,
         };
-        // A recipe that is used for the first time, or again after a while, creates its znodes.
+        // Each turn takes the job and two writes. The 8 further writes are for the znodes that a
+        // recipe creates when it is used for the first time, or again after a while.
         self.expect_results(|name| (JOB + call * 2) * turns(name) as u32, call * 8)
     }
 

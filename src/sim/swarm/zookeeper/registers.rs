@@ -48,6 +48,7 @@ impl Registers {
         let (seen, changed) = match response {
             Response::Node(node) => {
                 let text = String::from_utf8_lossy(node.data.unwrap_or_default());
+                // Data that is not a number becomes a value that no write has, so the check fails.
                 let value = text.parse().unwrap_or(u64::MAX);
                 (Seen::Found(value, node.stat.version as u64), Some(node.stat.mzxid))
             }
@@ -70,7 +71,7 @@ impl Registers {
 
 /// Sends a read with a watch. The `sync` before it makes it linearizable.
 pub(super) fn read(link: &mut Link, records: &mut Records, at: &mut Instance<'_>) {
-    // A stale read is most likely to miss the latest write of any worker.
+    // `fresh` is the register whose write was answered last, which a stale read most likely misses.
     let register = if at.rng.chance(500_000) { records.fresh } else { at.rng.below(REGISTERS) };
     let path = &path_of(register);
     let entry = records.linear.begin(register, Operation::Read);

@@ -59,7 +59,8 @@ impl<R: BufRead> Log<R> {
             return Ok(Some(&self.record[PREFIX_BYTES..end]));
         }
         // This is padding or a torn write, unless there is evidence of damage: a wrong marker, a
-        // transaction shorter than its length, an intact record in the body, or data after it.
+        // complete transaction that ends before the stated length, an intact record within the
+        // body, or data after the body.
         let body = &self.record[PREFIX_BYTES..];
         if marker != 0 || ends_early(body, checksum) || hides_record(body) || !self.is_padding()? {
             return Err(self.damaged("the length or the end marker of a transaction is wrong"));
@@ -110,6 +111,7 @@ fn hides_record(body: &[u8]) -> bool {
     let framed = (0..body.len()).filter_map(|start| {
         let (checksum, length) = parse_prefix(&body[start..])?;
         let (marker, txn) = body[start + PREFIX_BYTES..].get(..=length)?.split_last()?;
+        // Any eight zeros in the data read as a checksum of 0, so that does not count as a record.
         (*marker == END_MARKER && length > 0 && checksum != 0).then_some((checksum, txn))
     });
     let mut checked_bytes = 0;
@@ -124,7 +126,8 @@ const FILE_HEADER_BYTES: usize = 16;
 /// The size of the checksum and the length.
 const PREFIX_BYTES: usize = 12;
 const END_MARKER: u8 = b'B';
-/// Four times the size of the largest possible znode.
+/// The longest transaction that is accepted. A greater length counts as damage. The limit is four
+/// times the size of the largest possible znode.
 const TXN_BYTES_MAX: usize = 256 << 20;
 /// The most bytes that the search for a hidden record checksums. The possible records overlap, so
 /// the search could otherwise take quadratic time.

@@ -144,7 +144,7 @@ impl Leader<'_> {
         job: &mut impl FnMut(SystemTime, Term) -> J,
     ) -> Result<bool, Error> {
         let Scheduler { service, schedule, path, supervisor, .. } = self.scheduler;
-        // A shutdown waits for the run, for up to its notice.
+        // A shutdown waits for the run, which may go on for the schedule's `notice` period.
         let _running = service.inner.shutdown.delay_for_run(schedule.notice)?;
         // First store and report any due times that were skipped.
         self.save_losses().await?;
