@@ -57,7 +57,8 @@ fn main() -> ExitCode {
     if wanted("damage") {
         let script = script::record(LARGE);
         // The log and the snapshot each get about 64 KiB, so the log has one segment or many. A
-        // `sealed` store has been reopened, after which no part of its log may be truncated.
+        // `sealed` store has been reopened, so its manifest covers the last batch. Damage to that
+        // batch must then be refused, and not cut off as an incomplete write.
         for segment_bytes in [68 << 10, 4096] {
             let store = || Store::of(&script, segment_bytes, 64 << 10);
             damage("at rest", &store(), stride, threads);
@@ -141,6 +142,8 @@ fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
         let state = store.damage_state(stride, share, done);
         sum.lock().expect("no panic")[1].add(&state);
     });
+    // A case is *torn* if its last batch has lost whole sectors, and so looks like an interrupted
+    // write.
     for (what, count) in ["files", "state"].iter().zip(sum.into_inner().expect("no panic")) {
         print!(
             "  {what}: {} cases, {} rejected, {} intact",

@@ -87,8 +87,9 @@ impl DescriptorBudget {
     }
 
     /// Returns the ceiling for ZooKeeper clients. It leaves room for four-letter words and for
-    /// remote clients, such as an operator's commands. Files and connections of members move into
-    /// that room too, if a ZooKeeper client takes their number before they are reopened.
+    /// remote clients, such as an operator's commands. The member's own files and connections may
+    /// need that room too: after one is closed, a ZooKeeper client may take its low number, so that
+    /// it is reopened with a higher one.
     fn zookeeper_ceiling(self) -> usize {
         self.client_ceiling()
             .saturating_sub((self.limit / 16).clamp(2 * PROBES_MIN, 4 * PROBES_MAX))

@@ -33,7 +33,8 @@ pub struct Observer {
     /// Whether a listing or a read is in flight.
     awaits_response: bool,
     watched: Option<Filter>,
-    /// The changes of the watch, which are returned before the request of the current phase.
+    /// The pending `Watch` and `Unwatch` actions, which are returned before the request of the
+    /// current phase.
     actions: VecDeque<Action>,
     /// The zxid that the observer has reached. Older responses and events are ignored.
     seen: Zxid,
@@ -81,7 +82,8 @@ enum Phase {
 }
 
 impl Observer {
-    /// Creates an observer for the election at `path`. It supports every layout.
+    /// Creates an observer for the election at `path`. It recognizes the names of the candidates'
+    /// znodes in every `Layout`.
     pub fn new(path: Path) -> Self {
         Self {
             path,
@@ -218,8 +220,9 @@ impl Observer {
                 self.current = None;
                 self.phase = Phase::Watching;
                 if spans_writes {
-                    // A candidate may have appeared among the names that were already listed. The
-                    // present watch may have delivered that event, so a new watch must repeat it.
+                    // A candidate may have appeared among the names that were already listed. If
+                    // the present watch has delivered its creation, the listing phase has ignored
+                    // that event, so a new watch must repeat the events since the first page.
                     self.unwatch();
                     self.seen = first_zxid;
                 }
@@ -276,7 +279,8 @@ impl Observer {
         {
             return;
         }
-        // An outstanding read is retried if its response is older than this event.
+        // While listing or reading, it is enough to raise `seen`: if the response in flight is
+        // older than this event, the request is repeated.
         self.seen = event.zxid;
         if self.phase != Phase::Watching {
             return;

@@ -62,7 +62,7 @@ pub(super) fn host(client: &Client) -> String {
 }
 
 /// Returns whether `name` can name an instance. It becomes the last component of a drain marker's
-/// path, and a line in the record of a session.
+/// path, and a line in the znode in which a session describes itself to operators.
 fn is_valid(name: &str) -> bool {
     name.len() <= BYTES_MAX
         && !name.contains(char::is_control)

@@ -12,7 +12,8 @@ const PHRASES: [&str; 2] = ["checked by `", "asserted in `"];
 
 /// Finds "Invariant" comments that name no check or assertion, or one that does not exist.
 ///
-/// A plain name must be a function of the same file, and `Type::name` one of the same module.
+/// A plain name must be a function of the same file. `Type::name` may be a function of any file
+/// below the same entry of `FOLDERS`, and its type is not checked.
 pub(super) fn unchecked(file: &Source, all: &[Source]) -> Vec<Finding> {
     let Some(folder) = FOLDERS.iter().find(|folder| file.path.starts_with(**folder)) else {
         return Vec::new();

@@ -2,8 +2,8 @@
 //! "Followers").
 //!
 //! The host records each change once, in the inbox. Readers move the inbox to the journal, and copy
-//! from there under a lock that recording does not take. Both keep only the newest change of each
-//! path, and only while a follower has yet to read it.
+//! from there under a lock that recording does not take. The inbox and the journal keep only the
+//! newest change of each path, and only while a follower has yet to read it.
 //!
 //! A *follower* is the local copy behind a `Followed`, and not a Raft follower. The *version* of a
 //! feed is the number of transactions that it has recorded.
@@ -169,7 +169,8 @@ impl Feed {
         self.inbox.lock().waiting.remove(&follower);
         let mut journal = self.journal.lock();
         if let Some(position) = journal.remove_position(follower) {
-            // Another follower may have moved newer changes to the journal in the meantime.
+            // Another follower may have moved newer changes to the journal in the meantime. This
+            // call only serves to free those that no remaining follower needs.
             journal.copy_after(position, &mut Vec::new());
         }
     }
@@ -192,8 +193,8 @@ impl Journal {
         Some(position)
     }
 
-    /// Copies the changes after `position`, which a follower has just left. Removes those that no
-    /// other follower needs.
+    /// Copies the changes after `position` to `unread`, and removes those that no other follower
+    /// needs. The follower that was at `position` must already have been advanced or removed.
     fn copy_after(&mut self, position: u64, unread: &mut Vec<NewData>) {
         let mut unneeded = Vec::new();
         // The root is the smallest path, so the range starts with the first change of that version.

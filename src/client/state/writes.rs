@@ -1,6 +1,7 @@
 //! The write queues of services, which the host drains itself (docs/design/service.md, "Writes").
 //!
-//! They are listed here, and not in the dispatcher, because they outlive a replaced node.
+//! They are listed here, and not in the dispatcher, because their writes must survive when the
+//! member's node is replaced by a new one.
 //!
 //! A queue is *listed* while it has unresolved writes, and *woken* while it needs the host's next
 //! turn. A host is *blocked* while it takes no input, because it waits for its disk or has no node.

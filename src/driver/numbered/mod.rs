@@ -44,6 +44,7 @@ pub const MODULUS: NonZeroU64 = NonZeroU64::new(1_000_000_000_000).expect("it is
 
 /// Configures a member whose owner runs a [`Supervisor`].
 pub fn configure(config: ConfigBuilder) -> ConfigBuilder {
+    // `healed_by_policy` declares that the supervisor changes the membership.
     config.id_modulus(MODULUS).healed_by_policy()
 }
 
@@ -58,8 +59,10 @@ pub fn is_same_server(one: NodeId, other: NodeId) -> bool {
 }
 
 /// Returns whether a member that has stopped for this reason, and has no cluster state, must rejoin
-/// under a new id. Only earlier releases of the command line call this. They can be built with this
-/// library, and have no supervisor.
+/// under a new id.
+///
+/// Only earlier releases of the command line, which have no supervisor, call this. It exists so
+/// that they still compile against this release of the library.
 pub fn needs_new_id(ended: &Ended) -> bool {
     ended.rejects_id()
 }

@@ -9,7 +9,8 @@ use crate::{
     path::Path,
 };
 
-/// A client that is exempt from ACLs and from the protection of reserved znodes.
+/// A superuser's client, which is exempt from ACLs. Only the transactions that go through this
+/// wrapper are also exempt from the protection of reserved znodes.
 #[derive(Debug)]
 pub(crate) struct ReservedZnodes(Client);
 

@@ -73,6 +73,7 @@ fn a_handle_has_the_permissions_of_its_identities() {
             let shown = &acl.grants()[0].principal;
             assert!(matches!(shown, Principal::Digest(id) if id.hash() == HASH));
             let quota = Some(Quota { nodes_hard: Some(2 + $n), ..Quota::default() });
+            // A quota needs ADMIN on the parent, which here is the root.
             ask!(testbed, $owner, set_quota(&at, quota)).expect("the root is open");
             let below = at.join(&format!("n{}", $n)).expect("valid");
             ask!(testbed, $owner, create(&below, "", CreateMode::Persistent)).expect("hers");
@@ -104,7 +105,8 @@ fn a_handle_has_the_permissions_of_its_identities() {
             assert_eq!(refusal(refused), denied(Rights::ADMIN));
             let refused = ask!(testbed, $other, delete_tree(&below));
             assert_eq!(refusal(refused), denied(Rights::DELETE));
-            // The published view, and one from the node, which stops publishing while none is read.
+            // The host publishes views only while they are in use. The first of these is a
+            // published one, and the one after the pause has to be requested from the node.
             assert!(view(&mut testbed, || $owner.view()).read(&at).is_ok());
             testbed.run(Duration::from_secs(1));
             assert!(view(&mut testbed, || $owner.view()).read(&at).is_ok());
@@ -204,6 +206,7 @@ fn an_attached_session_has_the_identities_of_the_attaching_client() {
     ask!(testbed, owner, create(&at, "", CreateMode::Persistent)).expect("open");
     ask!(testbed, owner, set_acl(&at, Acl::creator(), None)).expect("open");
     let session = session_of(&mut testbed, &owner);
+    // `leave` gives up the handle without closing the session.
     let key = session.leave();
     // Each attachment needs a higher epoch than the last.
     let next = |key: SessionKey| SessionKey::new(key.session, key.secret, key.epoch + 1);
@@ -249,6 +252,7 @@ fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
     assert!(answers.next().is_some_and(|it| it.is_ok()));
     let Some(Err(early)) = answers.next() else { panic!("the third in a moment") };
     assert!(matches!(early, Error::Submit(SubmitError::RateLimited { .. })), "{early:?}");
+    // The fourth write is not sent, because it would overtake the refused third.
     assert_eq!(answers.next().map(|it| it.map(drop)), Some(Err(Error::Withheld)));
     let wait = early.retry_after().expect("it is known");
     assert!(early.is_retryable() && wait <= Duration::from_millis(100), "{wait:?}");
@@ -301,6 +305,7 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     show(&ask!(testbed, world, set(&at, "", None)));
     show(&ask!(testbed, session, txn(made.into())));
     show(&take(&mut testbed, &mut watcher));
+    // The secret is wrong, so this shows the error of a refused attachment.
     let forged = SessionKey::new(session.id(), Secret::from_bytes([7; 16]), 9);
     show(&ask!(testbed, owner, attach(forged)).map(drop));
     show(&view(&mut testbed, || owner.view()));

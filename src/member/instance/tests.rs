@@ -1,4 +1,4 @@
-//! The files of an instance, across crashes. The test takes the turns of the instance and its node.
+//! The files of an instance, across crashes. The tests run each turn of the instance and its node.
 //!
 //! A `Process` runs a real `Instance` and its node on a disk in memory, in virtual time, and plays
 //! the peers and the anchor. Tests stage a crash by creating the next process on the same disk, and
@@ -9,10 +9,10 @@
 //! `SURVIVOR`. A store that is *set aside* moves to a directory `set-aside-N`.
 //!
 //! A store exists if its file `MANIFEST` does. A directory `set-aside-N` with the file `REMOVED`
-//! has the store of a member that has left or closed its cluster, and is deleted for the next such
-//! store. `ANCHORED` marks the directory of an instance with an anchor, and `REPAIRS` has a line
-//! for each replaced damaged store. Without an anchor, `RESCUE` is an operator's request for a
-//! rescue, and `RESCUED` holds the state from which the rescued cluster starts.
+//! has the store of a member that has left or closed its cluster, and is deleted when the next such
+//! store is set aside. `ANCHORED` marks the directory of an instance with an anchor, and `REPAIRS`
+//! has a line for each replaced damaged store. Without an anchor, `RESCUE` is an operator's request
+//! for a rescue, and `RESCUED` holds the state from which the rescued cluster starts.
 //!
 //! The last instance *closes* its cluster when it stops, which it writes to the record. `Patience`
 //! is the time that the stop may take. The record's `wait` is the time before a new cluster may
@@ -264,13 +264,15 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     let mut process = process.successor();
     drop(process.instance.dir.create_store(NodeId::new(7).unwrap()).unwrap());
     let mut process = process.started();
+    // The intent must still be there when the cluster gets its leader. The next turn deletes it.
     process.run_until(|process| process.serves() || !process.has(FOUNDING));
     assert!(process.has(FOUNDING));
     process.turn();
     assert_eq!(process.status().lineage, lineage);
     assert!(!process.has(FOUNDING));
 
-    // An attempt to found another cluster may still take effect.
+    // This intent names another cluster. The instance's write of that founding to the anchor may
+    // still take effect, and it then needs the intent to recognize the record as its own.
     process.fs.put(&path(FOUNDING), OTHER.to_string().as_bytes());
     let mut process = process.successor().started();
     // The intent therefore stays, but must not make the member read its anchor more often than
@@ -283,7 +285,9 @@ fn a_founder_keeps_its_intent_on_disk_until_its_cluster_has_a_leader() {
     assert_eq!(process.reads, 1, "it is at rest regardless");
 }
 
-/// After a rollback, release 0.6 would finish that founding, but not obey the record's wait.
+/// Release 0.6 has no automatic recovery. If it could read the intent after a rollback, it would
+/// finish the founding, and go on serving after the record's wait has let another cluster start.
+/// With `recover_after`, the file therefore has a suffix that the parser of 0.6 rejects.
 #[test]
 fn release_0_6_cannot_read_the_intent_of_a_founder_that_recovers() {
     use crate::config::RecoveryWait;
@@ -338,7 +342,8 @@ fn recoveries_and_closings_keep_one_old_store_each() {
         assert_eq!(process.has(SURVIVOR), state == rescuing, "no cluster continues a closed one");
         process.run_until(Process::serves);
     }
-    // Four stores were set aside, and only the latest of each kind is left.
+    // Four stores were set aside, and only the latest of each kind is left. The last two have
+    // reused the numbers of those that they replaced.
     let stores = [1, 2, 3].map(|number| process.has(&format!("set-aside-{number}/MANIFEST")));
     assert_eq!(stores, [true, true, false]);
 }
@@ -361,8 +366,8 @@ fn a_closing_on_a_full_disk_deletes_the_store() {
 #[test]
 fn the_least_space_with_which_an_instance_founds_is_enough_for_a_session() {
     let mut process = Process::new(&MemoryFs::new(), true).started();
-    // The capacity starts too low, and grows by 128 KiB until the instance founds. The odd 64 KiB
-    // are for the small files that outlast a store.
+    // The capacity starts below `NEW_STORE_BYTES`, and grows by 128 KiB until the instance founds.
+    // The odd 64 KiB are for the small files that outlast a store.
     let mut capacity = (3 << 20) + (1 << 16);
     while !process.serves() {
         capacity += 1 << 17;
@@ -428,7 +433,8 @@ fn a_store_is_set_aside_at_the_start_only_if_the_kept_data_was_taken_from_it() {
         assert_eq!(Process::new(&fs, true).started().has(MANIFEST), !is_set_aside);
     }
 
-    // This is the store with which the instance has joined the next cluster.
+    // A store under another id stands for one with which the instance has joined the next cluster.
+    // The kept data was not taken from that store, so the store must stay.
     let mut process = process.successor();
     drop(process.instance.dir.create_store(NodeId::new(7).unwrap()).unwrap());
     assert!(process.started().has(MANIFEST));
@@ -519,6 +525,7 @@ fn each_replacement_of_a_damaged_store_is_noted() {
 #[test]
 fn a_warning_of_the_controller_appears_in_the_status_of_the_node() {
     let mut process = Process::founder(true);
+    // The record names another cluster, and does not list this one as its predecessor.
     process.record = Some(Record { lineages: vec![OTHER], ..process.record() }.to_text("a"));
     process.run_until(|process| !process.status().warnings.is_empty());
     assert!(process.status().warnings[0].contains("split brain"));

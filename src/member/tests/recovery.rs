@@ -105,6 +105,8 @@ fn sole_voters_that_become_peers_refuse_clients() {
             member.client().status().wait().ok()?.warnings.pop()
         });
     }
+    // With an empty directory, the second member joins the cluster of the first, and ends the
+    // split.
     drop(second);
     let second = world.start("empty", &at[1]);
     ready(&[&first, &second]);
@@ -192,6 +194,7 @@ fn a_member_without_founders_gives_its_vote_back() {
     let at: [String; 2] = addresses();
     let world = World::new(&at[..1]);
     let founder = world.start("old", &at[0]);
+    // The learner's world has no founders, so the learner finds the cluster only through its seed.
     let other = World::new(&[]);
     let learner = other.builder("data", &at[1]).seeds(&at[..1]).start().expect("it has a seed");
     ready(&[&founder, &learner]);
@@ -206,8 +209,8 @@ fn unusable_files_of_other_users_do_not_prevent_a_start() {
     let [address] = addresses();
     let world = World::new(std::slice::from_ref(&address));
     world.start("data", &address).put("/a", "1").wait().expect("the cluster works");
-    // These directories cannot be read as files. `set-aside.pending` normally holds the number of
-    // the directory to which a store is being moved.
+    // Directories in place of these two files cannot be read. `set-aside.pending` normally holds
+    // the number of the directory to which a store is being moved, and here has no number.
     for name in ["RESCUE", "RESCUE.result"] {
         fs::create_dir(world.file("data", name)).expect("it is writable");
     }

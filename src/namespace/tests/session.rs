@@ -119,7 +119,7 @@ fn a_repeated_open_gives_the_same_session_and_no_zxid() {
     assert_eq!(fixture.ns.session(id).unwrap().ttl_us, 5 * SECOND);
     assert_eq!((fixture.ns.zxid(), zxid), (Zxid::new(1), Zxid::new(1)));
     assert_ne!(fixture.open(secret(2), SECOND), id);
-    // A late duplicate must not look like an attachment.
+    // After an explicit attachment, a late duplicate of the opening must not take the session back.
     fixture.attach(id, secret(1), Epoch(2)).unwrap();
     let late = fixture.open_result(secret(1), SECOND);
     let moved = OpError::Moved { session: id, epoch: 2 };
@@ -151,7 +151,8 @@ fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
     assert_eq!((state.id, state.epoch, state.last_seq, moved_from), (id, 2, 1, Some(1)));
     assert_eq!(state.keep_alive, 0, "the numbers of the new attachment begin anew");
     assert!(!fixture.keep_alive(id, Epoch(1), 10) && fixture.keep_alive(id, Epoch(2), 1));
-    // A retry from the same node keeps the attachment. Any other copy is a late duplicate.
+    // A retry from the same boot keeps the attachment. Only the first attachment can be replaced by
+    // an opening, so a copy from any other boot is refused as a late duplicate.
     let (state, moved_from) = open(&mut fixture, elsewhere[0]);
     assert_eq!((state.unwrap().epoch, moved_from), (2, None));
     for late in [origin(0), elsewhere[1]] {
@@ -281,7 +282,8 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
     assert_ne!(fixture.ns.digest(), digest);
     // The shortest TTL is ten ticks, or 500 ms. The interval becomes a tenth of that.
     assert_eq!(ask(&mut fixture, 3), ([SECOND / 2, 3 * SECOND], SECOND / 20));
-    // The earlier deadline stays, and `longest_ttl` still covers it.
+    // The deadline from before the shortening stays, so `longest_ttl` must still report the 2 s of
+    // the earlier TTL.
     assert_eq!(fixture.deadline(sessions[0]), deadline_us, "its client may rely on it");
     #[cfg(feature = "tcp")]
     {
@@ -304,6 +306,7 @@ fn a_short_session_stays_short_and_speeds_up_renewals_until_it_ends() {
         let item = KeepAlive { session, lease: None, epoch: 1, number, acked: 0, short_ttl_us };
         fixture.ns.apply(Command::KeepAlives(vec![item]));
     }
+    // A copy that is restored from a snapshot, in chunks of 64 bytes, must agree.
     for ns in [&fixture.ns, &restored(&fixture.ns, 64)] {
         assert_eq!(ns.session_ttl_us(session), Some(SECOND / 2));
         assert!(ns.renewal_us() < regular_us);

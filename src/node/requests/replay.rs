@@ -45,6 +45,8 @@ impl ReplayWindows {
             *self = Self { term, windows: SmallMap::new() };
         }
         let window = self.windows.entry(from).or_default();
+        // `nonce` is that of the boot under which the admission has last accepted the sender, so a
+        // late frame of an earlier boot cannot reset the window.
         if window.nonce != nonce {
             *window = ReplayWindow { nonce, ..ReplayWindow::default() };
         }
@@ -64,7 +66,8 @@ impl ReplayWindows {
     }
 }
 
-/// The most frames of one member that may arrive after later ones.
+/// The most missing frames that are remembered for one member. An older one that still arrives
+/// counts as a duplicate.
 const MISSING_MAX: u64 = 256;
 
 #[cfg(test)]

@@ -25,8 +25,8 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
     testbed.wait(writer.put("/value", "1")).unwrap();
     drop(testbed.wait(writer.register("/workers", "")).unwrap());
     let followed = testbed.wait(ready.follow("/value")).unwrap();
-    // The job lasts long enough for the service to publish it in the session's record, an ephemeral
-    // znode for operators. That znode must not keep the session open.
+    // The job lasts 1.5 s, which is enough for the service to publish it in the session's record,
+    // an ephemeral znode for operators. That znode must not keep the session open.
     let mut job = Box::pin(leader.lead("/leader", |_| std::future::pending::<()>()));
     for _ in 0..15 {
         assert!(poll(&mut job.as_mut()).is_none());
@@ -37,6 +37,7 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
     testbed.run(UNUSED);
     assert_eq!(sessions(&mut testbed), 0);
 
+    // The write opens a new session. The follower needs none, and has kept running.
     testbed.wait(writer.put("/value", "2")).unwrap();
     testbed.run(Duration::from_secs(1));
     assert_eq!(followed.latest().unwrap(), "2");

@@ -10,13 +10,15 @@ use crate::{
     store::MemoryStore,
 };
 
-/// Closing the service would be a blocking wait, which the handles of a simulated host refuse.
+/// `Driver::stop` normally closes the open services, and blocks until that is done. The handles of
+/// a simulated host must not block, so `stop` has to skip that step here.
 #[test]
 fn a_driver_of_a_simulated_host_stops_although_a_service_is_open() {
     let id = NodeId::new(1).expect("not 0");
     let config = Config::founding(ClusterId::named("test"), id, [id]).found_at_once(true);
     let inbox = Inbox::new();
     let host = Host::builder(config.build().expect("valid"))
+        // The closure is the source of random bytes, whose value does not matter.
         .simulated(SystemClock::start().handle(), || [7; 16])
         .transport(MemoryNetwork::new().connect(id, inbox.clone()), inbox)
         .open(MemoryStore::new());
@@ -24,5 +26,6 @@ fn a_driver_of_a_simulated_host_stops_although_a_service_is_open() {
     let service = Service::new(driver.client().clone());
     let mut write = service.put("/a", "new");
     until_some("the write", || write.try_take()).expect("written");
+    // `None` means that the node had not ended before the stop.
     assert_eq!(driver.stop(), None);
 }

@@ -69,8 +69,8 @@ pub use transactions::{Test, Told, Transaction, Transactions};
 pub(super) use votes::check_votes;
 pub use watch::Watches;
 
-/// The invariants that hold across the members of one history. Each field with a module's name is
-/// the checker in that module.
+/// The invariants that hold across the members of one history, which is one lineage of a cluster.
+/// Each field with a module's name is the checker in that module.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     /// The last observed status of each member, with its start count.
@@ -97,7 +97,8 @@ impl Agreement {
         seen: &BasicStatus,
         node: &Node,
     ) -> Result<(), (&'static str, String)> {
-        // The state that ends a quarantine may be newer than the member's own log.
+        // The state that ends a quarantine comes from a peer, so `monotone` must allow it to be
+        // ahead of the member's own log.
         if node.is_quarantined() {
             self.held.insert(id);
         } else if self.held.remove(&id) {
@@ -113,10 +114,12 @@ impl Agreement {
         }
         let term_at = |index| node.entry_term(index);
         // A quarantine pauses consensus, possibly with a new term that is neither durable nor sent.
+        // The member may forget that term, so only its previous term and vote bind it.
         let bound =
             if node.is_quarantined() { self.monotone.at_last_term(id, seen) } else { *seen };
         // An empty founder shows the term of a bootstrap that it has only prepared. It drops that
-        // term if it joins an existing cluster instead, so the term does not bind it.
+        // term if it joins an existing cluster instead, so the term does not bind it. A member that
+        // `monotone` has recorded before is still checked against that record.
         let has_only_prepared = !node.has_state() && seen.term <= FOUNDING_TERM && seen.vote == 0;
         if !has_only_prepared || self.monotone.knows(id) {
             self.monotone.observe(id, life, &bound).map_err(|why| ("monotone", why))?;

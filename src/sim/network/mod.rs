@@ -151,7 +151,8 @@ impl Network {
         self.number
     }
 
-    /// Handles the start or end of a process, and drops what is in flight on its connections.
+    /// Handles the start (`runs`) or the end of a process, and drops what is in flight on its
+    /// connections.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
         self.connections.restarted(now, node, runs);
         if runs {
@@ -174,7 +175,8 @@ impl Network {
     }
 
     /// Tells the receiver of a link that the connection of `sender` has closed, after the frames in
-    /// flight. `sender` is the name that the transport has for the member.
+    /// flight. `sender` is the id under which transports address the member, which may differ from
+    /// the id of its machine in `link`.
     pub(super) fn notify_closed(&mut self, now: Duration, link: (NodeId, NodeId), sender: NodeId) {
         if self.datagrams.is_some() {
             return;
@@ -325,6 +327,7 @@ impl Network {
                 return None;
             }
             let Reverse(packet) = self.flying.pop()?;
+            // Only a probe is not perishable, because its fate was decided when it was sent.
             if !(self.is_cut(packet.link) && packet.payload.is_perishable()) {
                 return Some(packet);
             }
@@ -422,6 +425,7 @@ impl Network {
         self.clogged.clear();
         self.delayed.clear();
         self.last.clear();
+        // Broken connections are dialed again without waiting for their backoff.
         self.connections.hurry();
         self.conditions = Conditions::GOOD;
     }

@@ -18,7 +18,7 @@ use crate::{
     wal::{Wal, WalError, WalOptions},
 };
 
-/// The reason why a process does not start, or has stopped without its node.
+/// The reason why a process does not start, or why its instance or server has stopped by itself.
 #[derive(Debug)]
 pub(in crate::sim) struct Failure {
     /// Whether the disk has refused an operation, so that another start may succeed.
@@ -42,6 +42,7 @@ impl Machine {
         let host = match self.setup {
             Setup::Host => self.open_host(config, &line, &mut rng)?,
             Setup::HealingHost { uses_store } => {
+                // `jump` moves the clock, and `advance` makes the new time visible to handles.
                 self.clock.jump(now, CLOCK_ORIGIN);
                 self.clock.advance(now);
                 self.open_healing_host(config, uses_store, &mut rng)?

@@ -8,9 +8,10 @@
 //!
 //! With `open_small`, a segment holds 15 small writes, or *batches*. `entries(indexes, term)` is a
 //! write of entries, and `HardState::new` takes the term, the vote and the commit index.
-//! `staged(index, term, data)` writes a snapshot, and `installed` also makes it the current one.
-//! `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and `arm` replaces its
-//! faults, whose number selects the operation that is hit, counted from 1.
+//! `staged(index, term, data)` writes a snapshot, and `installed` also makes it the current one,
+//! with the entries `Kept` or `Reset` (discarded). `local` is the member's own record, which is
+//! opaque to the log. `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and
+//! `arm` replaces its faults, whose number selects the operation that is hit, counted from 1.
 
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ fn the_first_error_poisons_the_log_permanently() {
         wal.persist(&entries(1..=1, 1)).expect("a sound disk");
         fs.arm(&[fault]);
         let error = wal.persist(&entries(2..=2, 1)).expect_err("armed");
+        // `is_passing` would mean that the error is transient, and the write may be retried.
         assert!(!error.is_passing(), "{error}");
         fs.arm(&[]);
         let later = wal.persist(&entries(2..=2, 1)).expect_err("poisoned");
@@ -147,6 +149,7 @@ fn an_install_with_reset_drops_the_log_and_keeps_the_rest() {
     wal.persist(&entries(10..=10, 1)).expect("a later write has neither record");
     wal.persist(&installed(At { index: 100, term: 3 }, b"state", Log::Reset))
         .expect("a sound disk");
+    // The reset must not release the lock on the directory.
     let error = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).expect_err("open");
     assert!(matches!(error, WalError::Locked { .. }));
     wal.persist(&entries(101..=103, 4)).expect("it goes on at 101");
@@ -330,6 +333,7 @@ fn compaction_drops_whole_segments_and_uses_them_again() {
         run_chores(&mut wal);
     }
     assert!(wal.status().segments <= 3, "{:?}", wal.status());
+    // The bound is generous: 800 batches have filled over 50 segments, and there were 40 snapshots.
     let files = fs.list(dir()).expect("a sound disk").len();
     assert!(files < 12, "{files} files");
     drop(wal);
@@ -372,6 +376,7 @@ fn lack_of_space_for_a_spare_shows_before_a_write_fails() {
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=1, 1)).expect("a sound disk");
     fs.arm(&[Fault::NoSpace(1)]);
+    // The first write has used up the spare, so the next chore creates another, and finds no space.
     let chore = wal.chore().expect("the spare is used");
     wal.chore_done(chore.run()).expect("not the end");
     assert!(wal.status().no_space);
@@ -447,8 +452,8 @@ fn entries_after_the_last_index_are_a_misuse() {
     }
 }
 
-/// This uses a real disk, because `MemoryFs` does not simulate direct I/O. That writes whole blocks
-/// into reused segments, which still contain older sectors.
+/// This uses a real disk, because `MemoryFs` does not simulate direct I/O. Direct I/O writes whole
+/// blocks into reused segments, which still contain older sectors.
 ///
 /// Storage rule S8.
 #[test]

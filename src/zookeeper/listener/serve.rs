@@ -3,7 +3,7 @@
 //! Only the sockets in `touched` are served. A socket is added there when it becomes ready, when
 //! its connection gets output, and when it has work left for the next turn. The connections'
 //! requests for the member are collected in `member_requests`, and sent in batches through the
-//! *gateway*, the listener's channel to the member.
+//! *gateway*, the listener's channel to the member. `take_asks` yields a connection's requests.
 //!
 //! A connection ends in one of two ways. If it is *aborted*, its socket is closed at once. If it is
 //! closed *gracefully*, its output is sent first, and the socket then *lingers* until the client
@@ -54,7 +54,7 @@ impl Server {
             let client_socket = self.client_sockets.get_mut(&id).expect("it was just found");
             client_socket.connection.start_listing(&mut self.watches, now);
             client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
-            // The connection's next request may be another listing.
+            // Queue the connection again if its next request is another listing.
             self.listings.notice(id, &client_socket.connection);
             client_socket.touch(id, &mut self.touched);
         }
@@ -128,8 +128,8 @@ impl Server {
                 Err(_) => client_socket.connection.abort(),
             }
         }
-        // If the client has hung up while it resumes a session, its unread writes are dropped. They
-        // could otherwise follow those of its next connection.
+        // If the client has hung up while it resumes a session, its unread writes are dropped. The
+        // member could otherwise apply them after the writes of the client's next connection.
         client_socket.discard_if_abandoned();
         client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         self.follow_up(id);
@@ -190,7 +190,8 @@ impl Server {
             client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         }
         let has_ended_gracefully = client_socket.connection.is_finished();
-        // The last responses may still be in the TLS buffer. The connection's timeout applies.
+        // The last responses may still be in the TLS buffer, so the socket stays open for them. The
+        // connection's timeout limits that wait.
         let is_flushing = has_ended_gracefully && client_socket.stream.has_unsent();
         // Closing a socket with unread input would reset the connection, and discard responses that
         // the client has not read. Lingering is skipped only if no more input can arrive.
@@ -223,7 +224,8 @@ impl Server {
         client_socket.connection.abort();
         client_socket.connection.take_asks(|request| self.member_requests.push((id, request)));
         self.watches.leave(id);
-        // A connection that was accepted beyond a limit is not counted for its address.
+        // `overflow` has the connections that were accepted beyond a limit, only for a four-letter
+        // word. `connections_by_address` does not count them.
         if self.overflow.contains(id) {
             self.leave_overflow(id, client_socket.peer.ip());
         } else if let Entry::Occupied(mut address_count) =

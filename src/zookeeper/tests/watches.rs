@@ -6,9 +6,9 @@
 //! changed.
 //!
 //! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
-//! a client's index and its session, and `events` the type and the path of its events. `get` takes
-//! whether it sets a watch, `create` its flags (0 is persistent), and `set` a version (-1 matches
-//! any).
+//! a client's index and its session, and `events` the type and the path of its events. `run(4)`
+//! takes four turns, which is enough for a read. `get` takes whether it sets a watch, `create` its
+//! flags (0 is persistent), and `set` a version (-1 matches any).
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};
@@ -58,12 +58,14 @@ fn a_client_has_so_many_watches_and_no_more() {
         assert_eq!(world.ask(id, &same), 0, "{same:?}");
     }
     assert_eq!(world.ask(other, &get("/", true)), 0, "others have watches of their own");
+    // Only the part that needs a new watch fails.
     world.send(id, &Request::MultiRead(vec![get("/a", true), get("/", true)]));
     world.run(4);
     let (_, packet) = world.clients[id].answer();
     let (_, response) = Response::decode(Some(OpCode::MultiRead), &packet.0).expect("valid");
     let Response::Multi(parts) = response else { panic!("{response:?}") };
     assert!(matches!(parts[..], [PartResponse::Done(..), PartResponse::Failed(FULL)]));
+    // The watch of `get` and the persistent one share one event, and only the former is used up.
     assert_eq!(world.ask(other, &set("/a", -1)), 0);
     assert_eq!(world.events(id), [(3, "/a".to_string())]);
     assert_eq!(world.ask(id, &get("/", true)), 0, "one has fired, so there is room");
@@ -98,7 +100,8 @@ fn as_many_as_a_client_may_have_are_armed_anew_after_a_reconnect() {
     }
     let told = world.events(id);
     assert_eq!(told, paths.iter().map(|path| (1, path.clone())).collect::<Vec<_>>());
-    // Clients ignore an error in the response to this request, so the connection is closed instead.
+    // This `SetWatches2` exceeds the limit by one. Clients ignore an error in its response, so the
+    // connection is closed instead.
     let (id, _) = world.connect();
     world.send(id, &again(&["/one-more".to_string()], &paths));
     world.run(4);

@@ -22,6 +22,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
     for (service, path) in &services {
         world.wait(service.put(*path, "")).unwrap();
     }
+    // Both sessions are closed within 30 s.
     world.run(40);
     // Leave so little space that the member reports a full disk.
     let mut used = 0;
@@ -36,6 +37,7 @@ fn a_service_that_has_been_idle_can_still_delete_on_a_full_disk() {
     // Each service has to open a new session for this, which the full disk must not prevent.
     let deletes = services.each_ref().map(|(service, path)| world.wait(service.delete(*path)));
     assert_eq!(deletes, [Ok(()), Ok(())]);
+    // Although the services have sessions again, the disk still refuses new data.
     for (service, path) in &services {
         world.wait(service.ready()).unwrap();
         assert!(world.wait(service.put(*path, "")).is_err());

@@ -77,6 +77,7 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
     concurrently(["create", "update of a registration", "fenced branch"], |call| {
         let data = tempfile::tempdir().unwrap();
         let mut members = drivers(data.path(), 3);
+        // `NEVER` is a TTL that outlasts the test, so no write fails through an expiry.
         let service = Service::with_ttl(members[0].client().clone(), testkit::wait::NEVER);
         let registration = service.register("/workers", "old").wait().unwrap();
         let session = service.client().open_session(testkit::wait::NEVER).wait().unwrap();
@@ -96,6 +97,8 @@ fn a_write_that_is_in_flight_when_its_member_stops_has_an_unknown_outcome() {
                 let mode = CreateMode::Persistent;
                 let create =
                     Op::Create { path: path("/a").into(), data: "".into(), mode, acl: None };
+                // With an `or_else` branch, the fence becomes an extra operation, whose result is
+                // removed before the caller sees it.
                 let written = lock.txn(Txn::all([create]).or_else([]));
                 Box::new(|| written.wait().unwrap_err())
             }

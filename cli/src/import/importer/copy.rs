@@ -34,7 +34,8 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
-    // This refuses a znode that a chroot would place in the target's own `/zookeeper`.
+    // The target's chroot, a prefix for all paths, must not place the znode in the target's own
+    // `/zookeeper`.
     ends.from.check_destination(path, &ends.to.with_chroot(path))?;
     let children = ends.from.children(&source, path)?;
     let mut written = write(ends, path, &source, &[]);
@@ -49,7 +50,8 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         }
     }
     match written {
-        // The copy of this container or TTL znode keeps expiring. The second pass counts it.
+        // The copy of this container or TTL znode has expired in every attempt. That is no failure,
+        // and the second pass adds the znode to the tally.
         Err(error) if source.has_expired(error) => {}
         written => ends.tally.count(written?),
     }

@@ -24,6 +24,7 @@ fn parse_with(text: &str, myid: &str, ignored: &[&str], flags: Options) -> Resul
     let lines = properties::parse(&format!("dataDir={data}\n{text}")).unwrap();
     let ignored: Vec<_> = ignored.iter().map(|it| (*it).to_owned()).collect();
     let cfg = ZooCfg::parse(Keys::new(lines), &ignored, flags)?;
+    // The argument tells whether the server has a metrics port, to which some restrictions apply.
     cfg.check_restrictions(cfg.http.is_some()).map(|()| cfg)
 }
 
@@ -80,6 +81,7 @@ fn an_ensemble_has_voters_observers_and_a_server_zero() {
 fn a_standalone_server_needs_no_myid_and_publishes_no_client_address() {
     let cfg = parse_with("server.7=localhost:2888:3888;2181", "", &[], Options::default());
     let options = cfg.unwrap().options;
+    // `clients` has the published addresses. That of a standalone server is often `localhost`.
     assert_eq!((options.id, options.clients), (NodeId::new(7), None));
     let two =
         parse_with("clientPort=1\nserver.1=a:1:2\nserver.2=b:1:2", "", &[], Options::default());
@@ -195,6 +197,7 @@ fn tls_settings_are_applied() {
     let options = tls("sslQuorum=true\nportUnification=true\nssl.quorum.keyStore.location=q.pem");
     // `portUnification` admits members without TLS, which have not proven their identity.
     assert_eq!(options.accept_unproven, Some(true));
+    // By default, members' certificates are checked against the hosts of the `server.N` lines.
     assert_eq!(options.zoo_cfg.verified_hosts.unwrap(), ["a"]);
     assert_eq!(options.zoo_cfg.quorum_tls.unwrap().key_store, Some("q.pem".into()));
 }

@@ -60,7 +60,8 @@ impl Deployment {
         self.without_recovery(Self::pause_and_resume)
     }
 
-    /// The cluster pauses, and resumes with its tree once the anchor is back.
+    /// Without the promise of the lost voter, the leader cannot extend its permit. The cluster
+    /// pauses, and resumes with its tree once the anchor is back.
     pub(super) fn lose_a_voter_in_an_outage(&mut self) -> Result<(), String> {
         self.without_recovery(|world| {
             world.begin_outage(Outage::Down);
@@ -87,7 +88,8 @@ impl Deployment {
         ensure(reason.contains("quorate rescue"), &format!("{reason:?} names no remedy"))?;
         let announced = parse_time_of_day(&reason).ok_or(format!("{reason:?} has no time"))?;
 
-        // The longer wait is 30 s more than `OUTAGE`, and `BOUND` of it has passed.
+        // The longer wait is 30 s more than `OUTAGE`, and `BOUND` of it has passed, so `OUTAGE`
+        // remains. The other 10 s are for the recovery itself.
         self.expect_recovery(OUTAGE + seconds(10))?;
         let wall_seconds = self.cluster.machines[new].clock.show(self.cluster.now).wall_ms / 1_000;
         let error = (wall_seconds % DAY).abs_diff(announced);
@@ -97,12 +99,13 @@ impl Deployment {
     /// An operator need not wait for a longer wait of over an hour.
     pub(super) fn kill_all_voters_and_rescue(&mut self) -> Result<(), String> {
         self.anchor_outage = Some(seconds(3_600));
-        // The update brings pods with the new option, and the record then gets their wait.
+        // The update brings pods with the new option. The next renewal, within 3 s, writes their
+        // wait to the record.
         self.without_recovery(Self::update_with_surge)?;
         self.run_for(seconds(3))?;
         let new = self.replace_voters();
         self.run_for(2 * BOUND)?;
-        // This permits the rescue, whose `true` allows an empty tree.
+        // An unattended run forbids rescues. The argument `true` allows an empty tree.
         self.is_unattended = false;
         self.rescue(new, true)?.map_err(|error| error.to_string())
     }
@@ -136,6 +139,7 @@ impl Deployment {
                     })
                 })
             })?;
+            // This takes back the additional pod that was started above.
             self.scale_to_listed(self.pods.len() - 1)?;
             let recorded = self.anchor().record().and_then(|record| record.wait);
             ensure(recorded == Some(seconds(wait)), &format!("the wait is {recorded:?}"))?;

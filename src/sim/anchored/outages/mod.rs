@@ -6,8 +6,8 @@
 //! With the option `outlast_anchor_outage`, the record has two waits. The voters that it *lists*
 //! may *mark* it, and so begin a recovery, after `recover_after`. All other instances must wait
 //! longer. While the anchor is away, the *promises* of all listed voters not to mark it extend the
-//! leader's *permit* to serve. Here `recover_after` is 20 s and the option 60 s, which makes the
-//! longer wait 90 s.
+//! leader's *permit* to serve. Here `recover_after` is 20 s and the option 60 s. The longer wait is
+//! 90 s: the option, 10 s for the longest TTL, and a margin of 20 s.
 //!
 //! A *pod* is one simulated instance. A *script* is a named sequence of steps, after which `play`
 //! ends all faults and checks that the cluster is healthy. A *trap* is a script that breaks a
@@ -120,7 +120,7 @@ impl Deployment {
     }
 
     /// Scales to `replicas`, and waits for the next renewal, from which the record lists the
-    /// present voters.
+    /// present voters. Renewals are 2 s apart.
     fn scale_to_listed(&mut self, replicas: usize) -> Result<(), String> {
         self.scale_to(replicas)?;
         self.run_for(seconds(3))
@@ -154,8 +154,8 @@ impl Deployment {
         ensure(longest <= PAUSE_MAX, &format!("the cluster has paused for {longest:?}"))
     }
 
-    /// Mixes outages, slow anchors and options with losses of voters, and with new pods that reach
-    /// the anchor but not the cluster.
+    /// Mixes outages and slow anchors with losses of voters, and with new pods that reach the
+    /// anchor but not the cluster. In some storms, the options of new pods vary too.
     fn storm_of_outages(&mut self) -> Result<(), String> {
         let lineage = self.lineage();
         let mixes_options = self.rng.chance(300_000);
@@ -172,6 +172,7 @@ impl Deployment {
         }
 
         self.heal();
+        // The storm may have left no pod.
         self.start(PRODUCTION);
         // An anchor that keeps failing can cause further recoveries.
         self.anchor().fault_ppm = 0;
@@ -211,6 +212,7 @@ impl Deployment {
             10 => {
                 let read = self.rng.between(Duration::ZERO, seconds(3));
                 let write = self.rng.between(Duration::ZERO, seconds(3));
+                // The share of a call's latency that passes before the call takes effect.
                 let percent_before = self.rng.below(101) as u32;
                 let is_slow = self.rng.chance(600_000);
                 let slow = Latency { read, write, has_jitter: true, percent_before };
@@ -260,6 +262,6 @@ const EVENTS: &[Script] = scripts! {
 const REPLICAS: [usize; 3] = [2, 3, 5];
 /// The option `outlast_anchor_outage` of the pods.
 const OUTAGE: Duration = seconds(60);
-/// The longest time without an acknowledged write that counts as no pause. It is the interval of
-/// the writes, and an orderly change of the leader.
+/// The longest time without an acknowledged write that counts as no pause. It allows for the
+/// interval between the writes plus an orderly change of the leader.
 const PAUSE_MAX: Duration = seconds(1);

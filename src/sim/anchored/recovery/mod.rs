@@ -7,7 +7,7 @@
 //! record has not been renewed for its *wait*, another instance *marks* it, and the instance with
 //! the best data founds the next cluster. The *option* is an instance's own `recover_after`, and
 //! the *setting* is the replicated one that its cluster obeys. Unless a script changes it, the
-//! option is 20 s, which limits TTLs to 10 s.
+//! option is 20 s. A TTL is at most half of the wait, and so 10 s.
 //!
 //! A *pod* is one simulated instance, whose application keeps taking a lock. A *script* is a named
 //! sequence of steps, after which `play` ends all faults and checks that the cluster is healthy. A
@@ -84,7 +84,8 @@ impl Deployment {
         }
     }
 
-    /// Mixes all faults, for long enough that recoveries overlap with them, and two options.
+    /// Mixes all faults, for long enough that recoveries overlap with them. In some storms, new
+    /// pods get the short or the long `recover_after` at random.
     fn unattended_storm(&mut self) -> Result<(), String> {
         let lineage = self.lineage();
         let mixes_options = self.rng.chance(300_000);
@@ -97,10 +98,12 @@ impl Deployment {
                 (2, Some(leader)) => self.replace(&[leader]),
                 _ => self.inject_fault(),
             }
+            // 35 s is enough for a whole recovery with the short wait.
             let longest = if self.rng.chance(300_000) { 35 } else { 3 };
             self.run_for_up_to(seconds(longest))?;
         }
         self.heal();
+        // The storm may have left no pod.
         self.start(PRODUCTION);
         // An anchor that keeps failing can cause further recoveries.
         self.anchor().fault_ppm = 0;
@@ -264,5 +267,6 @@ const TRAPS: &[Script] = scripts! {
 };
 /// The sizes of the clusters on which each event is played.
 const REPLICAS: [usize; 4] = [1, 2, 3, 5];
-/// The time in which work resumes after any kill.
+/// The time in which work resumes after any kill, which docs/design/recovery.md promises for a
+/// `recover_after` of 20 s.
 pub(super) const BOUND: Duration = seconds(30);

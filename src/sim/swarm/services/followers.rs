@@ -68,7 +68,8 @@ pub(super) struct Reader {
     call: CallId,
     /// An index into [`Log::followers`].
     index: usize,
-    /// Whether each value is kept until the next one, which prevents updates in place.
+    /// Whether each value is kept until the next one. The follower must then copy its value to
+    /// change it, instead of updating it in place.
     keeps_values: bool,
 }
 
@@ -101,6 +102,7 @@ impl Reader {
     /// Records the value after each change, and after each acknowledged write of the process.
     async fn run<T>(self, started: Completion<Followed<T>>, convert: fn(&T) -> Value) {
         let started = started.await;
+        // The log takes the data that a call has read, and the start of a follower has none.
         let result = started.as_ref().map(|_| None).map_err(Clone::clone);
         self.log.borrow_mut().answer(self.call, result);
         let Ok(followed) = started else { return };
@@ -113,6 +115,8 @@ impl Reader {
             // Hold the old value while the next one arrives, or drop it now.
             let _kept = self.keeps_values.then_some(value);
             let mut changed = pin!(followed.changed());
+            // An acknowledged write must show at once, even if `changed` is not ready. The process
+            // wakes all readers after each acknowledgment.
             let next = poll_fn(|cx| match changed.as_mut().poll(cx) {
                 Poll::Pending if self.acknowledged() > acknowledged => {
                     Poll::Ready(Ok(followed.latest()))

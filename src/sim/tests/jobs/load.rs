@@ -130,7 +130,7 @@ fn a_slow_follower_delays_the_writes_of_a_quorum_only_briefly_and_then_loses_its
         };
         let time = length::pick(16, 60) * SECOND;
         let longest = write_steadily(&mut fleet, &Service::new(client), time);
-        // A follower may hold up the writes for a fifth of the request timeout.
+        // A follower may hold up the writes for a fifth of the request timeout of 10 s.
         assert!(longest < 2 * SECOND, "{longest:?} on {machine:?}");
         assert!(jobs.has_survived(LEADER) && jobs.has_survived(FOLLOWER));
         assert!(!jobs.has_survived(SLOW));
@@ -156,6 +156,7 @@ fn a_slow_follower_that_has_caught_up_is_carried_through_a_load_that_awaits_each
     let writer = fleet.service(LEADER);
     // The leader leaves the follower behind, and waits for it again once it has caught up.
     write_steadily(&mut fleet, &writer, 4 * SECOND);
+    // The follower catches up, and then holds up nothing for the 5 s that the leader requires.
     fleet.run_for(10 * SECOND);
     // These 16 MB take 13 s on the slow link, which is longer than the TTL.
     load(&mut fleet, writer, Load { count: 80, in_flight: 1 });
@@ -182,6 +183,7 @@ fn a_bulk_load_interrupts_no_job_with_a_fast_takeover() {
         let jobs = Jobs::start(&mut fleet, ttl);
         let writer = Service::with_ttl(fleet.client(index), Service::TTL);
         load(&mut fleet, writer, Load { count: length::pick(80, 1_000), in_flight: 64 });
+        // A keep-alive that the load has delayed ends a term within one TTL.
         fleet.run_for(ttl);
         let survived = [0, 1, 2].map(|index| jobs.has_survived(index));
         assert_eq!(survived, [true; 3], "{ttl:?}, {clients:?}, written on {index}");

@@ -2,8 +2,9 @@
 //!
 //! The commands are znodes below `/job`, which these tests write directly. An empty
 //! `quorate-paused` pauses the schedule. Writing `RESUME` to it skips the times of the pause, and
-//! deleting it catches up with them. `quorate-run` requests one run now. One test is about the
-//! causes of Raft elections instead, which an operator also sees.
+//! deleting it catches up with them. `quorate-run` requests one run now. The *leader* is the
+//! instance that currently runs the schedule, except in the one test about the causes of Raft
+//! elections, which an operator also sees.
 //!
 //! The *record* of the schedule is its progress in `last`, and `quorate-runs` lists its latest
 //! runs. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the
@@ -174,6 +175,7 @@ fn a_restore_does_not_repeat_a_requested_run() {
 #[ignore = "slow"]
 fn the_list_of_runs_has_failures_timeouts_and_times_that_were_given_up() {
     let mut fleet = Fleet::new();
+    // The policy restarts a failed job, and reports to a log that this test does not read.
     let policy = Log::new().policy().run_attempts(2).run_timeout(SECOND);
     let service = Service::with_ttl(fleet.client(0), TTL).with_failure_policy(policy);
     service.set_name("web 1").unwrap();
@@ -254,7 +256,8 @@ fn a_request_that_could_not_be_deleted_runs_once_the_permission_is_granted() {
         let op = Op::SetAcl { path: "/job".parse().unwrap(), acl, version: None };
         test.fleet.wait(test.operator.txn(op.into())).unwrap();
     };
-    // Without regular runs, no other leader takes over.
+    // A leader hands the schedule over only after a run, so the pause keeps the same leader
+    // throughout.
     test.put("paused", b"");
     grant(&mut test, Rights::READ | Rights::WRITE | Rights::CREATE | Rights::ADMIN);
     test.put("run", b"");

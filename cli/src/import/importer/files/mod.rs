@@ -50,11 +50,13 @@ pub(crate) fn read(data: &Path, log: Option<&Path>, policy: &Policy) -> Result<T
     read_server(data, log.unwrap_or(data), policy)
 }
 
-/// Reads the tree from the `dataDir` and `dataLogDir` of a server. A server has no log if there has
-/// been no transaction since it received a snapshot from its leader.
+/// Reads the tree from the `dataDir` and `dataLogDir` of a server. Unlike `read`, this accepts a
+/// directory without logs, because a server has none if there has been no transaction since it
+/// received a snapshot from its leader.
 pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tree, String> {
     let logs = list_by_zxid(log, "log.")?;
-    // ZooKeeper creates this directory at its first start.
+    // ZooKeeper creates `version-2` at its first start, so it has never used a directory without
+    // one.
     if logs.is_empty() && log != data && !log.join("version-2").is_dir() {
         return Err(format!(
             "{} has no `version-2`, so the transactions after the last snapshot are missing: check \
@@ -120,6 +122,7 @@ fn open_history<'a>(
     logs: &[(i64, PathBuf)],
     policy: &'a Policy,
 ) -> Result<(i64, History<'a>), String> {
+    // The damaged snapshots. The replay must reach their zxids, or transactions are missing.
     let mut skipped = BTreeMap::new();
     for (zxid, file) in list_by_zxid(data, "snapshot.")?.into_iter().rev() {
         match snapshot::read(&file) {

@@ -1,4 +1,5 @@
-//! What an operator does to the jobs. The other checks then show that nothing overlaps.
+//! What an operator does to the jobs. The checks in `model.rs` show that no jobs overlap as a
+//! result.
 //!
 //! An eviction takes a claim away from its holder, a drain makes a process hand over its jobs, and
 //! a request adds one run to a schedule. The only check here is that there are no more requested
@@ -56,6 +57,7 @@ impl Call {
             Resource::Partition(_) => Eviction::Partition(path.clone(), claim.czxid),
             _ => Eviction::Place(path.clone(), claim.czxid),
         };
+        // From here on, `LockLost` is an allowed result of any call.
         self.model.lock().has_evicted = true;
         // A job may have several permits, and the command line takes all of them.
         if matches!(resource, Resource::Semaphore(_)) {
@@ -87,6 +89,7 @@ impl Call {
 
     async fn run_schedule(&self) -> Result<(), Error> {
         let job = |due: SystemTime, term| async move {
+            // The run counts as a holder of weight 1 until `_holder` is dropped.
             let _holder = self.begin(Resource::RequestedSchedule, 1, term);
             let since_epoch = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             // Regular due times are multiples of the interval, so any other is a requested run.
@@ -99,7 +102,8 @@ impl Call {
             }
             self.work().await;
         };
-        // With `max_delay`, the times that have passed without a call are skipped.
+        // This process calls `schedule` only now and then. `max_delay` skips the due times that
+        // have passed while no call was running.
         let schedule = Schedule::every(INTERVAL).max_delay(INTERVAL);
         self.service.schedule(SCHEDULE, schedule, job).await
     }
