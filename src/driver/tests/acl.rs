@@ -299,7 +299,8 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     let (masked, _) = ask!(testbed, world, get_acl(&at, Linearizable)).expect("it may be read");
     assert!(matches!(&masked.grants()[0].principal, Principal::Digest(id) if id.hash() == "x"));
     let in_txn = ask!(testbed, world, txn(Op::GetAcl { path: at.clone() }.into())).expect("read");
-    assert!(!format!("{:?}", in_txn.outcome).contains(HASH));
+    let crate::op::Outcome::Acl { acl: read_acl, .. } = &in_txn.outcome else { panic!("an ACL") };
+    assert_eq!(read_acl, &masked, "a transaction masks the hash too");
     show(&(hers, masked, in_txn, &made));
     // These two writes fail, so that errors are shown too.
     show(&ask!(testbed, world, set(&at, "", None)));

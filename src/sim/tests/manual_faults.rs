@@ -151,7 +151,7 @@ fn an_application_is_polled_regularly_and_restarts_with_its_process() {
 
 #[test]
 #[ignore = "slow"]
-fn all_members_including_the_last_founder_are_replaced_under_load() {
+fn a_founder_is_replaced_under_load_even_if_it_is_the_only_one() {
     let sizes = length::pick(2, 3);
     for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
         // Each `Churn` adds a new voter, and removes another member.
