@@ -82,6 +82,7 @@ fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
         print::say(&if json {
             print::json(&json!({
                 "zxid": event.zxid.as_u64(),
+                // Many JSON parsers round large numbers.
                 "zxid_text": event.zxid.as_u64().to_string(),
                 "kind": kind,
                 "path": event.path.as_str(),
@@ -117,6 +118,7 @@ impl<'a> ConnectionMonitor<'a> {
     fn poll(&mut self) {
         if let Some(result) = self.probe.as_mut().and_then(Completion::try_take) {
             self.probe = None;
+            // A denial by the root's ACL is an answer too.
             if crate::status::is_answered(&result) {
                 self.last_response = Instant::now();
                 self.waiting_since = None;

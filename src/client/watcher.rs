@@ -130,6 +130,7 @@ impl Watcher {
             let events = u32::try_from(changes.events.len().max(1)).unwrap_or(u32::MAX);
             self.consumed = self.consumed.saturating_add(events);
             if self.consumed >= self.buffer.div_ceil(2) {
+                // Unlike a request for progress, this call is accepted even by a full mailbox.
                 self.mailbox.call(Call::Credit(self.id, self.consumed));
                 self.consumed = 0;
             }
@@ -143,6 +144,7 @@ impl Iterator for Watcher {
 
     /// Blocks until the next change. Returns `None` after the watch has ended.
     fn next(&mut self) -> Option<Self::Item> {
+        // On the host's own thread, `loop_thread`, this wait would never end, and panics instead.
         let next = self.cell.take_within(None, self.mailbox.signal().loop_thread());
         self.consume(next)
     }

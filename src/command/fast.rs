@@ -92,7 +92,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     // A flag that is set takes a key and one byte.
     let flags_len = 2 * (usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents()));
     let guard_len = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
-    // The field has a list of length-delimited records.
+    // `TXN_GUARDS` holds a list of records, so the guard has a length prefix of its own.
     let guards_len = encoded_len_varint(guard_len as u64) + guard_len;
     let txn_len = fence.map_or(0, |_| field_len(guards_len)) + field_len(op_len) + flags_len;
     // The fields 1 to 4 of `SessionTxn`.
@@ -349,6 +349,7 @@ const LENGTH_DELIMITED: u8 = 2;
 
 // The numbers of the fields in proto/quorate.proto, each named by its record and its field.
 const COMMAND_SESSION_TXN: u8 = 1;
+/// The field `txn` of `SessionTxn`.
 const SESSION_TXN: u8 = 5;
 const TXN_GUARDS: u8 = 1;
 const TXN_CREATE: u8 = 2;

@@ -218,7 +218,8 @@ settings! {
         => 17 ephemerals_max;
     /// Maximum number of znodes in the tree (*replicated*). Default: 16,777,216.
     nodes_max: usize = 1 << 24, "nodes of the tree", 1..=1 << 32 => 18 nodes_max;
-    /// Maximum number of unacknowledged responses per session (*replicated*). Default: 8,192.
+    /// Maximum number of unacknowledged responses per session (*replicated*). The cluster caches
+    /// them, in the session's *window*, to answer a repeated write. Default: 8,192.
     window_count_max: usize = 8_192, "window count", 1..=1 << 20 => 7 window_count_max;
     /// Maximum size of the unacknowledged responses per session, in bytes (*replicated*). Default:
     /// 4 MiB. It must be at least twice `payload_bytes_max`, plus 16 KiB.
@@ -237,9 +238,10 @@ settings! {
     txn_ops_max: usize = 1 << 16, "operations of a transaction", 1..=TXN_OPS_MAX
         => 12 txn_ops_max;
     /// Total number of znodes that one transaction may remove as subtrees or ranges, count for a
-    /// list or a new quota, or create as the missing parents of a put (*replicated*). If it has
-    /// several operations, 16 znodes that the filter of a list skips count as one, and those may
-    /// add up to at most 10,000 whatever the limit. Default: 10,000.
+    /// list or a new quota, or create as the missing parents of a put (*replicated*). In a
+    /// transaction of several operations, every 16 znodes that the filter of a list skips also
+    /// count as one. That charge is at most 10,000 (160,000 skipped znodes), even if this limit is
+    /// higher, and a transaction that exceeds it fails. Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.
@@ -284,8 +286,8 @@ settings! {
     /// Maximum size of the entries or commands in one message between members, in bytes. A single
     /// one may be larger. Heartbeats wait while a message is being sent. Default: 64 KiB.
     message_bytes_max: usize = 64 << 10, "message bytes", 1 << 10..=SIZE_MAX;
-    /// Maximum number of unacknowledged messages per follower. Writes take an additional round
-    /// trip if the leader proposes more entries than this in one. Default: 1,024.
+    /// Maximum number of unacknowledged messages per follower. Writes take an additional round trip
+    /// if the leader proposes more entries than this within one round trip. Default: 1,024.
     inflight_max: usize = 1_024, "in-flight messages", 1..=1 << 16;
     /// Maximum size of the in-memory log from which lagging members are served, in bytes. While no
     /// member lags, 2 MiB are kept. Default: 64 MiB.
@@ -294,8 +296,8 @@ settings! {
     /// larger, its size is used instead. Default: 128 MiB.
     ///
     /// With the default, a snapshot is also taken when the log on disk has grown by 8 MiB and by
-    /// twice the last snapshot, at most every 10 s. With another value, that happens only once it
-    /// has also grown by that value, and at most every 10 minutes.
+    /// twice the last snapshot, at most every 10 s. With another value, such a snapshot is taken
+    /// only once the log on disk has also grown by that value, and at most every 10 minutes.
     snapshot_log_bytes: usize = 128 << 20, "snapshot log bytes", 1 << 10..=1 << 40;
     /// Size of a snapshot chunk, in bytes. Default: 64 KiB.
     snapshot_chunk_bytes: usize = 64 << 10, "snapshot chunk bytes", 1 << 9..=4 << 20;
@@ -347,7 +349,7 @@ mod tests {
             assert_eq!(given, Some(number - 1), "{settings:?}");
             assert_eq!(parameters.to_record().encode_to_vec(), bytes);
             // `words` yields the input of the digest, which omits the zeros after the last field
-            // that is set.
+            // that is set. A field that a later release adds thus leaves older digests unchanged.
             assert_eq!(parameters.words().count(), number, "what follows is younger");
         }
         let names: BTreeSet<_> = Parameters::from_record(proto::ParametersRecord::default())

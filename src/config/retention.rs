@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::Limits;
 
-/// The lower bounds that correspond to the upper bounds in [`Limits`].
+/// The amounts of log that a member normally keeps in memory, and writes between two snapshots.
+/// `Limits` has the maximums, `log_tail_bytes_max` and `snapshot_log_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
     /// The size of the in-memory log while no member lags.
@@ -42,5 +43,7 @@ const SNAPSHOT_GAP: Duration = Duration::from_secs(10);
 /// The least time between snapshots if the application has chosen `snapshot_log_bytes`. It is long,
 /// so that the configured size usually decides.
 const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
-/// The `history_bytes_max` of a new cluster whose limits are not configured.
+/// The `history_bytes_max` of a new cluster whose limits are not configured, which saves memory.
+/// The default itself is higher, because founders of all releases must produce the same bootstrap
+/// snapshot (docs/design/releases.md, "Limits").
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;

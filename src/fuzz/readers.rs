@@ -69,7 +69,7 @@ impl std::fmt::Debug for Reading {
 /// The memory allowed for the operations of one transaction, which are larger when decoded.
 pub(super) const OPS_BYTES: usize = 16 << 20;
 
-/// All decoders of untrusted input.
+/// All decoders of untrusted input. The usual bound is four times the input plus 1 MiB.
 pub const READERS: &[Reader] = &[
     Reader {
         name: "frame",
@@ -98,7 +98,7 @@ pub const READERS: &[Reader] = &[
         read: entry,
         dense: dense_entries,
     },
-    // The result is the state itself, with its indexes.
+    // This bound is higher, because the decoder returns the whole state with its indexes.
     Reader {
         name: "snapshot",
         target: "snapshot",
@@ -155,7 +155,8 @@ fn dense_frames(bytes: usize) -> Vec<Reading> {
     kinds.map(zeros).chain([hello]).map(read_frame).collect()
 }
 
-/// Returns a number near `count` that is one more than a vector's capacity, so it has just doubled.
+/// Returns a number near `count` that is one more than a power of two. A vector that grows to this
+/// length has just doubled its capacity, and so wastes the most memory.
 fn just_grown(count: usize) -> usize {
     count.next_power_of_two() / 2 + 1
 }
@@ -272,7 +273,7 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
     vec![nodes, sessions, empty]
 }
 
-/// Returns a secret that differs for each number.
+/// Returns a secret that differs for each number. The offset is arbitrary.
 fn seeded(number: u64) -> [u8; 16] {
     u128::from(number + 8).to_le_bytes()
 }

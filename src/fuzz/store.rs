@@ -215,7 +215,7 @@ mod tests {
     fn a_sealed_hard_state_is_read() {
         let VoteOnlyStore { fs, segment, at, .. } = VoteOnlyStore::new();
         // The term follows the commit index, in the 24 bytes of the record that start at offset 64.
-        // It is thus number 9 of the sector. The 3 selects a 16-bit value, here 77.
+        // It is at offset 80, which the choice 9 selects. The 3 selects a 16-bit value, here 77.
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");
         assert_eq!(restored.hard_state, Some(HardState::new(77, 1, 11)));

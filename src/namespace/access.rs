@@ -48,7 +48,8 @@ pub(crate) struct TxnAcls<'a> {
 /// Watchers with equal keys can share one copy of those events.
 #[derive(PartialEq, Debug)]
 pub(crate) enum VisibilityKey {
-    /// One bit for each distinct ACL of the transaction, which is set if the watcher may read.
+    /// One bit for each distinct ACL of the transaction, which is set if the watcher may read. A
+    /// superuser's events differ from all others, because they include the ACLs.
     Readable { acls: u64, is_super: bool },
     /// All identities, and the zxid of the last change to any ACL. This key is always sufficient,
     /// but fewer watchers have the same one.
@@ -354,7 +355,7 @@ impl Tree {
             hash: 0,
         };
         // A change's part of the state digest covers the hashes of the znode and of the data that
-        // it has replaced. It has replaced no data, so that hash is 0.
+        // the change has replaced. This change replaces no data, so the second hash is 0.
         Ok((Outcome::AclSet { stat }, change.with_hash(hash, [znode_hash, 0])))
     }
 
@@ -389,7 +390,7 @@ pub(super) fn special_of(
         }
     };
     // `since_us` is the start of a TTL or a grace period. A *transient* container is removed
-    // together with its last child and has no grace period, for which 0 stands.
+    // together with its last child. It has no grace period, which a start of 0 indicates.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
     // The ACL of a new znode has had 0 changes.
     let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };

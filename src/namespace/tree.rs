@@ -58,7 +58,7 @@ pub(super) struct Tree {
     pub(super) quotas_only_warn: bool,
     /// The digest of all znodes and quotas.
     pub(super) sum: Sum,
-    /// Totals over all znodes.
+    /// The total size of all paths and data, and the number of ephemeral znodes.
     pub(super) weight: Weight,
 }
 
@@ -139,7 +139,7 @@ impl Tree {
     ) -> Result<(Outcome, Change), OpError> {
         let prefix = new.prefix;
         let parent_path = prefix.parent_str();
-        // With a sequence number, the same prefix names a child of the root.
+        // The root cannot be created. With a sequence number, however, `/` names a child of it.
         if new.numbering.is_none() && prefix.as_str() == "/" {
             return Err(OpError::Root);
         }
@@ -154,6 +154,7 @@ impl Tree {
         if self.get(path.as_str()).is_some() {
             return Err(OpError::NodeExists { path });
         }
+        // These are the attributes that few znodes have: an ACL, a TTL or a container's lifetime.
         let special = special_of(parent, new, (&path, who), at)?;
         let usage = quota::znode_usage(new.data.map_or(0, <[u8]>::len));
         if !new.ignores_quotas {
@@ -197,8 +198,8 @@ impl Tree {
                 parent.restart_lifetime(at.clock_us);
             }
         });
-        // A change's part of the digest covers the hashes of the znode and of the data that it has
-        // replaced. There were none, so both are 0.
+        // `with_hash` fills in the change's part of the digest. That covers the hashes of the znode
+        // and of the data that the change has replaced. There were none, so both are 0.
         Ok((Outcome::Created { path, stat }, change.with_hash(hash, [0, 0])))
     }
 
@@ -275,6 +276,7 @@ impl Tree {
         let znode = self.existing(path)?;
         znode.check_version(path, version, who)?;
         if znode.children() > 0 {
+            // The error tells the number of children only to a client that may read the znode.
             let children = znode.if_readable(znode.children(), who);
             return Err(OpError::NotEmpty { path: path.clone(), children });
         }

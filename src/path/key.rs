@@ -76,7 +76,7 @@ impl Path {
             key.push(byte);
             rest = &rest[length..];
         }
-        // The empty key is encoded as `EMPTY`, and no key as the empty name.
+        // The empty name decodes to nothing, because the name of the empty key is `EMPTY`.
         if name.is_empty() { None } else { Some(key) }
     }
 }

@@ -41,6 +41,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // A `Fleet` is this client, and further ones that each connect to one particular member.
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         // This names the command's own client in the output of `quorate clients`.
         fleet.set_name("jobs");

@@ -110,7 +110,8 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
     fs::create_dir(&data_dir).expect("it is new");
     fs::write(format!("{data_dir}/myid"), "3\n").expect("written");
     // Beside a `myid`, the store belongs in this subdirectory. It takes its member id from that
-    // file, and the cluster name `zookeeper` unless `--cluster-name` gives another.
+    // file, and the cluster name `zookeeper` unless `--cluster-name` gives another. `--name` is
+    // refused there, because a server opens only a store of the cluster that its zoo.cfg names.
     let store = Path::new(&data_dir).join("quorate").display().to_string();
     assert_exit(&server.run(&["restore", &backup, "--data", &data_dir]), 1, &store);
     assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");

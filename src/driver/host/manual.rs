@@ -1,8 +1,8 @@
 //! A *manual* host: one without a transport, on the application's own loop. The application sends
 //! and receives the messages itself.
 //!
-//! A write is persisted at the start of the turn after the one that issued it. The application has
-//! sent that turn's messages by then, so the leader and its followers write in parallel.
+//! A write that one turn issues is persisted at the start of the next. The application has sent the
+//! messages of the first turn by then, so the leader and its followers write in parallel.
 
 use std::{
     future::Future,
@@ -43,7 +43,8 @@ pub(super) struct Outbox(Arc<Mutex<Vec<Message>>>);
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Woken {
     signal: Arc<HostSignal>,
-    /// Whether the host takes no input, so that frames and most calls must not wake it.
+    /// Whether the host takes no input until a write completes (`Host::is_paused`), so that frames
+    /// and most calls must not wake it.
     is_blocked: bool,
     has_yielded: bool,
 }

@@ -109,6 +109,7 @@ impl Host {
         // The ZooKeeper listener takes the member's logger from the mailbox.
         #[cfg(feature = "zookeeper")]
         inbox.mailbox.set_logger(Some(config.logger.clone()));
+        // The files that earlier releases have created may be readable by every user.
         log.warn_if_exposed(&config.logger);
         let tick_interval = config.tick_interval();
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
@@ -179,6 +180,7 @@ impl Host {
     /// host shares with its handles, so it must be called before any handle exists.
     pub(super) fn simulate(&mut self, clock: Clock, random: RandomSource) {
         let mailbox = Arc::clone(&self.shared.mailbox);
+        // A simulated host shares its thread with its handles, so this forbids them to block.
         mailbox.signal().simulate();
         let before = std::mem::replace(&mut self.shared, Arc::new(Shared::new(mailbox, clock)));
         // Carry over the settings that `assemble` has stored in the old state.

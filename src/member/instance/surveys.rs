@@ -35,6 +35,7 @@ impl Instance {
     /// Asks the node for its tree. This accompanies each read of the record, so that the positions
     /// are recent for the write that may follow.
     pub(super) fn begin_survey(&mut self) {
+        // There is a `member_status` only while the node has the data of a member.
         if self.calls.surveys.view.is_none() && self.controller.lock().member_status().is_some() {
             self.calls.surveys.view = Some(self.client.on_node(|node| node.view()));
         }
@@ -60,6 +61,7 @@ impl Instance {
         if leads && surveys.deletion.is_none() && !survey.obsolete.is_empty() {
             let paths = survey.obsolete.iter().take(DELETIONS_MAX).cloned();
             let txn = Txn::all(paths.map(|path| Op::DeleteIfPresent { path }));
+            // `ReservedZnodes` bypasses ACLs and the protection of quorate's own znodes.
             surveys.deletion = Some(ReservedZnodes::new(&self.client).txn(txn));
         }
         self.controller.lock().anchor().set_survey(view.lineage(), survey);
@@ -87,5 +89,5 @@ impl Instance {
     }
 }
 
-/// The number of obsolete positions that one transaction deletes.
+/// The most obsolete positions that one transaction deletes. Later surveys find the rest.
 const DELETIONS_MAX: usize = 128;

@@ -9,10 +9,12 @@ use crate::{node::Node, time::as_micros};
 impl Node {
     /// Returns the number of upcoming ticks that can be deferred without delaying any work.
     ///
-    /// The first tick after a new entry is never deferred. That entry may have renewed a lease,
-    /// whose deadline allows for only one tick of clock lag.
+    /// The first tick after a new entry is never deferred. That entry may have renewed a lease. A
+    /// deferred tick would count time from before the renewal against the lease, whose deadline has
+    /// a margin of only one tick for that.
     pub(crate) fn idle_ticks(&self) -> u32 {
         let last_index = self.consensus.last_index();
+        // `clock.last_index` is the end of the log at the latest tick.
         let has_new_entry = last_index != self.clock.last_index;
         let has_work = last_index != self.consensus.applied_index()
             || self.pending.len() + self.reads.len() + self.disk.writes_in_flight() > 0

@@ -12,8 +12,9 @@
 //! which ends the search, or asks to *leave* it. A member *declines* a client by closing the
 //! connection, or by saying that it cannot serve, for example without a leader.
 //!
-//! Invariant: the link uses at most one socket. The others stay open until its member serves it,
-//! because the first member to respond may be one that cannot. Checked by `check_invariants`.
+//! Invariant: the link uses at most one socket. The others stay open until the link has accepted
+//! its member, because the first member to respond may be unable to serve. Checked by
+//! `check_invariants`.
 
 mod candidates;
 #[cfg(test)]
@@ -269,8 +270,9 @@ impl Dialer {
         info!(self.logger, "connected to a member"; "address" => &socket.address);
         self.current = Some(id);
         link.connected();
-        // The link is stricter about the cluster at an address that only other members have named,
-        // and adapts its timeouts to the time of the dial.
+        // An address that only other members have named may since have passed to another
+        // environment, so the link needs more proof there that a new cluster succeeds its own. The
+        // link also adapts its timeouts to the time of the dial.
         link.set_address_learned(!self.candidates.is_given(&socket.address));
         link.set_dial_time(socket.dial_time?);
         Some(id)

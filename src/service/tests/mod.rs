@@ -80,7 +80,8 @@ pub(super) fn sole_member() -> Testbed {
     sole_member_with(None)
 }
 
-/// Like [`sole_member`], for a cluster that an anchor may have named.
+/// Like [`sole_member`]. With `anchored`, the cluster has the lineage and the predecessors that an
+/// anchor's record would give it.
 pub(super) fn sole_member_with(anchored: Option<AnchoredStart>) -> Testbed {
     let mut testbed =
         Testbed { hosts: Vec::new(), board: MemoryNetwork::new(), now: Arc::default() };
@@ -217,7 +218,8 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     let fenced = Op::Set { path: Path::root(), data: "stale".into(), version: None };
     let stale = testbed.wait(one.term(0).txn(fenced.clone().into()));
     assert!(stale.is_err(), "the cluster refuses it");
-    // The transaction's other branch does not bypass the fence either.
+    // The transaction's other branch does not bypass the fence either. The root never reaches this
+    // version, so the guard fails (`held: false`) and selects that branch.
     let never = Guard { path: Path::root(), check: Check::Version(u64::MAX >> 2) };
     let branches = || Txn::all([]).guard(never.clone()).or_else([fenced.clone()]);
     let stale = testbed.wait(one.term(0).txn(branches()));
@@ -281,7 +283,8 @@ fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
         assert!(mono <= until, "nobody was woken");
         let turn = host.turn(Now { mono, wall_ms: 7 });
         let rings = wakes.0.load(Ordering::SeqCst) > 0;
-        // Only the turn at the deadline wakes the job, and that turn reports it to the loop.
+        // Only the turn at the deadline wakes the job. That turn also sets `told`, by which the
+        // application's loop learns that a handle was notified.
         assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
         *testbed.now.lock().expect("nobody panics") = turn.next_tick;
     }
@@ -347,6 +350,7 @@ fn a_job_that_returns_resigns_first() {
         Some((token, view.stat(&Path::new("/leader").ok()?).ok()?))
     });
     let token = token.expect("it returned");
+    // The election's znode is a container that is removed together with its last claim.
     assert_eq!(left, None, "nobody stands for election any more");
     let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
     let next = testbed.finish(&mut second).expect("it is free");
@@ -417,6 +421,7 @@ fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
 fn only_the_ephemeral_children_of_a_parent_are_living() {
     let mut testbed = Testbed::new();
     let service = service(&testbed, 1);
+    // `living` follows the data of the registrations below a path.
     let early = testbed.wait(service.living("/workers")).unwrap();
     testbed.wait(service.put("/workers/config", "persistent")).unwrap();
     let _nested = testbed.wait(service.register("/workers/eu", "grandchild")).unwrap();

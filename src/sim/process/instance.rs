@@ -152,7 +152,8 @@ impl Machine {
         *self.instance()?.accepted_id.lock()
     }
 
-    /// Returns whether its instance announces no address yet, because a probe has no result.
+    /// Returns whether its instance announces no address yet, because it still waits for the result
+    /// of a probe, such as that of a silent founder.
     pub(in crate::sim) fn awaits_address(&self) -> bool {
         self.instance().is_some_and(|own| {
             !own.probes.is_empty() && !own.instance.controller.lock().has_address()
@@ -313,6 +314,7 @@ impl Machine {
                 }
             }
         }
+        // The controller may have made calls to the host, which then needs a turn.
         process.notice_input(now);
         Ok(probes)
     }
@@ -326,9 +328,11 @@ impl Machine {
         self.empty_disk();
         let mut rng = self.boot(now);
         // An instance restores under a random id, and a server of `quorate serve` under its number.
+        // As in a real `Member`, a random id has 62 bits, because raft-rs can panic on larger ones.
         let random = NodeId::new(rng.next() >> 2 | 1).expect("it has 62 bits and is not 0");
         let id = self.server_settings().map_or(random, |settings| settings.ensemble.server);
         let config = Config::restoring(self.config.cluster(), id, [id], backup.to_vec());
+        // `found_at_once` skips the wait in which a founder listens for an existing cluster.
         let config = config.found_at_once(true).seed(rng.next()).build()?;
         let (wal, restored) = self.open_log(&config, &mut rng)?;
         let log = Log::Wal(Box::new(wal));

@@ -145,9 +145,10 @@ fn one_seed_is_one_run_in_every_process() {
     }
 }
 
-/// `Rewind` restarts a member on a copy of its disk that may be from its current boot. Its next
-/// boot then has a higher number than the peers have seen, so only the entries that it has
-/// acknowledged since the copy reveal the rollback (docs/design/identity.md, "Greetings").
+/// `Rewind` restarts a member on a copy of its disk that may be from its current boot. Peers
+/// usually detect a rollback by a boot that the store has forgotten, but such a copy has all boots.
+/// Only the entries that the member has acknowledged since the copy reveal the rollback
+/// (docs/design/identity.md, "Greetings").
 #[test]
 #[ignore = "slow"]
 fn a_rollback_within_one_boot_is_detected() {
@@ -257,7 +258,8 @@ fn a_violation_outlives_smaller_runs_that_panic() {
     let [one, other] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
     let run = |plan: &Plan| {
         let taken: Vec<FaultId> = [one, other].into_iter().filter(|it| plan.takes(*it)).collect();
-        // This panics for one of the smaller plans that the search tries.
+        // This stands for an application that panics under one of the smaller plans that the search
+        // tries.
         assert_ne!(taken, [other], "as an application does");
         let event = |id| FaultEvent { id, at: Duration::ZERO, lasts: Duration::ZERO, draw: 0 };
         let faults = taken.iter().copied().map(event).collect();

@@ -1,9 +1,9 @@
-//! The schedules that `tests/stores/schedules/mod.rs` left behind continue as they do with the
-//! release that wrote them.
+//! The schedules that the program `tests/stores/schedules/mod.rs` left behind continue as they do
+//! with the release that wrote them.
 //!
-//! The file `continued` has the runs and the recorded outcomes with which that release went on from
-//! the store. This build runs the same schedules over the same virtual times, and must produce the
-//! same lines.
+//! That program is the *writer*. The file `continued` has the runs and the recorded outcomes with
+//! which the writer went on from its own store. This build runs the same schedules over the same
+//! virtual times, and must produce the same lines.
 
 use std::{
     fs,
@@ -28,6 +28,7 @@ fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
     // `open` fixes the wall time. The writer's wall time was its virtual time, which `None`
     // selects.
     cluster.wall_ms = None;
+    // Before any time passes, the member's status must equal the one that the writer has saved.
     check_recovered(&mut cluster, V0_7, &stored);
     cluster.run_for(START);
 
@@ -69,5 +70,5 @@ fn seconds(time: SystemTime) -> u64 {
 
 /// The virtual time at which the writer continued the schedules.
 const START: Duration = Duration::from_secs(135);
-/// The time for which it ran them.
+/// The time for which the writer then ran the schedules.
 const LENGTH: Duration = Duration::from_secs(30);

@@ -123,7 +123,8 @@ impl Protocol {
                 (Duration::ZERO, ordinary)
             }
             // This successor may never join, for example because it belongs to another environment.
-            // It gets only the ordinary patience, less the quarter for the closing.
+            // It gets only the ordinary patience, less the quarter for the closing. That wait
+            // restarts while there is no leader, so the whole stop may still take `longest`.
             Successor::Waiting => (ordinary / 4 * 3, longest),
             Successor::Missing => (SUCCESSOR_WAIT.min(ordinary / 2), ordinary),
         };

@@ -144,8 +144,8 @@ impl Protocol {
 
 /// The number of processes in one invitation. Further processes are named in the next invitation.
 const INVITED_MAX: usize = 8;
-/// The longest call at which a process may apply without an invitation. Up to this time, a read and
-/// a write fit between two renewals.
+/// The longest duration of a call at which a process may apply without an invitation. With such
+/// calls, a read and a write fit between two renewals.
 const FAST_CALL_MAX: Duration = Duration::from_millis(500);
 /// The mean delay after a write that has lost a race.
 const ROUND_DELAY: Duration = Duration::from_millis(500);

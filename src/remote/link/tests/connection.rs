@@ -3,11 +3,11 @@
 //! A member that is behind a zxid which the client has seen may only lag, or its cluster may have
 //! been *rolled back* to older data. The link tells the two apart with a probe.
 //!
-//! The tests play the member, and `tell` the link its messages. A member first reports its *state*.
-//! A *ping* is a read that the member answers alone. It is sent after 200 ms of silence, and has
-//! 500 ms. A *probe* needs a quorum. It is sent every 3 s, and has 3 s. `time_to_leave` returns the
-//! milliseconds until the link leaves a member that answers nothing, except pings if its argument
-//! is `true`.
+//! The tests play the member, and `tell` the link its messages, each with the number of the request
+//! that it answers. A member first reports its *state*, under the number 0. A *ping* is a read that
+//! the member answers alone. It is sent after 200 ms of silence, and has 500 ms. A *probe* needs a
+//! quorum. It is sent every 3 s, and has 3 s. `time_to_leave` returns the milliseconds until the
+//! link leaves a member that answers nothing, except pings if its argument is `true`.
 //!
 //! `connect` fails over to a member at zxid 100, `member_at` takes another zxid, and `see` lets the
 //! client see one. The numbers passed to `write` and `put` are sizes, and that of `node_watch` is
@@ -57,6 +57,8 @@ fn a_slow_dial_excuses_a_late_keep_alive_only_if_commits_are_slow_too() {
         link.keep_alive(session, 1, 0).unwrap();
         time_to_leave(&mut link, true)
     };
+    // A dial may be slow only because it has lost a packet. The link therefore counts at most five
+    // times the duration of a commit as the dial time.
     assert_eq!(patience(1_000, 0), patience(0, 0));
     assert!(patience(1_000, 40) > patience(0, 40));
     assert!(patience(1_000, 300) > patience(1_000, 40));
@@ -179,6 +181,7 @@ fn a_repeated_state_neither_attaches_sessions_again_nor_revives_a_member_that_wa
 #[test]
 fn a_member_that_refuses_clients_is_not_asked_for_an_image() {
     let mut link = link();
+    // The link then asks even a member without a leader for an image, but not a stopping one.
     link.allow_stale_images();
     link.admin_request(AdminRequest::Image);
     assert_eq!(connect_to(&mut link, stopping()), []);

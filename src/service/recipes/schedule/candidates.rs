@@ -1,14 +1,15 @@
 //! The candidates for a schedule, which tell its leader the time (docs/design/schedules.md).
 //!
-//! The leader compares its clock with those of the next few candidates, its *witnesses*. It also
-//! asks the first of them before a handover. The questions and answers travel in the candidates'
-//! own znodes, which all candidates follow.
+//! The leader compares its clock with those of the next few candidates, its *witnesses*. Before it
+//! hands the schedule over, it also checks that the first witness is alive, and agrees on the time
+//! and on the next due time. The questions and answers travel in the candidates' own znodes, which
+//! all candidates follow.
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
 //! On a member, `<id>` ends with `@<member>`, so that the leader asks only one candidate of each
-//! member. From release 0.6 on it begins with `v6-`. Earlier releases only compare ids, so they
-//! accept that.
+//! member. From release 0.6 on, `<id>` begins with `v6-`. Earlier releases only compare ids, so
+//! they accept that prefix.
 //!
 //! The leader replaces the second `-` of its id with `+` if the runs are long, and with `=` if they
 //! are short, so that all candidates know whether the schedule is *heavy*: its last run took 5 s or
@@ -122,7 +123,8 @@ impl Candidates {
         drop(self.service.inner.txn(Origin::Service, set.into()));
     }
 
-    /// Waits for a change of the candidates since the last call that returned witnesses or answers.
+    /// Waits for a change of the candidates that this handle has not seen. `witness_paths`,
+    /// `answers` and `successor` mark the znodes as seen, but the methods that use `latest` do not.
     pub(super) async fn changed(&self) -> Result<(), Error> {
         self.znodes.changed().await.map(drop)
     }
@@ -206,8 +208,8 @@ impl<'a> CandidateData<'a> {
     }
 }
 
-/// Returns whether the znode with this `name` and `data` is a candidate of a release that does not
-/// know the request for a run of a given time.
+/// Returns whether the znode with this `name` and `data` is a candidate of a release before 0.6.
+/// Such a candidate ignores a *rerun*, an operator's request to run the job for a given due time.
 pub(super) fn ignores_reruns(name: &str, data: &[u8]) -> bool {
     // When an operator evicts a leader, a placeholder znode takes the place of its claim for a
     // while. No instance stands behind that znode.

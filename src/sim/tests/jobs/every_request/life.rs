@@ -80,11 +80,13 @@ impl Life {
         // A tick takes 50 ms.
         let request_ticks_max = (REQUEST_TIMEOUT.as_millis() / 50) as u32;
         let limits = Limits { request_ticks_max, ..Limits::default() };
+        // With `outside`, the instances are remote clients of the members.
         let builder = Cluster::builder().outside(is_remote);
         let mut fleet = Fleet::of(builder.config(move |config| config.limits(limits.clone())));
         let operator = fleet.nodes[2];
         let setup = Service::new(admin(&fleet.cluster, operator));
-        // A quota needs its znode, and data that fills it.
+        // `Fault::Quota` sets a quota of one znode and one byte on `ROOT`. That znode must exist,
+        // and its data makes the quota full.
         fleet.wait(setup.put(ROOT, "data")).unwrap();
         // Polling idle applications less often saves most steps of the simulation. `until` wakes
         // the hosts for the test's own calls instead.
@@ -156,7 +158,8 @@ impl Life {
             self.until("a job follows an evicted one", |_, scene| scene.starts > starts);
         } else {
             // The fault has struck the operator. Its placeholder, the znode that replaces the claim
-            // and keeps other holders out, stays until the operator's session expires.
+            // and keeps other holders out, stays until the operator's session expires. `evict`
+            // gives that session 2.5 times `TTL`.
             self.scene.evicted_until = self.cluster.now() + 3 * TTL;
         }
     }
@@ -270,8 +273,9 @@ impl Scene {
         if let Some(injector) = &mut self.injector {
             let had_begun = injector.has_begun();
             injector.advance(cluster, submitted.all);
-            // A run that has timed out keeps its claim for a lease. If the fault begins in that
-            // time, the service can notice the fault only from then on.
+            // A run that has timed out keeps its claim for a lease, so the job may already be idle
+            // when the fault begins. The service cannot report a fault before it exists, so the
+            // silence counts from the start of the fault.
             if injector.has_begun() && !had_begun {
                 self.idle_since = now;
             }
@@ -360,7 +364,8 @@ fn claims(cluster: &Cluster, node: NodeId) -> Vec<Path> {
 const SUBJECT: &str = "subject";
 /// The longest time for which a job may neither run nor have its cause named. It is the 10 s after
 /// which a service warns, plus the time for which an earlier holder can keep the claim: its lease,
-/// or the 5 s for which a shutdown tries to record the outcome of a run.
+/// or the 5 s for which a shutdown tries to record the outcome of a run. The remaining second is a
+/// margin.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(16);
 /// The time that a new call gets to join the queue behind the holder.
 const LINE_UP: Duration = Duration::from_millis(200);

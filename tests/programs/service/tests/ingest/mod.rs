@@ -1,7 +1,8 @@
 //! Runs three instances of `ingest`, and kills one.
 //!
-//! `World` starts and signals the processes, and collects their output. The last argument of its
-//! `start` says whether the instance leaves the cluster when it stops.
+//! `World` starts and signals the processes, and collects their output. Its `start` takes the
+//! instance's number, the name of its data directory, its address, and whether it leaves the
+//! cluster when it stops.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -93,7 +94,8 @@ fn check_routes_and_probes(http: &[String], probes: &[String]) {
             testkit::wait::until(path, || get(address, path).starts_with("HTTP/1.1 200"));
         }
     }
-    // Only a POST to the port of the probes reserves the permission to stop.
+    // An instance asks for the permission to stop, so that voters stop one at a time. Only a POST
+    // to the port of the probes reserves that permission.
     assert!(request("POST", &http[0], "/may_stop").starts_with("HTTP/1.1 404"));
     assert!(get(&probes[0], "/may_stop").starts_with("HTTP/1.1 405"));
     testkit::wait::until("an instance may stop", || {
@@ -138,6 +140,7 @@ fn the_survivors_take_over_the_partitions_and_the_schedule() {
             assert!(seen.insert(event.fields[field]), "{field} is repeated: {event:?}");
         }
     }
+    // A batch has the records from `start` up to `end`, and its owner's fencing `token`.
     let mut batches: Vec<_> = of_kind(&events, "batch").map(|it| &it.fields).collect();
     batches.sort_by_key(|it| (it["partition"], it["start"]));
     for pair in batches.windows(2).filter(|it| it[0]["partition"] == it[1]["partition"]) {
