@@ -30,7 +30,8 @@ pub(crate) enum Flow {
     Session(SessionId),
     /// The requests of one sender that belong to no session.
     Sessionless(Source),
-    /// The requests by which one sender opens sessions. They form one flow however many there are.
+    /// The requests by which one sender opens sessions. They form one flow however many there are,
+    /// so that together they get a single share.
     Openings(Source),
 }
 

@@ -20,8 +20,8 @@ use crate::client::{Completion, Error};
 #[must_use = "the work continues in the background, and may fail"]
 pub struct Transition<T = ()> {
     outcome: Completion<Outcome<T>>,
-    /// A reference that the member counts when it is dropped, to learn whether the application can
-    /// still wait for its shutdown.
+    /// A reference whose count tells the `Member`'s destructor that the application can still wait
+    /// for the shutdown. The destructor then need not block on a long one.
     _reference: Option<Arc<()>>,
 }
 

@@ -247,7 +247,7 @@ impl<'a> Cursor<'a> {
 
     /// Returns the path of the current znode, relative to the listed one.
     fn name(&self) -> &str {
-        // Entering the znode has appended a slash.
+        // If a recursive list has entered the znode, `path` ends with a slash.
         self.path[self.relative_start..].trim_end_matches('/')
     }
 
@@ -343,10 +343,10 @@ const STAT_BYTES: usize = 128;
 /// The maximum number of children that are examined for one page. A filter that matches one child
 /// in eight can still fill the largest page.
 pub(super) const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;
-/// The number of skipped znodes that a list in a transaction is charged as one znode. Skipping that
-/// many takes about as long as deleting one.
+/// A list in a transaction is charged one znode for every this many that its filter skips. Skipping
+/// that many takes about as long as deleting one.
 pub(super) const SKIPS_PER_NODE: u64 = 16;
-/// The limit on that charge for one transaction. It is separate from `subtree_nodes_max`, because a
-/// cluster that allows larger deletions, as `quorate serve` does, must not thereby let one short
-/// transaction stall it for seconds.
+/// The most znodes that one transaction may be charged for skips. This is separate from
+/// `subtree_nodes_max`, because a cluster that allows larger deletions, as `quorate serve` does,
+/// must not thereby let one short transaction stall it for seconds.
 pub(super) const SKIPPED_NODES_MAX: u64 = 10_000;

@@ -36,7 +36,8 @@ pub(crate) struct DiscoveryHandler {
 /// The result of a probe at one of the socket addresses of a name.
 #[derive(Debug)]
 pub(crate) struct ProbeOutcome {
-    /// All socket addresses of the name. Empty if the lookup has failed, or the application dials.
+    /// All socket addresses of the name. Empty if the lookup has failed, or if the application
+    /// opens the connections itself (`streams.rs`).
     pub(crate) sockets: Vec<SocketAddr>,
     /// The socket address that was probed, or `None` if the name has none. The name may no longer
     /// resolve to it.
@@ -130,7 +131,8 @@ impl InboundDiscovery {
                         self.unsent.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
                         self.unsent.put_slice(&answer);
                     }
-                    // The peer is not reading its responses.
+                    // The peer is not reading its responses, so this request is dropped to bound
+                    // `unsent`.
                     Ok(Some(_)) => {}
                     Ok(None) => break,
                     Err(fault) => return Ok(Err(fault)),

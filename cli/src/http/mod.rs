@@ -17,7 +17,7 @@ pub(crate) struct Request {
     method: String,
     /// The path and the query.
     pub(crate) target: String,
-    /// The `Host` header, if there is exactly one.
+    /// The `Host` header, if there is exactly one. The UI checks it against DNS rebinding.
     pub(crate) host: Option<String>,
 }
 
@@ -70,6 +70,8 @@ impl Server {
                 continue;
             };
             let server = self.clone();
+            // At the limit, this waits for a free slot, and ends the oldest connection if that
+            // takes long.
             let slot = self.slots.admit(connection);
             // If no thread can be started, the slot is dropped, which closes the connection.
             let _ = thread::Builder::new().spawn(move || server.answer(&slot));
@@ -134,7 +136,8 @@ fn to_request(parsed: &httparse::Request<'_, '_>) -> Option<Request> {
     })
 }
 
-/// The length of the kernel's accept queue. If it is full, a probe is delayed by a second or more.
+/// The length of the kernel's accept queue. If it is full, a new connection, such as that of an
+/// orchestrator's health probe, is delayed by a second or more.
 const BACKLOG: i32 = 1_024;
 /// The limit for the request line and the headers. A body is never read.
 const REQUEST_BYTES_MAX: usize = 16 << 10;

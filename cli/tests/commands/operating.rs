@@ -151,6 +151,8 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
 
     let table = String::from_utf8(cluster.run(&["jobs"]).stdout).expect("text");
     assert!(table.contains(&format!("session {} \"old \\u{{1b}}[2J\"", session.id())), "{table}");
+    // Without a record, only the time at which the holder began to wait is known, and not that of
+    // the grant.
     assert_eq!(cluster.json(&["jobs"])[0]["holders"][0]["since_is_exact"], false);
     assert_exit(&cluster.run(&["drain", "forged"]), 1, "no running instance is named");
     assert_exit(&cluster.run(&["evict", "/nothing"]), 3, "there is no job at /nothing");
@@ -160,6 +162,7 @@ fn a_holder_without_a_record_is_shown_by_its_data_and_evicted_after_its_real_ttl
     cluster.restrict("/", Rights::READ);
     assert_exit(&cluster.run(&["clients"]), 1, "requires the ADMIN permission");
     assert_exit(&cluster.run(&["evict", "/lock", "--delay", "1ms"]), 1, "may not notice");
+    // `--delay` is only a lower bound for the wait. The member reports the session's real TTL.
     let eviction = &cluster.json(&["evict", "/lock", "--delay", "1ms", "--force"])[0];
     assert_eq!((&eviction["evicted"], &eviction["ttl_ms"]), (&1.into(), &4_000.into()));
     assert_eq!(cluster.json(&["jobs"]), Vec::<Value>::new());
@@ -175,7 +178,8 @@ fn a_schedule_with_an_unnamed_candidate_refuses_commands_and_acls_hide_jobs() {
         cluster.json(&["jobs"]).first().is_some_and(|job| job["holders"][0]["name"].is_string())
     });
     let session = cluster.member.client().open_session(wait::NEVER).wait().expect("there is room");
-    // A candidate without a record may be of a release that does not know the pause.
+    // A candidate without a record may be of release 0.4, which ignores a pause. `--force`
+    // overrides the refusal that this causes.
     let _candidate = session.campaign(&path("/hidden/job/leader"), "quorate:scheduler old");
     wait::until("the candidate", || cluster.json(&["jobs"])[0]["waiters"][0].is_object());
     assert_exit(&cluster.run(&["schedule", "pause", "/hidden/job"]), 1, "ignores this command");
@@ -218,6 +222,8 @@ fn a_lost_time_is_a_problem_until_it_is_run_again() {
     let first = UNIX_EPOCH + Duration::from_secs(1_768_440_300);
     let due = UNIX_EPOCH + Duration::from_secs(1_768_440_600);
     cluster.member.put("/job", "quorate:schedule").wait().expect("it is open");
+    // `last` is written twice, because at version 0 it would count as a new schedule's, which no
+    // leader has written yet.
     for last in [0, 1_768_440_000_000_u64] {
         cluster.member.put("/job/last", last.to_be_bytes().to_vec()).wait().expect("it is open");
     }
@@ -309,7 +315,8 @@ fn the_marker_of_release_0_5_serves_open_jobs_and_instances_of_that_release() {
     let cluster = Operated::start();
     let client = cluster.member.client();
     // Drains an instance, and returns the markers that this has written. Release 0.5 reads only the
-    // one below `/quorate/drained`, which covers all jobs of the instance.
+    // one below `/quorate/drained`, which covers all jobs of the instance. `--force` allows a name
+    // that no instance has, and `--wait 0` returns without waiting for the jobs to move.
     let markers = |arguments: &[&str]| {
         let arguments = [&["drain", "--force", "--wait", "0"], arguments].concat();
         cluster.json(&arguments)[0]["markers"].clone()

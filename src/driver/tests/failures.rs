@@ -196,6 +196,7 @@ fn corruption_at_rest_stops_an_idle_node() {
     for n in 0..40 {
         testbed.wait(make(&client, &format!("/n{n}"), 4000)).expect("fine");
     }
+    // This is the disk of member 2.
     let names = disks[1].list(FsPath::new(DIR)).expect("it is there");
     let full = |name: &&String| name.ends_with(".log") && !name.starts_with("spare-");
     let first = names.iter().filter(full).min().expect("there are segments");
@@ -292,7 +293,8 @@ fn a_full_inbox_leaves_no_hole_in_a_session() {
     let host = |n| {
         let boot = Boot { counter: 1, nonce: n };
         let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
-        // The mailbox has room for two calls.
+        // The limits on frames are the defaults, but the inbox's mailbox has room for only two
+        // calls.
         let inbox = Inbox::bounded(16_384, 256 << 20, 2);
         Some(host_in(inbox, (Log::Memory, restored), n, (&board, &now), |config| config))
     };
@@ -317,9 +319,9 @@ fn a_full_inbox_leaves_no_hole_in_a_session() {
     let seen = write(5);
     testbed.wait(seen).expect("seen, so it goes on");
     assert_eq!(testbed.wait(unseen).expect_err("it would leave a hole"), Error::Withheld);
-    // Reading a refusal from the inbox does not count as reading one from the node. The node
-    // refuses this write, which exceeds the limit of a payload. With the next, it fills the
-    // mailbox.
+    // Reading a refusal by the mailbox does not count as reading one by the node. The node refuses
+    // `big`, which exceeds the limit of a payload. `big` and write 6 fill the mailbox, which
+    // therefore refuses write 7.
     let big = session.create(&path("/big"), vec![0; 2 << 20], CreateMode::Persistent);
     let (_room, full) = (write(6), write(7));
     testbed.run(Duration::from_millis(100));
@@ -426,6 +428,7 @@ fn every_call_ends_within_the_request_timeout_while_the_disk_hangs() {
     // The writes of the log go to this queue, on which no thread works, so the disk hangs.
     let _queue = testbed.hosts[leader as usize - 1].as_mut().expect("it runs").offload_disk();
     let under_way = make(&client, "/under-way", 1);
+    // The status has a reason for waiting once the node is blocked on its disk.
     testbed.until("the pause", |testbed| testbed.wait(client.status()).ok()?.waiting);
     let late = make(&client, "/late", 1);
     let sequenced = session.set(&Path::root(), "", None);

@@ -103,6 +103,8 @@ fn a_client_takes_its_session_back_only_after_it_was_told_of_the_move() {
     assert_eq!(refusal.op(), Some(&OpError::Moved { session: key.session, epoch }));
     testbed.wait(moved.set(&Path::root(), "", None)).expect("it keeps the session");
 
+    // The gateway has since told its client that the session is over. A further request therefore
+    // counts as that of a new client, which may take the session.
     attach_at_follower(&mut testbed).expect("it now knows that it takes the session from another");
 }
 

@@ -263,7 +263,8 @@ fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
     drop(session);
 }
 
-/// The node accepts no input and does not tick. `failures` checks the time of the answers.
+/// While its disk hangs, the node accepts no input and does not tick, but the calls must still end.
+/// A test in `failures.rs` checks how long they take.
 #[test]
 #[ignore = "slow"]
 fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
@@ -492,6 +493,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let name = ClusterId::named("new");
     let new = start(Config::restoring(name, id(1), [id(1)], backup).found_at_once(true), "new");
     let set = new.client().set(&path("/7"), "new", Some(0)).wait().expect("set");
+    // A restored cluster adds the wall clock in microseconds to its zxid, which exceeds 2^50.
     assert!(set.zxid.as_u64() > 1 << 50, "the first leader adds its wall clock");
     let status = new.client().status().wait().expect("it runs");
     assert_ne!(status.lineage, image.lineage());
@@ -554,6 +556,8 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         };
         let context = HostContext::new(Inbox::new());
         let joining = Config::joining(cluster, id(1)).build().expect("valid");
+        // As in a `Member`, the driver runs a sequence of hosts, and the placeholder answers the
+        // handles while there is none.
         let placeholder = PlaceholderEndpoint::new(joining, Arc::default()).expect("it opens");
         let (_driver, hosts) =
             Driver::spawn_without_host(&context, "test", placeholder).expect("threads");
@@ -568,9 +572,10 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         write_until_acknowledged(&client);
 
         let (sender, gone) = std::sync::mpsc::channel();
+        // The observer gets the node after each turn, and `None` once the node is gone.
         hosts.set_observer(move |node| {
             if node.is_none() {
-                // The receiver is dropped before the driver.
+                // The send may fail, because the receiver `gone` is dropped before the driver.
                 let _ = sender.send(());
             }
         });
@@ -580,7 +585,8 @@ fn the_end_of_a_host_is_handed_over_only_when_its_directory_is_no_longer_used() 
         if operation == Operation::Read {
             until("a scrub", has_stalled);
         }
-        // A fault may hit a background task instead of the write.
+        // A failed write to the disk ends the host. The fault is armed anew in each attempt,
+        // because it may hit a background task instead of the client's write.
         until("the drop of the host", || {
             fs.disk.arm(&[crate::wal::Fault::FailWrite(1)]);
             drop(client.set(&Path::root(), "", None));

@@ -209,6 +209,7 @@ fn a_payload_is_held_in_an_allocation_of_its_own() {
 fn views_and_frozen_states_can_be_sent_to_other_threads() {
     fn shared<T: Send + Sync + Clone>() {}
     shared::<View>();
+    // `Frozen` is an immutable copy of the whole state, and a `View` is that of the tree.
     shared::<Frozen>();
 }
 

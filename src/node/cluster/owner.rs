@@ -49,16 +49,18 @@ pub(crate) struct OwnerReport {
     pub(crate) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(crate) is_record_stale: bool,
-    /// The latest commit in the anchor's record, and the record's *offer*: the number that one of
-    /// two voters must claim to win a tie-break.
+    /// The latest commit in the anchor's record, and the record's *offer*. A log that ends before
+    /// that commit gets no vote. The offer is the number that one of two voters must claim to win a
+    /// tie-break.
     pub(crate) recorded: Recorded,
 }
 
 impl Node {
     /// Applies the fields in which `report` differs from the previous one.
     ///
-    /// Unchanged fields are skipped, because setting one again can withdraw the permission to
-    /// bootstrap until the next tick, or cause a needless drain.
+    /// Unchanged fields are skipped, because setting one again can cause a needless drain. Each
+    /// call of `suspend_bootstrap`, even with `false`, also withdraws the permission to bootstrap
+    /// until the next tick.
     #[cfg(feature = "tcp")]
     pub(crate) fn apply_owner_report(&mut self, report: OwnerReport) {
         let previous = std::mem::replace(&mut self.owner.report, report.clone());

@@ -42,10 +42,11 @@ fn needed(op: &ReadOp) -> &'static [Rights] {
         | ReadOp::Quota(_)
         | ReadOp::Descendants { .. } => &[Rights::READ],
         ReadOp::GetAcl(_) => &[Rights::READ, Rights::ADMIN],
-        // Unreadable znodes are omitted from the result; see below.
+        // This read is never refused, but its result omits the unreadable znodes.
         ReadOp::Owned { .. } => &[],
-        // Only the owning session can read a lease; see `additional_leases`.
+        // Only the owning session can read a lease, which `additional_leases.rs` tests.
         ReadOp::Lease(_) => &[],
+        // A view checks the permissions at each of its own reads, and a barrier returns no data.
         ReadOp::View | ReadOp::Barrier => &[],
     }
 }
@@ -362,6 +363,7 @@ fn a_replaced_acl_hides_undelivered_events() {
     let watch = Watch { caller, from: Some(Zxid::ZERO), ..Watch::of(filter, 100) };
     let again = fixture.cluster.node(id(1)).watch(watch).expect("armed").id;
     fixture.cluster.settle();
+    // The creation of `/b` is visible in this replay, because its current ACL is open again.
     let opened = (EventKind::AclChanged, "/b".to_string());
     let expected = [made(&["/b", "/c"]), vec![opened, changed]].concat();
     assert_eq!(delivered(&fixture.cluster, again), expected);
@@ -467,6 +469,7 @@ fn a_read_has_the_permissions_of_the_attachment_that_submitted_it() {
     cluster.settle();
     assert!(cluster.answer(at, ticket).is_none(), "its round is out");
     cluster.lose = Box::new(|_| false);
+    // This is ample time for the follower to repeat its read round, which it does after 6 ticks.
     cluster.run(12);
     let moved = OpError::Moved { session, epoch: 2 };
     match cluster.answer(at, ticket) {

@@ -74,6 +74,8 @@ fn a_sole_voter_elects_itself_in_its_first_tick_unless_it_expects_others() {
     cluster.run(1);
     assert_eq!(cluster.leader(), Some(id(1)));
 
+    // If its configuration lists other voters, it waits for an election timeout, so that they can
+    // report a second cluster before it accepts a write.
     cluster.configure = |_, config| config.configured_members((1..=3).map(id));
     cluster.restart(id(1));
     cluster.run(5);
@@ -131,6 +133,7 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     // `member_since_ms` is when the caller became a member, or 0 if it is in contact with its own
     // member 1.
     let call = |cluster: &mut Cluster, member_since_ms| {
+        // `true` makes the greeting ask for one in return.
         let own = cluster.nodes[&id(1)].admission.greeting(true);
         let receiver = Some(StoreId::from_bytes([77; 16]));
         let hello = Hello { receiver, member_since_ms, pins: Vec::new(), ..own };
@@ -311,6 +314,7 @@ fn pass(cluster: &mut Cluster, member: u64) {
 /// Returns the greeting that `from` would now send to `to`.
 fn greeting(cluster: &mut Cluster, from: u64, to: u64) -> Bytes {
     let node = cluster.node(id(from));
+    // With `false`, the greeting asks for none in return.
     node.greet(id(to), false);
     node.drain.messages.pop().expect("a greeting").bytes
 }

@@ -57,7 +57,7 @@ fn reaping_keeps_up_with_creation_far_above_reaps_max() {
     let mut cluster = Cluster::new(0);
     cluster.limits = Limits { container_grace: LIFETIME, reaps_max: 4, ..Limits::default() };
     cluster.founders = (1..=3).map(id).collect();
-    // Reaping must not need later rules than those of the first release.
+    // Member 3 runs release 0.1, because reaping must not need later rules.
     cluster.earlier = [id(3)].into();
     (1..=3).for_each(|member| cluster.join(member));
     cluster.elect();
@@ -95,7 +95,8 @@ fn reaping_keeps_up_with_ttls_that_are_put_on_existing_znodes() {
         cluster.run(1);
     }
     let count = znodes(&cluster, id(1));
-    // With 20 znodes per tick, this is the output of 5 to 40 ticks out of 200.
+    // Reaping has kept up if only the znodes of the last 5 to 40 ticks remain, at 20 per tick.
+    // These are loose bounds around the lifetime of 10 ticks.
     assert!((20 * 5..=20 * 40).contains(&count), "{count} znodes");
 }
 

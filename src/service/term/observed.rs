@@ -74,10 +74,12 @@ impl Term {
     /// Records that the service itself is about to delete the claim, so that this is not reported
     /// as a loss.
     pub(in crate::service) fn expect_deletion(&self) {
+        // `loss` can be set only once, so storing `None` keeps `note_lease` from recording a cause.
         let _ = self.0.loss.set(None);
     }
 
-    /// Like [`catch`](Self::catch), for a poll of an async job, which must not take long.
+    /// Runs one poll of an async job within [`catch`](Self::catch), which turns a panic into a
+    /// failure of the term. The poll is counted, so that the reporter can notice if it takes long.
     pub(in crate::service) fn catch_poll<T>(
         &self,
         cx: &mut Context<'_>,
@@ -98,9 +100,12 @@ impl Term {
         *self.0.polled_on.lock() = Some(thread::current().id());
     }
 
-    /// Counts an async job as polled by the calling thread, until its next poll. A shutdown does
-    /// this when it runs within the destructor of a call, whose jobs no other thread can poll. A
-    /// blocking job, or one that is being polled now, is left as it is.
+    /// Counts an async job as polled by the calling thread, until its next poll. A blocking job, or
+    /// one that is being polled now, is left as it is.
+    ///
+    /// A shutdown does this to all jobs if it runs within the destructor of a call, as when a job
+    /// owns the `Member`. No other thread can poll that call's jobs, so waiting for them would be
+    /// in vain.
     pub(in crate::service) fn assume_polling_thread(&self) {
         let mut polled_on = self.0.polled_on.lock();
         if polled_on.is_some() && self.poll_in_progress().is_none() {

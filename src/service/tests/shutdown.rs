@@ -1,7 +1,8 @@
 //! The stages of a shutdown (docs/design/service.md, "Shutdown").
 //!
-//! In a shutdown, the jobs first get notice, and then their locks get time. Then all terms end, and
-//! the session is closed once no job is left. `JOB_GRACE`, 5 s, bounds each of these three waits.
+//! A shutdown first gives the jobs notice and waits for them, and then waits for the jobs of locks,
+//! which the others may have needed in order to finish. Then all terms end, and the session is
+//! closed once no job is left. `JOB_GRACE`, 5 s, bounds each of these three waits.
 //!
 //! `sole_member` is a cluster of member 1 in virtual time, which dropping `hosts[0]` stops. A
 //! `Holder` is a service on it that holds a lock, and its `pass` advances the clock without a turn.
@@ -70,6 +71,8 @@ fn each_run_with_a_long_notice_is_awaited_until_it_ends_or_its_own_limit_has_pas
     let holder = Holder::new();
     let client = holder.service.client();
     let shutdown = GracefulShutdown::new();
+    // Each guard delays the shutdown for a run with the given notice. Only a long notice gets a
+    // limit of its own.
     let _ordinary = shutdown.delay_for_run(JOB_GRACE).unwrap();
     assert_eq!(shutdown.longest_limit(), None);
     let _shorter = shutdown.delay_for_run(10 * SECOND).unwrap();

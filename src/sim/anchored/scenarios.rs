@@ -10,6 +10,10 @@
 //! new cluster has a survivor's tree or an empty one. `settle` waits for a healthy cluster, and
 //! checks that it has every acknowledged write since the last `forget_writes`. Probabilities are in
 //! parts per million.
+//!
+//! `PRODUCTION` is the environment, a group of pods, in which these scripts run. `heal` ends all
+//! partitions and outages of the anchor, and `wait_for_grants` waits until the applications' lock
+//! has been granted twice more.
 
 use std::{path::Path as FilePath, time::Duration};
 
@@ -43,6 +47,7 @@ macro_rules! scripts {
             $($(#[test]
             #[ignore = "slow"]
             fn $name() {
+                // One seed by default, and four if the tests run at full length.
                 for seed in 0..testkit::length::pick(1, 4) {
                     let script: super::Script = (stringify!($name), super::Deployment::$name);
                     let result = super::run_alone(script, seed);
@@ -137,7 +142,8 @@ impl Deployment {
         result.map_err(|why| format!("{name}: {why}, {}", self.describe()))
     }
 
-    /// The next cluster must wait for a lease that asks for more than the longest TTL.
+    /// A holder that is cut off has asked for a longer TTL than the cluster may grant. The next
+    /// cluster must not grant the lock while that holder's lease lasts.
     fn close_while_a_holder_is_cut_off(&mut self) -> Result<(), String> {
         let others = self.pods_of(PRODUCTION);
         let client = self.cluster.client(self.cluster.machines[0].id).ok_or("pod 0 is down")?;
@@ -303,6 +309,7 @@ impl Deployment {
         let founder = self.start(PRODUCTION);
         let since = self.cluster.now;
         self.wait_for_state(State::Founding)?;
+        // After an orderly stop, the next founder must not have to wait.
         ensure(self.cluster.now < since + Duration::from_secs(3), "a closed record has a wait")?;
         self.crash(founder, Duration::from_secs(1));
         self.settle(PRODUCTION)?;
@@ -332,6 +339,7 @@ impl Deployment {
         ] {
             let now = self.cluster.now;
             self.anchor().set(Some(text.clone()), now);
+            // The members read the record every 5 s, so they have all seen the new text after this.
             self.run_for(Duration::from_secs(7))?;
             self.wait_for_grants()?;
             let status = self.leader(PRODUCTION).and_then(|leader| self.status(leader));

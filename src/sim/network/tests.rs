@@ -21,6 +21,7 @@ fn network() -> Network {
 /// Sends a frame of this size at the time zero.
 fn send(network: &mut Network, bytes: usize) {
     let message = Message::new(LINK.1, vec![7; bytes].into());
+    // The route is a connection, or a datagram if the test has set `datagrams`.
     let route = network.route();
     network.send(Duration::ZERO, LINK, route, Payload::Frame { sender: LINK.0, message });
 }

@@ -244,6 +244,7 @@ impl Worker {
             _ => return,
         };
         records.watches.acknowledged(zxid);
+        // The client that moves between members must see this write in its later reads.
         records.client_position.last_write = records.client_position.last_write.max(zxid);
         let caught_up = match &self.watch {
             // A watch with little credit may run out of it, and then delivers after the response.
@@ -350,7 +351,8 @@ impl Worker {
         match what {
             0 => self.scans.submit(&records, at),
             1..30 if self.reads.len() < IN_FLIGHT_MAX => {
-                // A stale read is most likely to miss the latest write of any worker.
+                // Half of the reads go to `fresh`, the register whose write was answered last,
+                // because a stale read is most likely to miss that write.
                 let register = if at.rng.chance(500_000) { records.fresh } else { register };
                 let path: Path = format!("/register-{register}").parse().expect("valid");
                 let entry = records.linear.begin(register, Operation::Read);
@@ -364,6 +366,7 @@ impl Worker {
                 if let Some((queue, session)) = self.queue.as_mut().zip(session) {
                     match what {
                         40 => queue.push_large(session, &mut records.queued),
+                        // The 0 is the item's padding, in bytes.
                         _ => queue.push(session, 0, &mut records.queued),
                     }
                 }
@@ -411,6 +414,7 @@ impl Application for Worker {
         self.work(at);
         let mut records = self.records.borrow_mut();
         if records.over {
+            // This tells the end of the run which request the worker still waits for.
             records.open.insert(self.node, self.awaited());
         }
     }
@@ -471,7 +475,8 @@ impl Worker {
             let mut contender = contender.borrow_mut();
             // At the end of the run, a contender gets no session, and so makes no new attempt.
             let done = contender.poll(session.filter(|_| !over), at);
-            // The holders are compared only after a step in which they can have changed.
+            // `contested` has the holders compared after this step. They cannot change in a step in
+            // which no contender may hold its lock.
             if contender.may_hold() {
                 self.records.borrow_mut().contested = true;
             }

@@ -82,7 +82,8 @@ fn the_only_replica_is_replaced_without_a_rescue_and_its_first_call_waits_for_th
     let data = tempfile::tempdir().unwrap();
     let anchor = MemoryAnchor::default();
     // The first member is dropped, and the second starts on an empty directory. Its `get` waits
-    // until it has replaced the cluster, whose tokens its own must exceed.
+    // until it has replaced the cluster, whose tokens its own must exceed. 20 s is the shortest
+    // `recover_after` that is allowed.
     let tokens = ["killed", "replacement"].map(|name| {
         let member = anchored(&anchor, &data, name).recover_after(20 * SECOND).start().unwrap();
         assert_eq!(member.get("/lock").wait(), Ok(None));
@@ -92,6 +93,7 @@ fn the_only_replica_is_replaced_without_a_rescue_and_its_first_call_waits_for_th
     assert!(tokens[0] < tokens[1]);
 }
 
+/// Only on Linux can a member prove that the session's previous process is dead.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_restarted_member_reclaims_the_lock_of_a_job_that_could_not_end() {

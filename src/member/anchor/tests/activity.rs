@@ -1,10 +1,12 @@
 //! The time in the record at which jobs could last run (docs/design/schedules.md, "A lost tree").
 //!
 //! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds. Other
-//! times are seconds of the wall clock, which the tests set independently. The recorded time stands
-//! still during the *startup* of an instance, in which its schedules may not have reported yet that
-//! no job could run before the cluster's founding. The startup ends 15 s after the first schedule
-//! has started, or after five minutes without one.
+//! times are seconds of the wall clock, which the tests set independently.
+//!
+//! The recorded time tells a new cluster when the downtime before its founding began. It stands
+//! still during the *startup* of an instance, whose schedules may not have reported that downtime
+//! yet. The startup ends 15 s after the first schedule has started, or after five minutes without
+//! one.
 
 use super::*;
 use crate::client::state::services::ScheduleCounts;
@@ -14,10 +16,11 @@ const SECOND: Duration = Duration::from_secs(1);
 impl Instance {
     /// Returns a ready follower with one running schedule, whose record has the time `recorded`.
     fn active_at(recorded: u32) -> Self {
+        // This is voter 1, which follows member 2.
         let mut voter = Self::voter_with_leader(Some(2));
         voter.record().active_at = Some(recorded * SECOND);
-        // The voter must read the record before it is ready. Without a recorded time, there would
-        // be no previous cluster, and so no startup.
+        // The voter must read the record before it is ready. If it knew no recorded time by then,
+        // it would assume that there was no previous cluster, and skip the startup.
         voter.run(1);
         let status = &mut voter.member().status;
         status.waiting = None;

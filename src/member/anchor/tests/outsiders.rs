@@ -65,7 +65,7 @@ fn a_newcomer_that_is_not_admitted_names_the_likely_cause() {
     newcomer.stale_record = None;
     newcomer.run(7);
     newcomer.assert_waits_for("looking for the cluster at peer:1");
-    // The renewal becomes overdue after 10 s.
+    // Nobody renews the record. After 10 s, two renewal intervals, the cluster thus seems dead.
     newcomer.run(2);
     newcomer.assert_waits_for("quorate rescue");
     newcomer.hear_leader(OLD);
@@ -85,6 +85,7 @@ fn a_joining_node_stops_when_it_leaves_or_its_cluster_has_ended() {
     applicant.protocol.leave(Patience::DEFAULT, applicant.now);
     assert_eq!(applicant.run(1), Some(Step::Stop));
 
+    // The record is marked for a rescue, which a renewal by a living leader would cancel.
     let mut applicant = joining(State::Rescuing { allows_empty: true });
     applicant.hear_leader(OLD);
     assert_eq!(applicant.run(2), None, "the leader is going to renew the record");
@@ -122,7 +123,8 @@ fn a_lineage_is_never_founded_twice() {
 #[test]
 fn the_intent_is_saved_with_the_first_write_and_not_before() {
     let mut founder = Instance::new(State::Closed, 4);
-    // The wait ends between two reads, when no write can be sent.
+    // The record's wait of 4 s ends between two reads, when no write can be sent. The first step is
+    // `SaveIntent`, and must come only in the turn that sends the write.
     while founder.turn().is_none() {
         assert_eq!(founder.writes, 0);
     }

@@ -28,8 +28,8 @@ fn hold(link: &mut Link, session: SessionId) -> u64 {
     number
 }
 
-/// Returns the state of a member of release 0.5. It does not know claims, so the link watches the
-/// claim's znode instead.
+/// Returns the state of a member of release 0.5, which speaks version 4 of the protocol. It does
+/// not know claims, so the link watches the claim's znode instead.
 fn member_of_0_5() -> MemberState {
     MemberState { version: 4, ..member_at(APPLIED) }
 }
@@ -74,6 +74,7 @@ fn an_older_member_confirms_a_claim_by_registering_its_watch() {
     let (mut link, session) = link_with_session();
     move_to(&mut link, session, member_of_0_5());
     let claim = track(&mut link, session);
+    // The registration of an unrelated watch must not confirm the claim.
     establish(&mut link, node_watch(1));
     assert_eq!(link.next_claim_update(), None);
     tell(&mut link, claim, armed(5));
@@ -87,6 +88,7 @@ fn the_rate_limit_of_an_older_member_does_not_hold_back_renewals() {
     move_to(&mut link, session, member_of_0_5());
     assert!(!is_renewed(&mut link));
     // The member allows one request per second, and refuses the watch that stands for the claim.
+    // The renewal cannot wait for the retries, which for many claims could outlast the lease.
     tell(&mut link, number, ServerPayload::Refused(rate_limited(session, 1, SECOND)));
     assert!(is_renewed(&mut link));
 }

@@ -140,10 +140,12 @@ impl RunAttempt {
             let remaining = promised_until.saturating_sub(host.now());
             attempt.report(cause, remaining);
 
-            // The claim is kept only until that deadline. The next leader waits for the rest of the
-            // policy's delay, during which it can still obey an operator.
+            // The claim is kept only until that deadline, and not for the policy's whole delay. The
+            // next leader waits for the rest of that delay, and can meanwhile obey an operator who
+            // pauses the schedule or requests a run.
             let delay = host.sleep(remaining);
-            // The guard keeps the claim, even if the call is dropped or its service is closed.
+            // This task owns `leadership`, and so keeps the claim even if the application drops its
+            // call of `schedule` or closes the service.
             host.spawn(async move {
                 delay.await;
                 release(&service, leadership);

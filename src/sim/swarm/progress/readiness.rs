@@ -50,6 +50,6 @@ impl Freshness {
     }
 }
 
-/// The longest time for which a ready member may be behind: ten election timeouts of 500 ms, and
-/// two ticks of 50 ms for the member to notice.
+/// The longest time for which a ready member may be behind: the node's own limit of ten election
+/// timeouts of 500 ms, and two ticks of 50 ms for the member to notice.
 const LAG_MAX: Duration = Duration::from_millis(10 * 500 + 2 * 50);

@@ -43,7 +43,7 @@ pub(super) struct Ledger {
     recorded: BTreeSet<Fact>,
     /// The outcomes that were passed to `on_loss`.
     reported: BTreeSet<Fact>,
-    /// The times that the failure policy has heard to be given up.
+    /// The times that were reported to the failure policy as given up.
     given_up: BTreeSet<u64>,
 }
 
@@ -239,8 +239,8 @@ impl Ledger {
         let Scenario { has_policy, max_delay, has_clock_jumps, has_restores, .. } = self.scenario;
         let has_started = self.known_starts.contains(&due);
         let runs_once = self.kind == Kind::AtMostOnce || due % INTERVAL_MS != 0;
-        // In other schedules, a run does not wait until its start is recorded, so a pause may skip
-        // a time that has started (docs/design/schedules.md).
+        // Only in these cases does a run wait until its start is recorded. Otherwise a pause may
+        // skip a time that has already started (docs/design/schedules.md).
         let records_starts = runs_once || has_policy || max_delay.is_some();
         let is_true = match outcome {
             ScheduleOutcome::Done => self.returned.contains(&due),

@@ -47,7 +47,8 @@ impl Worker {
         let ended = Error::Request(RequestError::Unknown(Unknown::SessionEnded));
         // If the session has expired or moved, its end may overtake the request.
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
-        // A member that skips both requests with a snapshot finds the session and its replies gone.
+        // A member that catches up from a snapshot may apply neither the last request nor the close
+        // itself. It then finds the session and its replies gone, and reports an expiry.
         let was_skipped = !session.client().is_remote() && session.over() == Some(Detach::Expired);
         if lived && !was_skipped && result.is_err_and(|error| error == ended) {
             let id = session.id();
@@ -88,7 +89,8 @@ impl Worker {
         };
         let Some(key) = records.offered.pop_front() else {
             // A remote client can repeat an open on another member only if it has generated the
-            // secret itself.
+            // secret itself, as it does in `open_session`. Most of its opens therefore use that
+            // call.
             if at.client.is_remote() && at.rng.chance(700_000) {
                 return SessionState::Opening(vec![client.open_session(records.ttl())], None);
             }
@@ -172,6 +174,7 @@ impl Worker {
             records.offered.push_back(key);
             // A worker that continues to use the session must be fenced off.
             if at.rng.chance(500_000) {
+                // The session lives on, so `part` below keeps the promises of its leases in force.
                 session.leave();
                 self.expiry.part(records);
                 self.forget_session();
@@ -205,7 +208,8 @@ impl Worker {
         self.own_watch = None;
     }
 
-    /// Records the events of the session's watch, which must precede a later attachment's writes.
+    /// Records the events of the session's watch. The check requires their zxids to be lower than
+    /// those of the writes of any later attachment.
     pub(super) fn watch_in_session(&mut self) {
         let Some(watch) = self.own_watch.take() else { return };
         let SessionState::Open(session, _) = &self.session else { return };
