@@ -39,6 +39,7 @@ pub(super) fn open(data: &[u8]) {
 /// fuzzer's mutations.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let founder = [&[0][..], &founder_log()].concat();
+    // Zeros describe an empty log without voters, as a member has before it joins.
     let joiner = vec![0; 24];
     let mut seeds = vec![founder.clone(), joiner, vec![1], vec![0]];
     seeds.extend((0..8).map(|kind| [&[1, kind, 3, 2, 1, 7][..], &[3, 0, 1, 2].repeat(6)].concat()));
@@ -89,7 +90,7 @@ fn restored_log(input: &mut Input) -> RestoredLog {
         entries.push(entry(input, &mut next, &mut entry_term));
     }
     let snapshot = SnapshotMeta { index, term, voters, learners };
-    // A node may not vote after a recovery has truncated its log.
+    // This is false for a node that has cut a corrupt tail off its log, and so must not vote yet.
     let may_vote = input.below(4) > 0;
     RestoredLog { hard_state, snapshot, entries, may_vote }
 }
@@ -179,8 +180,8 @@ fn node(input: &mut Input) {
     }
 }
 
-/// Makes one change to a disk: to its hard state, its local record, the position of its snapshot,
-/// or an entry. It may also remove a whole part.
+/// Makes one change to a disk: to its hard state, its local record (the member's unreplicated
+/// data), the position of its snapshot, or an entry. It may also remove a whole part.
 fn change(disk: &mut Disk, input: &mut Input) {
     let hard_state = disk.hard_state.unwrap_or_default();
     let near = [hard_state.term, hard_state.commit, hard_state.vote];

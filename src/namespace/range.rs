@@ -18,7 +18,8 @@ pub(super) struct RangePlan {
     pub(super) paths: Vec<Arc<str>>,
     /// Whether the range has further znodes.
     pub(super) more: bool,
-    /// The number of znodes that were visited and remain: the ancestors of the last one.
+    /// The number of znodes that were visited and remain: the ancestors of the last one. They count
+    /// against the transaction's limit on znodes, like the deleted ones.
     pub(super) ancestors: u64,
 }
 

@@ -86,7 +86,8 @@ pub(super) struct Special {
     /// child; otherwise the last change to the data. It is 0 for a transient container, unless that
     /// has since become an ordinary one.
     pub(super) since_us: u64,
-    /// Whether the znode is removed together with its last child. Invariant: only a container is.
+    /// Whether the znode is a *transient* container, which is removed together with its last child
+    /// instead of after a grace period. Invariant: only a container has this flag.
     pub(super) is_transient: bool,
 }
 
@@ -209,7 +210,7 @@ impl Znode {
     }
 
     /// Returns the time at which the znode's TTL or grace period ends, if one is running. The
-    /// cluster then deletes, or *reaps*, the znode. It first waits for a safety margin, because the
+    /// cluster deletes, or *reaps*, the znode after that time and a safety margin, because the
     /// replicated clock may lag. A znode with children is never reaped.
     pub(super) fn lifetime_end(&self, grace_us: u64) -> Option<u64> {
         let special = self.special.as_ref()?;

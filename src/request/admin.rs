@@ -1,5 +1,5 @@
-//! Administrative requests of remote clients. They do not concern the tree, and a response may be
-//! large, so each is sent in chunks.
+//! Administrative requests of remote clients. They do not concern the tree. Their responses may be
+//! large, and so are sent in chunks.
 
 use std::{fmt, iter::Peekable};
 

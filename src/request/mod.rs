@@ -162,7 +162,7 @@ pub enum Request {
 impl Request {
     /// Returns `true` if the request writes to the tree, or starts or extends a session or lease,
     /// as opposed to closing a session or administering the cluster. A node refuses such requests
-    /// during a `SubmitError::Conflict`, and lets the others pass.
+    /// with `SubmitError::Conflict` while it suspects split brain, and lets the others pass.
     pub(crate) fn is_client_work(&self) -> bool {
         matches!(
             self,
@@ -189,8 +189,9 @@ impl Request {
 ///   the response is its original reply, also on a later attachment. While the node still has the
 ///   command in flight, the retry is refused with [`SubmitError::OutOfSequence`].
 /// - Any other command under a used number is refused with `OutOfSequence`, or fails with
-///   [`OpError::AlreadyAcknowledged`](crate::OpError::AlreadyAcknowledged). Until the upgrade to
-///   0.8 is finished, another transaction may get the reply of the first one instead.
+///   [`OpError::AlreadyAcknowledged`](crate::OpError::AlreadyAcknowledged). Until the cluster has
+///   activated the rules of release 0.8, another transaction may get the reply of the first one
+///   instead.
 ///
 /// [`Node::submit`]: crate::node::Node::submit
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -292,8 +293,8 @@ pub enum ReadOp {
     Scan {
         /// The page. A missing znode has no children.
         list: Box<List>,
-        /// `None` for the first page, and then the snapshot of [`ReadOutcome::Scanned`]. On another
-        /// node, read with [`Consistency::AtLeast`] its zxid.
+        /// `None` for the first page, and then the snapshot of [`ReadOutcome::Scanned`]. To
+        /// continue on another node, pass the snapshot's zxid in [`Consistency::AtLeast`].
         snapshot: Option<(Lineage, Zxid)>,
     },
 }
@@ -582,8 +583,8 @@ pub enum Detach {
     /// a session in one place at a time.
     #[error("it was attached to another member, or detached in order to move")]
     Moved,
-    /// The node that the session was attached to has stopped. The member's next node does not know
-    /// the attachment. Open a new session, as a `Service` does by itself.
+    /// The node that the session was attached to has stopped. If the member starts another node,
+    /// that one does not know the attachment. Open a new session, as a `Service` does by itself.
     #[error("the node that it was attached to has stopped")]
     NodeEnded,
     /// The cluster has lost changes that this remote client had seen, because the members' data

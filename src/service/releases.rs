@@ -79,8 +79,8 @@ impl Releases {
             if was_oldest {
                 releases.advanced.notify_all();
             }
-            // Remove the record first, so that a caller that is woken by `report` finds nothing
-            // left.
+            // The last handle removes the path from the registry. Drop this one first, so that a
+            // caller that is woken by `report` finds no leftover entry.
             drop(releases);
             report.fill(result);
         });
@@ -143,8 +143,9 @@ impl<T: Release> Tracked<T> {
 }
 
 impl Tracked<Completion<()>> {
-    /// Fills `promise` with the result. The release is recorded at once, because the completion of
-    /// `promise` may be dropped unread.
+    /// Fills `promise` with the result. The release is recorded at once, because this value is
+    /// consumed here, and the caller may never wait for `promise`. Later calls must still be able
+    /// to wait for the release.
     pub(super) fn report_to(self, promise: Promise<()>) {
         let service = Arc::clone(&self.service);
         let path = self.path.clone();

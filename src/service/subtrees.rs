@@ -37,7 +37,8 @@ impl Service {
     }
 
     /// Reads the znodes that `list` selects from one snapshot, as
-    /// [`Client::scan`](crate::Client::scan) does. Is ordered and waits as [`get`](Self::get) does.
+    /// [`Client::scan`](crate::Client::scan) does. Like [`get`](Self::get), it is linearizable,
+    /// runs after the earlier writes of this service, and waits for at most the request timeout.
     ///
     /// # Errors
     ///
@@ -59,8 +60,9 @@ impl Service {
 
     /// Deletes the znode at `path` and all its descendants, if it exists: atomically if they fit
     /// into one transaction, and otherwise in steps, as
-    /// [`delete_in_steps`](Self::delete_in_steps) does. Dropping the result does not stop it, so in
-    /// a job, use [`Term::delete_tree`](super::Term::delete_tree).
+    /// [`delete_in_steps`](Self::delete_in_steps) does. Dropping the result does not stop the
+    /// deletion, which can thus outlast a job's term. In a job, use
+    /// [`Term::delete_tree`](super::Term::delete_tree), whose steps are fenced.
     ///
     /// # Errors
     ///

@@ -40,9 +40,9 @@ use crate::{
 /// interrupted commits, and the largest record and commit: those that the store
 /// [declares](Store::record_bytes_max), or else those of the default limits.
 ///
-/// The check normally drops the store before reopening it. Once it does not, to find commits that
-/// stay in a buffer until the drop. That opening may fail, panic or wait because of a lock; the
-/// first instance is dropped after at most 3 s.
+/// The check normally drops the store before reopening it. In one step, it opens a second instance
+/// while the first is alive, to find commits that stay in a buffer until the drop. That opening may
+/// fail, panic or wait because of a lock; the first instance is dropped after at most 3 s.
 ///
 /// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
 /// abort on panics, and the store must tolerate a poisoned lock.

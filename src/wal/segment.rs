@@ -40,7 +40,8 @@ pub(super) struct BatchHeader {
     pub(super) lsn: u64,
     /// The number of the segment that holds the batch.
     pub(super) sequence: u64,
-    /// The index of the last entry that was durable before this batch.
+    /// The index of the last entry that was durable before this batch. Recovery checks that the
+    /// preceding batches end there.
     pub(super) synced_index: u64,
     /// The byte offset of the batch in the segment. All preceding bytes were already durable.
     pub(super) offset: u64,
@@ -57,6 +58,7 @@ pub(super) struct Batch {
     pub(super) hard_state: Option<HardState>,
     pub(super) local: Option<Bytes>,
     /// Whether the node wrote the local record in this batch, rather than it being carried over.
+    /// After recovery has cut off a damaged tail, only a new local record knows of that loss.
     pub(super) local_is_new: bool,
 }
 
@@ -162,7 +164,8 @@ pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
         + local.map_or(0, |local| RECORD_HEADER_BYTES + local.len())
 }
 
-/// Appends a batch to `out` (local record, entries, hard state) and returns its checksum.
+/// Appends a batch to `out` (local record, entries, hard state) and returns its checksum. The count
+/// of records and the checksum are filled in here, and the caller sets the rest of `header`.
 pub(super) fn encode_batch(
     out: &mut Sectors,
     mut header: BatchHeader,
@@ -304,7 +307,7 @@ const CRC_AT: usize = STAMP + 52;
 const _: () = assert!(BATCH_HEADER_BYTES < PAYLOAD_BYTES);
 /// The format version of all files in a store.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// The maximum total size of the records in one batch.
+/// The maximum total size of the records in one batch. It fits into the 32 bits of `body_bytes`.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 31;
 
 const SEGMENT_MAGIC: &[u8; 4] = b"QRS1";

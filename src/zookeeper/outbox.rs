@@ -45,8 +45,8 @@ impl Outbox {
         self.chunks.extend(chunks);
     }
 
-    /// Queues the response to the request that the client has numbered `xid`. `zxid` is the latest
-    /// one that the client has seen with it.
+    /// Queues the response to the request that the client has numbered `xid`. `zxid` is the highest
+    /// one that the connection has seen, including that of this response.
     pub(super) fn reply(
         &mut self,
         (xid, zxid): (i32, i64),

@@ -163,6 +163,6 @@ pub(crate) fn seed() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let seed = seed.unwrap_or_else(|| now.expect("after 1970").as_nanos() as u64);
     println!("seed {seed}");
-    // The state of a `XorShift` must not be 0.
+    // The seed becomes the state of testkit's random generator `XorShift`, which must not be 0.
     seed | 1
 }

@@ -113,9 +113,10 @@ impl HostBuilder {
     /// but never call its [`Store`](crate::store::Store) concurrently. One pool can serve any
     /// number of hosts. It needs a thread for each commit that may be slow at the same time.
     ///
-    /// A job also drops the store, so use [`Host::close`] before you reopen it. With a
-    /// [`transport`](Self::transport), only [`open_async`](Self::open_async) uses `spawn`, because
-    /// a [`Driver`](crate::driver::Driver) has its own disk threads.
+    /// The store is dropped in a job too, and so may outlive the host. Wait for [`Host::close`]
+    /// before you reopen it. With a [`transport`](Self::transport), only
+    /// [`open_async`](Self::open_async) uses `spawn`, because a [`Driver`](crate::driver::Driver)
+    /// has its own disk threads.
     #[doc(alias("spawn_blocking", "executor", "pool"))]
     pub fn disk_jobs(
         mut self,
@@ -132,9 +133,10 @@ impl HostBuilder {
     /// time since the Unix epoch. The host and its handles must share one thread, so blocking on a
     /// pending result panics.
     ///
-    /// `entropy` supplies the store's id, the boot nonce, session secrets and new member ids. **It
-    /// must not repeat its bytes, even after a restart or on another member.** Otherwise the peers
-    /// cannot tell that a store was wiped. Share one seeded generator between all hosts of a test.
+    /// `entropy` supplies the store's id, the nonce that identifies each opening of the store,
+    /// session secrets and new member ids. **It must not repeat its bytes, even after a restart or
+    /// on another member.** Otherwise the peers cannot tell that a store was wiped. Share one
+    /// seeded generator between all hosts of a test.
     ///
     /// ```
     /// # use std::sync::{Arc, atomic::{AtomicU64, Ordering}};
@@ -210,8 +212,8 @@ impl HostBuilder {
         if let Some(clock) = clock {
             host.simulate(clock, random);
         }
-        // The node must learn the time of the first turn before it takes any request. It learns
-        // that from a tick, which it takes only when drained.
+        // Until its first tick, the node would date requests at time zero, which may be far from
+        // the clock. A node accepts a tick only after a drain, so the first turn begins with one.
         host.drains_before_first_tick = true;
 
         if let Some(outbox) = outbox {

@@ -94,7 +94,7 @@ impl Node {
         if self.following.leader == Some(peer) {
             // The leader's heartbeats wait behind the frame, so this member cannot answer them. It
             // begins a read round instead, a request for the commit index, which shows the leader
-            // that this member still follows it.
+            // that this member still follows it. The next drain sends that request.
             self.drain.is_due = true;
             self.reads.rounds.repeat();
         }
@@ -176,9 +176,9 @@ impl Node {
             return true;
         }
 
-        // Each retry of a change continues the same check, for as long as a voter that keeps up may
-        // lag. An older or abandoned check starts anew, because the responses since its start show
-        // nothing about the present.
+        // Each retry of a change continues the same check, for up to `lag_ticks_max`, the time that
+        // a voter may take to acknowledge an entry and still keep up. An older or abandoned check
+        // starts anew, because the responses since its start show nothing about the present.
         let tick = self.clock.tick;
         let retry_ticks_max = u64::from(self.config.election_ticks) * ABANDONED_CHECK_ELECTIONS;
         let is_current = |check: &QuorumCheck| {

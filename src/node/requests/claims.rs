@@ -45,8 +45,9 @@ impl Node {
     /// Checks a claim against the tree, and tracks it under the returned id if it is present.
     pub(crate) fn check_and_track_claim(&mut self, claim: Claim) -> (WatchId, ClaimStatus) {
         let id = WatchId(self.pending.take_ticket().0);
-        // A member that has attached the session has also applied the creation of its claims.
-        // Any other member could mistake a claim that it has yet to see for a removed one.
+        // `pending` knows only the sessions that are attached here. A member that has attached the
+        // session has also applied the creation of its claims. Any other member could mistake a
+        // claim that it has yet to see for a removed one.
         if self.pending.session(claim.session).is_none() {
             return (id, ClaimStatus::Detached);
         }

@@ -7,8 +7,9 @@
 //! - A read waits in [`reads`], if it is linearizable also for one of the [`rounds`], and is
 //!   executed by [`answers`].
 //! - [`watches`] and [`claims`] report later changes of the tree.
-//! - [`capacity`] and [`rate`] limit the requests, and [`early`] holds those that a member cannot
-//!   judge before it has caught up. On the leader, [`replay`] detects a forwarded duplicate.
+//! - [`capacity`] and [`rate`] limit the requests, and [`early`] holds those that a member might
+//!   refuse only because it has not applied the cluster's current rules and limits yet. On the
+//!   leader, [`replay`] detects a forwarded duplicate.
 //! - `endpoint`, `serving` and `inquiry` are the interfaces for handles, for the server of remote
 //!   clients, and for admin requests.
 

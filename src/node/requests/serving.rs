@@ -59,7 +59,8 @@ impl Node {
         self.namespace.lease(lease).map(|(_, ttl_us)| Duration::from_micros(ttl_us))
     }
 
-    /// Returns the time of the last tick, which is recorded for a request that is submitted now.
+    /// Returns the monotonic time of the last tick. The node owns no clock, so it takes this as the
+    /// time at which a new request is submitted.
     pub(crate) fn now(&self) -> Duration {
         self.clock.now.mono
     }

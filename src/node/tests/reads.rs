@@ -30,7 +30,7 @@ fn an_unconfirmed_read_times_out() {
     let at = follower(&cluster);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndexReply { .. }));
     let ticket = cluster.node(at).read(barrier()).expect("taken");
-    // The read times out after 200 ticks.
+    // The read times out after 200 ticks, the default of `Limits::request_ticks_max`.
     cluster.run(199);
     assert!(cluster.answer(at, ticket).is_none());
     cluster.run(10);
@@ -70,7 +70,7 @@ fn a_read_joins_only_a_round_that_has_not_left() {
         }
         false
     });
-    // This covers the retry of the round whose response was lost.
+    // A round without a response is repeated after just over half an election timeout, 6 ticks.
     cluster.run(12);
     assert!(rounds.get() >= 2);
     match cluster.answer(at, second) {
@@ -247,7 +247,8 @@ fn read_between_two_writes(consistency: Consistency) {
     assert!(view.read(&path).is_ok(), "the view stays what it was");
 }
 
-/// Returns a single member on which three reads of `large_page` use up the budget of a drain.
+/// Returns a single member on which three reads of `large_page` use up the budget of a drain. That
+/// budget is 16 ms, and each page of 900,000 bytes is charged about 7 ms.
 fn with_large_page() -> (Cluster, NodeId) {
     let mut cluster = Cluster::elected(1);
     let put = Op::Put { path: "/kv/a".parse().expect("valid"), data: vec![0; 900_000].into() };
@@ -291,7 +292,8 @@ fn pages_whose_filter_matches_nothing_use_up_the_budget_of_a_drain() {
     for op in [ReadOp::List(list.clone()), ReadOp::Scan { list: Box::new(list), snapshot: None }] {
         let page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         let pages = [(); 100].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
-        // The 100 pages examine 50,000 znodes, which takes two drains.
+        // The 100 pages examine 50,000 znodes, each charged as about 0.5 µs. That takes two drains
+        // of 16 ms.
         for is_complete in [false, true] {
             cluster.drain(at);
             assert_eq!(cluster.answer(at, pages[99]).is_some(), is_complete);

@@ -62,7 +62,8 @@ impl Link {
         let request =
             PendingAdminRequest { kind, is_sent: false, chunks: Vec::new(), progress_at: self.now };
         self.admin_requests.insert(number, request);
-        // `next_event` lowers this count again when the host takes the response.
+        // This counts the requests whose responses the host has yet to take. `next_event` lowers
+        // it.
         self.unanswered += 1;
         self.send_admin_requests();
         Ticket(number)

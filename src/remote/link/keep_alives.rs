@@ -288,6 +288,7 @@ impl Link {
 
         let ttl = kept.ttl;
         // Rule 4: the member may have started the TTL at any time after the keep-alive was sent.
+        // `earliest_end` also shortens the TTL, because the leader's clock may run faster.
         let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
         // A confirmation shows that the member has a quorum, which is also what a probe tests.
         self.restart_probe_timeout();
@@ -362,7 +363,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`.
+    /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`. It
+    /// owes confirmations only to sessions that are attached and are not being closed.
     pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
         let sessions = self.sessions.values().filter(|state| state.expects_renewals());
         let mut leases = sessions.flat_map(|state| state.leases.values());

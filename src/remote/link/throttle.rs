@@ -150,7 +150,9 @@ impl Link {
         }
     }
 
-    /// Counts a new request of `session`. Returns whether it joins or closely follows a backlog.
+    /// Adds a new request of `session` to its backlog, if it has one. Returns whether the session
+    /// has a throttle, which outlasts the backlog by `KEPT_AFTER_BACKLOG`. If so, the link retries
+    /// a temporary refusal of the request instead of reporting it.
     pub(super) fn join_backlog(&mut self, session: SessionId) -> bool {
         let Some(throttle) = self.throttles.get_mut(&session) else { return false };
         if throttle.has_backlog() {
@@ -226,8 +228,8 @@ fn growth_interval(limit: Option<RateLimit>) -> Duration {
 const GROWTH_DIVISOR_MIN: u64 = 8;
 /// Near a named limit, the first increase is below one percent. Each further one is twice as large.
 const GROWTH_DIVISOR_MAX: u64 = 128;
-/// The first pace if the refusal has named no rate. It is low, because everything behind the next
-/// refusal is sent in vain.
+/// The first pace, in requests per second, if the refusal has named no rate. It is low, because
+/// everything behind the next refusal is sent in vain.
 const FIRST_RATE: u64 = 1_280;
 /// The highest rate limit that a member can have.
 const RATE_MAX: u64 = 10_000_000;
@@ -238,6 +240,6 @@ const LAG_MAX: Duration = Duration::from_millis(100);
 /// The time after which a session that could not send is tried again.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The time for which a throttle is kept after its backlog has ended, so that a late refusal is
-/// still retried. The last batch may be sent before the refusal of the first arrives, and it uses
-/// up the member's allowance for bursts.
+/// still retried. The last batch may be sent before the refusal of the first arrives. The backlog
+/// also uses up the member's allowance for bursts, so a request just after it may be refused.
 const KEPT_AFTER_BACKLOG: Duration = Duration::from_secs(2);

@@ -43,7 +43,7 @@ impl Holders {
         self.hold(claim, rivals)
     }
 
-    /// Records a claim that is new, or that its owner continues, as it does after a suspension.
+    /// Records a claim that is new, or whose owner resumes work under the same token after a pause.
     pub(in crate::sim) fn hold(&mut self, claim: &Claim, rivals: &[Claim]) -> Result<(), String> {
         if let Some(newest) = &self.newest {
             if claim.token < newest.token {

@@ -8,7 +8,8 @@
 //! `records.clock` is the replicated clock, and `records.now` the virtual time. `at` is the polled
 //! process, with a clock of its own in each `life` (start). `rng.chance(n)` is true with a
 //! probability of `n` in a million. A lease is *abandoned* if its keep-alives stop without a
-//! revocation.
+//! revocation. `records.leases.left` notes that, and keeps the promised deadline in force, whereas
+//! `records.leases.over` withdraws it.
 
 use std::time::Duration;
 

@@ -9,9 +9,9 @@
 //! anew with each of its *lives* (starts). The replicated clock is part of the state machine, and
 //! decides what expires.
 //!
-//! An *orphan* is a lease whose owner has died or has stopped renewing it, and which must therefore
-//! expire. `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this
-//! run.
+//! A *promise* is the deadline until which an owner was told that its lease lasts. An *orphan* is a
+//! lease whose owner has died or has stopped renewing it, and which must therefore expire.
+//! `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this run.
 
 use std::{
     cell::RefCell,
@@ -454,6 +454,7 @@ fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
     while let Ok(page) = view.list(&list) {
         for data in page.children.iter().filter_map(|child| child.data.as_ref()) {
             let text = String::from_utf8_lossy(data);
+            // The data is the writer's name, the number and any padding, separated by spaces.
             let mut words = text.split(' ');
             let parts = words.next().zip(words.next());
             found.extend(parts.map(|(who, number)| (who.to_owned(), number.parse().unwrap_or(0))));
@@ -468,6 +469,6 @@ fn queue(view: &View, path: &str) -> Vec<(String, u64)> {
 pub(super) const QUEUE: &str = "/queue";
 /// The interval of the checks that read the tree, which would be too slow after every step.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// On the replicated clock, a lease expires at most one renewal interval (500 ms) and one spare
-/// tick (50 ms) after its deadline. Two more ticks allow for the delivery.
+/// On the replicated clock, a lease expires at most one renewal interval (500 ms) and the safety
+/// margin of one tick (50 ms) after its deadline. Two more ticks allow for the delivery.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(500 + 3 * 50);

@@ -99,8 +99,9 @@ fn words_tell_of_the_server_its_sessions_and_their_watches() {
     let clients = word(at, "stat");
     assert!(clients.contains(&format!("\nClients:\n /{peer}[1](queued=0,recved=6,sent=6)\n")));
     let connections = word(at, "cons");
-    // `lop` is the last operation, `to` the timeout in milliseconds, and `lcxid` the last xid,
-    // which is 5 for all requests of `ask`.
+    // `lop` is the last operation, and `lcxid` the last xid, which is 5 for all requests of `ask`.
+    // `to` is the session's timeout in milliseconds: `connect` asks for more than the maximum of 40
+    // s.
     let begin = format!(" /{peer}[1](queued=0,recved=6,sent=6,sid={session:#x},lop=ADDW,est=");
     assert!(connections.starts_with(&begin), "{connections}");
     assert!(connections.contains(",to=40000,lcxid=0x5,lzxid=0x") && connections.ends_with("\n\n"));
@@ -126,7 +127,8 @@ fn what_monitors_read_is_in_zookeepers_names_and_units() {
     let hash = format!("{:x}: {}\n", status.zxid.as_u64(), status.digest as i64);
     assert_eq!(word(at, "hash"), hash);
     let text = word(at, "mntr");
-    // Paths and data, as ZooKeeper counts them.
+    // ZooKeeper counts the bytes of paths and data. These are the first four znodes, and the 1 is
+    // the root's path.
     let bytes = "/zookeeper/config".len() + "/zookeeper/quota".len() + "/zookeeper".len() + 1;
     for (key, expected) in [
         ("server_state", "standalone".to_owned()),
@@ -344,6 +346,7 @@ fn the_config_follows_the_members_and_tells_who_watches() {
     assert!(conf.contains(ports), "{conf}");
     assert_eq!(value(&word(listener.local_addr(), "mntr"), "learners"), "1");
     assert!(word(other.local_addr(), "srvr").contains("\nMode: follower\n"));
+    // The two sessions are those of `socket` and `watcher`.
     assert!(word(other.local_addr(), "dump").contains("\nGlobal Sessions(2):\n0x"));
 }
 

@@ -14,6 +14,7 @@ use super::world::World;
 #[test]
 fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
     let mut world = World::new();
+    // With 200 ms between turns, the 100 s of this test take few of them.
     world.set_step_ms(200);
     let service = world.local();
     let sleeper = service.clone();
@@ -48,7 +49,8 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
             world.run(1);
         }
         let held = world.wait(service.write_lock(quiet).acquire()).unwrap();
-        // These are more claims than the 64 that a record lists, but each lasts less than a second.
+        // These are more claims than the 64 that a record can list. Each lasts less than a second,
+        // so none is old enough to be listed and to displace the claim at `quiet`.
         for index in 0..100 {
             let service = service.clone();
             world.spawn(async move {

@@ -27,8 +27,9 @@ pub(crate) struct Endpoints<'a> {
     pub(crate) from: Source,
     pub(crate) to: &'a Client,
     pub(crate) policy: &'a Policy,
-    /// The most writes to spend on raising one version or sequence number. One that is further
-    /// behind the source is not raised.
+    /// The most writes to spend on raising one version or sequence number to that of the source. A
+    /// client cannot set such a counter, but only increase it by repeated writes. One that is
+    /// further behind is not raised.
     pub(crate) counters_max: usize,
     pub(crate) tally: Tally,
     /// The znodes that have been reported as failed, which the second pass skips.
@@ -89,7 +90,9 @@ impl Endpoints<'_> {
             return Some(error.to_string());
         }
         let bytes = source.data().len();
-        // A server rejects data that is too large with `BadArguments`, or closes the connection.
+        // A server rejects data that is too large with `BadArguments`, or closes the connection. To
+        // rule out a network failure, `refuses_size` tests whether a read of that size closes it
+        // too.
         let is_refused = || {
             error.is(ErrorCode::BadArguments)
                 || (error == Error::Lost && self.to.refuses_size(bytes + OVERHEAD_BYTES))

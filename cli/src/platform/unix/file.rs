@@ -18,8 +18,8 @@ pub(crate) fn lock_shared(file: &File) -> io::Result<()> {
     Ok(flock(file, FlockOperation::NonBlockingLockShared)?)
 }
 
-/// Locks a directory until the result is dropped, or fails with `WouldBlock`. Meanwhile it may
-/// contain the file [`DIRECTORY_LOCK`].
+/// Locks a directory until the result is dropped, or fails with `WouldBlock`. On Unix this creates
+/// no file, so [`DIRECTORY_LOCK`] is `None`.
 pub(crate) fn lock_directory(dir: &Path) -> io::Result<File> {
     let directory = File::open(dir)?;
     // Some network file systems cannot lock a directory. The store's own lock still applies.
@@ -45,8 +45,9 @@ pub(crate) fn make_readable(file: &Path) -> io::Result<()> {
     fs::set_permissions(file, Permissions::from_mode(0o644))
 }
 
-/// Returns the ids of the owner of `dir` and of this process's user, if they differ and new files
-/// would therefore be closed to the owner.
+/// Returns the ids of the owner of `dir` and of this process's user, if they differ. The files that
+/// this process creates would then belong to another user than the directory, whose owner might be
+/// unable to use them.
 pub(crate) fn other_owner(dir: &Path) -> Option<(u32, u32)> {
     let owner = fs::metadata(dir).ok()?.uid();
     let user = geteuid().as_raw();

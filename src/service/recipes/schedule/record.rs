@@ -25,7 +25,8 @@
 //!
 //! `max_delay` is the lateness beyond which a schedule skips a due time, and `look_back` is the
 //! period before its first call from which a new schedule starts. To *enter* an outcome is to add
-//! it to the `Outcomes`.
+//! it to the `Outcomes`. A *requested run* is an extra run that an operator has asked for, apart
+//! from the regular run of its due time.
 
 mod carrying;
 mod changes;
@@ -727,7 +728,8 @@ pub fn upcoming_times(last: &[u8], notes: &[u8]) -> Vec<u64> {
     notes.map(|notes| notes.upcoming.into()).unwrap_or_default()
 }
 
-/// Like [`upcoming_times`], for `notes` that are known to be newer than the last read of `last`.
+/// Like [`upcoming_times`], but does not compare `notes` with `last`. This is for a caller that has
+/// read `last` before the leader wrote these notes, so that the two do not match.
 pub(super) fn listed_times(notes: &[u8]) -> Vec<u64> {
     Notes::parse(notes).map(|notes| notes.upcoming.into()).unwrap_or_default()
 }

@@ -8,6 +8,7 @@
 //! A *pod* is one simulated instance, and the first is pod 0. All run two schedules, and
 //! `settle_schedules` checks that each due time has got one true outcome. The *large znodes* show
 //! whether the tree has survived. `without_recovery` checks that the same cluster goes on.
+//! `PRODUCTION` is the environment in which all these pods run.
 
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{
@@ -39,6 +40,7 @@ impl Deployment {
                 has_reached_step(world, old, new) || world.anchor().idle_lineage().is_none()
             })?;
             self.kill(old);
+            // This permits the loss of acknowledged writes. The large znodes are still checked.
             self.forget_writes(PRODUCTION);
             self.expect_ready(new, seconds(10))?;
             self.check_large_znodes()?;
@@ -48,12 +50,14 @@ impl Deployment {
         Ok(())
     }
 
-    /// Neither voter can change the record, so the successor must lose each election.
+    /// The successor may lead only by breaking the tie, which is a write to the record that also
+    /// ends its idle state. With the anchor down, the successor must therefore lose each election.
     fn elect_again_under_an_idle_record(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         self.without_recovery(|world| {
             let successor = world.pair_without_the_anchor()?;
             world.anchor().is_down = true;
+            // Each isolation outlasts an election timeout. The number of rounds is arbitrary.
             for _ in 0..4 {
                 world.isolate(successor);
                 world.run_for(seconds(2))?;
@@ -79,9 +83,11 @@ impl Deployment {
             world.wait_until("the successor leads", |world| {
                 world.cluster.machines[successor].node().is_some_and(|node| node.is_leader())
             })?;
+            // A tie-break keeps the lineage, whereas founding a new cluster would change it.
             ensure(world.lineage() == lineage, "the successor has not broken the tie")?;
             let is_idle = |world: &mut Self| world.anchor().idle_lineage();
             ensure(is_idle(world).is_none(), "the successor leads under an idle record")?;
+            // These 15 s outlast the pause of 12 s, so the old voter wakes up within them.
             let idle_again = world.run_until(seconds(15), is_idle)?;
             ensure(idle_again.is_none(), "the record has become idle again")
         })?;

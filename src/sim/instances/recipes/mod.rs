@@ -164,6 +164,8 @@ impl World {
             time.is_some_and(|time| self.cluster.now <= *time + limit)
         };
         let call = self.call_time();
+        // `led_at` has the time of each machine's last write as the leader, and `ran_for` the due
+        // time of its last scheduled run. Either may be late by two calls.
         if !healthy.iter().any(|at| is_recent(observed.led_at.get(at), PAUSE + call * 2)) {
             return Some("no leader writes".into());
         }

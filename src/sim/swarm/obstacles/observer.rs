@@ -110,7 +110,8 @@ impl Observer {
         self.steady_since = now;
     }
 
-    /// Returns whether every job has worked several times in a row without a long pause.
+    /// Returns whether no job has had a long pause for twice `pause_max`, so that each has worked
+    /// repeatedly in that time.
     pub(super) fn is_steady(&self) -> bool {
         self.now - self.steady_since >= 2 * self.pause_max
     }
@@ -159,6 +160,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(4);
 /// round trips.
 const HANDOVER_ROUND_TRIPS: u32 = 20;
 /// The time for which an explanation counts, even if the job has worked since: the interval at
-/// which a warning is repeated, plus the longest delay between two attempts.
+/// which a warning is repeated (60 s), plus the longest delay between two attempts (30 s).
 const WARNING_AGE_MAX: Duration = Duration::from_secs(90);
 const TRACE_MAX: usize = 40;

@@ -90,7 +90,8 @@ fn the_other_instances_outvote_a_wrong_clock() {
         scene.fleet.set_skew(wrong, skew);
         runs.extend(scene.run(7));
         scene.assert_on_time(&runs);
-        // The successor may find the same wrong clock on the Raft leader.
+        // The next leader of the schedule must be on time too. It may consult the Raft leader's
+        // clock, which is still wrong if `wrong` is 0.
         scene.calls.remove(&wrong);
         runs.extend(scene.run(2));
         scene.assert_on_time(&runs);
@@ -132,9 +133,10 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
             }
             (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
             let mut runs = scene.run(8);
-            // A day of missed times would be far more than the times of these 8 s.
+            // The bound is the times of these 8 s and a small margin. A flood would have the times
+            // of a whole day.
             assert!(runs.len() <= 11, "{runs:?}");
-            // The runs by the wrong clock are left out.
+            // The runs by the wrong clock are left out. Their due times are close to `skew`.
             runs.retain(|due| (due - skew).abs() > 60);
             assert!(!runs.is_empty(), "{nodes} members, {skew} s");
             scene.assert_on_time(&runs);
@@ -146,7 +148,8 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
 #[ignore = "slow"]
 fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
-    // Each list has the skews of successive leaps. The clock is corrected after each.
+    // Each list has the skews of successive leaps. The clock is corrected after each. With
+    // `max_delay`, a leap skips the times in between, so the record can be set back among them.
     for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
         let mut scene = Scene::new(1, &schedule);
         scene.call(0);
@@ -253,7 +256,7 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
         }
         (1..scene.fleet.nodes.len()).for_each(|index| scene.call(index));
         let mut runs = scene.run(8);
-        // The runs by the wrong clock are left out.
+        // The runs by the wrong clock are left out. Their due times are close to `skew`.
         runs.retain(|due| (due - skew).abs() > 60);
         scene.assert_on_time(&runs);
     }
@@ -286,7 +289,8 @@ fn a_clock_is_outvoted_if_it_differs_by_more_than_10_s() {
         (1..3).for_each(|index| scene.call(index));
         scene.run(1);
         scene.fleet.set_skew(0, skew);
-        // A clock that counts makes nine further times due.
+        // A clock *counts* if it is not outvoted. Its skew then makes nine times due in addition to
+        // the two of these 2 s, and the bound of 5 separates the two cases.
         assert_eq!(scene.run(2).len() > 5, counts, "{skew} s");
     }
 }
@@ -317,8 +321,9 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
         scene.run(2);
         scene.calls.clear();
         let now = i64::try_from(scene.fleet.cluster.now().as_secs()).unwrap();
-        // `/job/last` holds the time of the record, in milliseconds. A single clock is no evidence
-        // against it, so the leader can only wait, or fail if that would take over an hour.
+        // `/job/last` holds the time of the record, in milliseconds. The schedule has made no leap
+        // that this clock could undo, and no second machine confirms the clock, so the record is
+        // not set back. The leader can only wait, or fail if that would take over an hour.
         let last = ((START + now + ahead) * 1_000).to_be_bytes().to_vec();
         let client = scene.fleet.client(0);
         drop(client.set(&"/job/last".parse().unwrap(), last, None));
@@ -370,6 +375,7 @@ fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));
     scene.run(2);
+    // Release 0.3 writes only `/job/last`, so its record does not show which leap has led there.
     let tomorrow = ((START + DAY) * 1_000).to_be_bytes().to_vec();
     let client = scene.fleet.client(0);
     drop(client.set(&"/job/last".parse().unwrap(), tomorrow, None));

@@ -178,7 +178,7 @@ fn a_job_on_a_remote_client_runs_or_says_why_whichever_request_fails() {
     fail_every_request(true);
 }
 
-/// The subtree that has the quota and the ACL.
+/// The subtree on which some of the faults set a full quota or a restrictive ACL.
 const ROOT: &str = "/app";
 const PATH: &str = "/app/job";
 /// The number of cases that each test runs by default.
