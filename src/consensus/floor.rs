@@ -2,8 +2,9 @@
 //! that ends before it must not lead (docs/design/tie-break.md, "Copies and rollbacks").
 //!
 //! Raft elects only a member that has every committed entry, so this rule prevents no election
-//! between intact stores. It stops copied and rolled-back stores, which would otherwise form a
-//! quorum of voters that the cluster no longer has.
+//! between intact stores. It stops copied and rolled-back stores, which describe an earlier
+//! membership and could form a quorum of it. For example, a store from a time when its member was
+//! the only voter would be a quorum by itself.
 
 use raft::eraftpb::MessageType;
 

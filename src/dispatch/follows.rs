@@ -207,7 +207,9 @@ impl Follows {
             *target_zxid = zxid;
             *target = id;
         } else if *target_zxid == zxid && *target != id {
-            // Merging into the older group bounds the feeds that a cell retains until it is read.
+            // A cell that moves to another group keeps its previous feed until it is read. Merging
+            // into the older group bounds the number of those moves, because a new follower never
+            // moves the cells of earlier ones.
             let older = id.min(*target);
             let newer = id.max(*target);
             *target = older;
@@ -508,6 +510,7 @@ impl Follows {
         let Some(group @ Group { watch: None, .. }) = self.groups.get_mut(&id) else {
             return;
         };
+        // A link sends the watched znodes only if it is asked to. A node always returns a view.
         let with_content = true;
         match endpoint.arm(group.any_cell().watch(), with_content) {
             Ok((watch, view)) => {

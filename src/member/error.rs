@@ -158,8 +158,9 @@ pub enum MemberError {
          listen on one address, or set `advertise`"
     )]
     NoOwnAddress,
-    /// The store is that of a cluster with founders, or a restored backup, and an anchor was given,
-    /// or the other way around. Use the earlier options, or an empty directory.
+    /// An anchor was given for the store of a cluster with founders or for a restored backup, or no
+    /// anchor was given for the store of a cluster that has one. Use the earlier options, or an
+    /// empty directory.
     #[error(
         "the store in {} belongs to a cluster {} an anchor, which cannot be converted: start the \
          instance with its earlier options, or with an empty directory",

@@ -177,7 +177,7 @@ impl Builder {
     ///
     /// `between` gets the positions of two machines in [`Cluster::nodes`], with the lower one
     /// first. Machines that join later follow the founders. Each direction takes half of the round
-    /// trip, plus the usual 0.4 ms.
+    /// trip, plus the 0.4 ms that the simulated network adds to every frame on average.
     ///
     /// ```
     /// use std::time::Duration;
@@ -336,5 +336,6 @@ pub(super) const CLUSTER: &str = "simulated";
 const HOUR: Duration = Duration::from_secs(3_600);
 /// The start of the year 9999.
 const START_MAX_MS: i64 = 253_370_764_800_000;
-/// The random stream of the first machine's hashed id. Later machines add their positions.
+/// The random stream of the first machine's hashed id. Later machines add their positions. The
+/// number is arbitrary, but must differ from those of the other streams.
 const IDS: u64 = 0x54 << 32;

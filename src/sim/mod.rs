@@ -91,14 +91,15 @@
 //! | | on a healthy member |
 //! |---|---|
 //! | a write or a linearizable read | 0.2 s + 3R + 12C |
-//! | the pause after a leader has crashed | 1.45 s + 10R + 10C, and 1 s more if it is silent |
+//! | the pause after a leader has crashed | 1.45 s + 10R + 10C |
+//! | the pause after a leader has fallen silent, with open connections | 2.45 s + 10R + 10C |
 //! | the shortest TTL under a steady leader | 1 s + 4R + 20C, and at least 2 s |
 //! | the shortest TTL that outlasts the failure of a leader | 2.7 s + 10R + 17C |
 //!
 //! [`Faults::swarm`] and [`Builder::learners`] remove members, which [`Cluster::nodes`] still
 //! lists. Pass [`Cluster::agree`] only the [members](Cluster::members) that are neither
-//! [dead](Cluster::is_dead) nor [leaving](Cluster::is_leaving). Distant members never agree under a
-//! load, so [set it](Cluster::set_load) to 0 first.
+//! [dead](Cluster::is_dead) nor [leaving](Cluster::is_leaving). Members with long round trips may
+//! never agree while writes keep arriving, so first set the [load](Cluster::set_load) to 0.
 //!
 //! # The simulation model
 //!

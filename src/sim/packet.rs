@@ -32,7 +32,8 @@ pub(super) enum Payload {
         sender: NodeId,
         message: Message,
     },
-    /// A part of a frame that is still being transmitted.
+    /// A part of a frame that is still being transmitted. It tells the receiver that the sender is
+    /// alive, although the frame holds up its heartbeats.
     Partial {
         sender: NodeId,
     },

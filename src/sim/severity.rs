@@ -42,7 +42,7 @@ pub struct Strengths {
     pub distribution: Option<Distribution>,
     /// The drift of a clock in either direction, in parts per million. Default: up to 0.4 %. More
     /// than half of [`max_drift_ppm`](crate::ConfigBuilder::max_drift_ppm) breaks the guarantees of
-    /// leases.
+    /// leases, because two clocks can drift in opposite directions.
     pub drift_ppm: RangeInclusive<u32>,
     /// The size of a forward jump of a monotonic clock. Default: 10 ms to 10 s.
     pub clock_jump: RangeInclusive<Duration>,
@@ -128,7 +128,8 @@ impl Distribution {
             Self::Uniform => rng.between(Duration::ZERO, mean.saturating_mul(2)),
             Self::Exponential => rng.exponential(mean),
             Self::HeavyTailed => {
-                // Half the mean, divided by the square root of a uniform number up to 1.
+                // The inverse square root of a uniform number up to 1 has a Pareto distribution
+                // with exponent 2, whose mean is 2. The factor 0.5 scales that mean to 1.
                 let unit = (rng.below(UNIT) + 1) as f64 / UNIT as f64;
                 let times = (0.5 / unit.sqrt()).min(TAIL_MAX);
                 Duration::from_micros((mean.as_micros() as f64 * times) as u64)

@@ -70,8 +70,9 @@ pub struct Connection {
     member_requests: Vec<GatewayRequest>,
     /// The bytes for the client that have not been sent.
     outbox: Outbox,
-    /// The parents of locks that the client has seen. If the release of a lock removes one, the
-    /// client's create below it restores it.
+    /// The parents of locks that the client has seen. The release of a lock can remove such a
+    /// parent just before the client creates a child in it. That request then creates the parent
+    /// again, instead of failing.
     seen_paths: SeenPaths,
     /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,
@@ -100,7 +101,7 @@ pub struct Connection {
     /// only send a four-letter word.
     denies_session: bool,
     /// Whether the requests behind the handshake wait until the listener has created
-    /// `/zookeeper/config`.
+    /// `/zookeeper/config`, which the client must not see incomplete.
     holds_requests: bool,
     /// Whether the client has tried SASL since the owner last asked. SASL is not supported, so the
     /// owner logs a warning.
@@ -118,8 +119,8 @@ pub struct Connection {
     /// Whether the next write waits, because earlier ones have left very many notifications in the
     /// listener's backlog.
     holds_writes: bool,
-    /// Whether an automatic recovery may replace this cluster once the session can have expired.
-    /// See [`withholds_output`](Self::withholds_output).
+    /// Whether the cluster has automatic recovery, so that another cluster may grant this session's
+    /// locks after its earliest expiry. See [`withholds_output`](Self::withholds_output).
     is_replaceable: bool,
     /// Maps member ids to the server numbers that the client sees in `/zookeeper/config`.
     numbering: Numbering,

@@ -359,6 +359,7 @@ impl Report<'_> {
         put("packets_received", &traffic.received);
         put("bytes_received_count", &traffic.received_bytes);
         put("connection_rejected", &self.rejected);
+        // ZooKeeper reports the sum of its two tables, of data watches and of child watches.
         put("watch_count", &self.watches.len_in_tables());
         put("approximate_data_size", &status.tree_bytes);
         put("uptime", &self.uptime.as_millis());

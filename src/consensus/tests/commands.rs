@@ -94,6 +94,7 @@ fn a_stopped_node_keeps_its_reason_and_refuses_everything() {
     assert_eq!(node.campaign(), Err(CampaignError::Ended));
     assert_eq!(node.apply_membership_entry(&entry(7, 3)), Err(ApplyError::Ended));
     assert_eq!(node.snapshot_message(id(2), 6, 3), None);
+    // A running leader would step down after so many ticks without a response from its peers.
     for _ in 0..100 {
         node.tick();
     }

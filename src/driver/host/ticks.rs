@@ -40,8 +40,8 @@ impl Host {
     }
 
     /// Returns the time from `now` to [`sleep_until`](Self::sleep_until). It is at most
-    /// `HOST_SLEEP_MAX`, because a handle that sets a timer for a later time does not wake the
-    /// host.
+    /// `HOST_SLEEP_MAX`, because a handle that sets a timer further ahead than that does not wake
+    /// the host.
     pub(in crate::driver) fn sleep_for(&mut self, next_tick: Duration, now: Duration) -> Duration {
         self.sleep_until(next_tick).saturating_sub(now).min(HOST_SLEEP_MAX)
     }
@@ -102,6 +102,7 @@ impl Host {
 
         self.update_peers(now.mono);
         self.probe_names(now.mono);
+        // These maintain the permission to stop, which keeps two voters from stopping at once.
         self.release_stale_permission(now.mono);
         self.renew_permission(now.mono);
     }

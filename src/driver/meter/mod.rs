@@ -45,7 +45,7 @@ pub(super) struct Meter {
     watch_events: u64,
     /// The node's count of elections at the last drain.
     elections: u64,
-    /// The number of requests that were refused while the node was blocked, by reason.
+    /// The number of requests that the host refused while the node waited for its disk, by reason.
     blocked_refusals: BTreeMap<&'static str, u64>,
     /// The transport's totals at the last publication.
     links: BTreeMap<NodeId, Link>,
@@ -186,7 +186,8 @@ impl Meter {
         }
     }
 
-    /// Takes the gauges of the last publication.
+    /// Takes the gauges of the last publication, which keep their values until the caller retires
+    /// them.
     pub(super) fn take_gauges(&mut self) -> series::Gauges {
         self.series.take_gauges()
     }
@@ -238,6 +239,7 @@ impl Meter {
     }
 
     /// Sets the gauge of the `current` role to 1 and all others to 0, and ends the publication.
+    /// That retires the gauges that only the previous one had, such as those of a removed peer.
     fn publish_role(&mut self, current: Option<&str>) {
         for role in ROLES.into_iter().chain([ENDED]) {
             let is_current = u64::from(current == Some(role));

@@ -70,7 +70,8 @@ impl Controller {
         let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
         let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
         let Some(known) = self.directory.get(id) else { return false };
-        // A process that answers at the known address of the id is the member, by definition.
+        // A process that answers at the known address of the id is the member, by definition. The
+        // address that the transport dials takes precedence over the one in the directory.
         let address = self.dialed.get(&id).unwrap_or(&known.address);
         if !is_of_cluster || asked == Some(address) || Mutant::CopyRedirects.active() {
             return false;
@@ -101,6 +102,7 @@ impl Controller {
         let known = self.directory.get(id)?;
         let address = self.dialed.get(&id).unwrap_or(&known.address).clone();
         self.peers.make_due(&address);
+        // An idle controller skips turns, which would delay that probe.
         self.report.is_idle = false;
 
         let suspects = &mut self.copies.suspects;
@@ -152,6 +154,7 @@ impl Controller {
     pub(super) fn running_original(&self, now: Duration) -> Option<&String> {
         let (address, reported_at) = self.copies.original.as_ref()?;
         let is_isolated = self.node.as_ref()?.isolated_since.is_some();
+        // A report that is older than `RECENT` does not show that the original still runs.
         let must_stop = is_isolated && !self.copies.has_had_leader && now < *reported_at + RECENT;
         if must_stop { Some(address) } else { None }
     }
@@ -185,8 +188,9 @@ impl Controller {
     }
 }
 
-/// A margin for names with several socket addresses. The next probe of such a name starts after the
-/// first result, so the answer at another socket address can belong to the previous probe.
+/// The time after a suspect's first call before which an answer proves nothing. It is needed for
+/// names with several socket addresses: the next probe of such a name starts after the first
+/// result, so the answer at another socket address can belong to the previous probe.
 const LATE_ANSWER_MARGIN: Duration = Duration::from_secs(1);
 /// The time for which a suspect is remembered after its last call. It is longer than the slowest
 /// probe interval, 10 s.

@@ -73,7 +73,7 @@ impl TrackRecords {
         self.0.insert(id, record);
     }
 
-    /// Returns the time for which a member has run without a restart.
+    /// Returns the time since the member's current process was first observed.
     pub(super) fn running_for(&self, id: NodeId, now: Duration) -> Duration {
         self.0.get(&id).map_or(Duration::ZERO, |record| now.saturating_sub(record.first_seen_at))
     }
@@ -85,15 +85,16 @@ impl TrackRecords {
         self.0.get(&id).is_some_and(|record| record.unsteady_behind_at.is_some())
     }
 
-    /// Returns whether a learner must be watched, because it has yet to get its vote back.
+    /// Returns whether any learner is unsteady. The leader must then keep observing its members, to
+    /// notice the end of the probation.
     pub(super) fn has_unsteady_learner(&self) -> bool {
         self.0.values().any(|record| record.unsteady_behind_at.is_some())
     }
 }
 
 /// The time within which a second demotion of a process is taken to have the same cause as the
-/// first. It is below 15 s, because the cluster is meant to survive unrelated losses of a voter
-/// that are so far apart, and must promote that voter again in between.
+/// first. The cluster is meant to survive unrelated losses of a voter that are 15 s apart, which
+/// requires a promotion after each. This time is shorter, so that such losses cause no probation.
 const RELAPSE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ fn requests_and_storage_hide_secrets() {
         let driver = Driver::spawn(host).unwrap();
         driver.client().set_acl(&crate::Path::root(), acl(), None).wait().unwrap();
         assert_hides(&driver);
+        // `stop` returns a cause only if the node had already ended.
         assert!(driver.stop().is_none());
     }
     let (wal, restored) = open();
@@ -150,7 +151,7 @@ fn certificates_hide_their_key() {
     let pem = std::fs::read_to_string(key).unwrap();
     // The last line of the key may be so short that the output contains it by chance.
     assert!(pem.lines().filter(|line| line.len() > 16).all(|line| !output.contains(line)));
-    // A key in binary form would be printed as a long list of numbers.
+    // A key in binary form would be printed as a list of at least 32 numbers.
     assert!(output.matches(", ").count() < 32, "{output}");
 }
 
@@ -206,6 +207,7 @@ fn the_records_and_connections_of_zookeeper_hide_secrets() {
     assert_hides(&Listener::spawn(member.client(), ([127, 0, 0, 1], 0).into(), options).unwrap());
 }
 
+/// A standalone member has no port that another process could reach.
 #[test]
 fn a_standalone_member_does_not_warn_of_an_unauthenticated_port() {
     let log = testkit::log::LogCapture::default();

@@ -17,8 +17,8 @@ use crate::{
 /// The jobs to which a marker applies.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DrainScope {
-    /// All jobs that every client may change. The marker is below `/quorate/drained`, which is
-    /// also where instances of release 0.5 look.
+    /// The jobs whose ACLs let every client contend for them. The marker is below
+    /// `/quorate/drained`, which is also where instances of release 0.5 look.
     Open,
     /// The jobs at and below this znode, if [its ACL allows that](Self::has_authority). The marker
     /// is a child of the znode, so that the same ACL decides who creates and deletes the marker.
@@ -61,8 +61,9 @@ impl DrainScope {
         }
     }
 
-    /// Returns the znode whose ACL decides who can place a marker, or `None` if anyone may be able
-    /// to. No ACL below `/quorate` is trusted, because that subtree starts out open to all.
+    /// Returns the znode whose ACL decides who can place a marker. Returns `None` for `Open`, whose
+    /// marker is assumed to be open to every client: no ACL below `/quorate` is trusted, because
+    /// that subtree starts out open to all.
     pub fn znode(&self) -> Option<&Path> {
         match self {
             Self::Open => None,

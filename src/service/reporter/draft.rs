@@ -28,10 +28,10 @@ use crate::{
 pub(super) struct Draft {
     /// The name of the instance.
     pub(super) name: String,
-    /// The longest TTL that the session has had.
+    /// The longest TTL that the session has had. Only the command line of release 0.5 relies on it.
     pub(super) ttl: Duration,
-    /// The times at which claims were granted, if that may be much later than the creation of their
-    /// znodes, which is the start of the wait.
+    /// The times at which claims were granted. A znode is created when the wait for its claim
+    /// begins, so its age would overstate the time for which a claim that has waited is held.
     pub(super) held_since: BTreeMap<Zxid, Duration>,
     /// The starts of the scheduled runs in progress, by the claims of their leaders.
     pub(super) running_since: BTreeMap<Zxid, Duration>,
@@ -39,8 +39,9 @@ pub(super) struct Draft {
     pub(super) stalled_since: BTreeMap<Zxid, Duration>,
     /// The times at which the jobs of leaders have returned.
     pub(super) finished_at: BTreeMap<Zxid, Duration>,
-    /// The recipes at which calls of the service have waited. A reader does not take the age of a
-    /// znode there for the time that its claim has been held.
+    /// The recipes at which calls of the service have waited. At these, a reader takes a claim that
+    /// `held_since` lacks to have just been granted. At any other recipe, it takes such a claim to
+    /// have been granted when its znode was created.
     pub(super) contended: BTreeSet<u32>,
     pub(super) failures: Vec<NotedFailure>,
     /// Whether a claim may be missing from `held_since`, for example because that list is full.

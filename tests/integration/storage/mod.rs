@@ -110,8 +110,8 @@ fn damage_is_refused_or_reported() {
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
     let (one, many) = (store(68 << 10), store(4096));
     // The stores are a reopened (`sealed`) log, of which nothing may be truncated, a log of one
-    // segment, and one of many. The strides are primes, so that they do not keep hitting the same
-    // offset of a record.
+    // segment (68 KiB hold all of it), and one of many. The strides are primes, so that they do not
+    // keep hitting the same offset of a record.
     for (store, stride) in [(store(68 << 10).sealed(), 307), (one, 97), (many, 197)] {
         let stride = stride * stride_factor();
         let (log, snapshot) = store.sizes();
@@ -123,6 +123,8 @@ fn damage_is_refused_or_reported() {
         states.add(&store.damage_state(4 * stride, (0, 1), &AtomicU64::new(0)));
     }
     println!("{files:?}\n{states:?}");
+    // Not every case is refused: a store also opens if its state is still intact, or if only the
+    // end of its log is lost. The fixture checks those cases, so the shares are only lower bounds.
     assert!(files.cases > expected(30_000) && files.refused * 2 > files.cases, "{files:?}");
     assert!(states.cases > expected(2_000) && states.refused * 10 > states.cases * 9, "{states:?}");
 }

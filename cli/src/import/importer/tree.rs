@@ -22,7 +22,7 @@ use super::{
 };
 
 pub(crate) struct Tree {
-    /// The zxid of the last transaction, if it is known.
+    /// The zxid of the last transaction that the tree includes, or 0 if that is not known.
     pub(crate) zxid: i64,
     znodes: BTreeMap<Key, Box<Znode>>,
     /// The ephemeral and TTL znodes, by the value of their owner field.
@@ -130,7 +130,8 @@ impl Tree {
             }
         });
         // Either the snapshot already shows a later deletion of the parent, or a log is missing.
-        // `change` has added the parent to `missing`, and a replayed deletion removes it there.
+        // `change` has added the parent to `missing`. In the first case, the replay of that
+        // deletion takes the parent out of `missing` again.
         if !has_parent {
             return;
         }
@@ -138,7 +139,8 @@ impl Tree {
         if let Some(existing) = self.remove(&key) {
             if existing.stat.mzxid > zxid {
                 // The snapshot shows a later write, which is kept. Only the ACL is taken from the
-                // transaction, because the snapshot's table of ACLs may lack it.
+                // transaction: a snapshot's table of ACLs is written before its znodes, and so may
+                // lack the ACL of a znode that was created in between.
                 znode = Znode { acl: znode.acl, ..*existing };
             } else {
                 // The data is replaced, because it may come from a replayed write to an earlier
@@ -194,6 +196,8 @@ impl Tree {
         self.missing.first().map(Key::path)
     }
 
+    /// Discards the evidence of a missing log, because the fuzzy snapshot may explain the absent
+    /// znodes, or a matching digest has proved the tree right.
     pub(super) fn forget_missing(&mut self) {
         self.missing.clear();
     }

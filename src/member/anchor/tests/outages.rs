@@ -42,8 +42,8 @@ impl Instance {
     }
 
     /// Returns the second in which the instance marks the record. Its node makes promises until the
-    /// second `promises_until`, and reports its status until `reports_until`. The voter counts as
-    /// silent only the time until the last status (`as_of`), because the node may have made a
+    /// second `promises_until`, and reports its status until `reports_until`. The time without a
+    /// promise counts only up to the last status (`as_of`), because the node may have made a
     /// promise since.
     fn second_of_mark(&mut self, promises_until: u64, reports_until: u64) -> u64 {
         while !self.record().is_automatic_mark() {
@@ -98,8 +98,8 @@ fn a_waiting_instance_names_its_own_wait_and_one_time_of_day() {
 #[test]
 fn a_leader_of_an_earlier_term_does_not_renew_and_one_with_an_old_zxid_lists_nobody() {
     // The leader is in term 2, at zxid 7. A higher term in the record shows that it has been
-    // deposed. A higher zxid shows that it may have been, so it must not list voters, which would
-    // shorten their wait.
+    // deposed. A higher zxid shows that it may have been deposed, so it must not list voters: they
+    // could then mark after the short wait, although the next leader has no promise from them.
     for (recorded_term, recorded_zxid, permits, is_listed) in
         [(2, 7, 1, true), (3, 7, 0, false), (2, 8, 1, false)]
     {
@@ -118,7 +118,8 @@ fn a_leader_of_an_earlier_term_does_not_renew_and_one_with_an_old_zxid_lists_nob
 
 #[test]
 fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_reply_was() {
-    // The permit ends 10 s after its request at time 0, unless the voters have extended it.
+    // The permit ends 10 s after its request at time 0, unless the voters have extended it. The
+    // argument of `handover_due_since` is the current time, and 60 s is after either end.
     for (extended_until, since) in [(None, 7), (Some(seconds(30)), 27)] {
         let mut leader = Instance::under_setting(1);
         let request = leader.permit_request();
@@ -141,8 +142,9 @@ fn a_leader_hands_over_three_seconds_before_its_permit_ends_however_late_the_rep
 fn a_leader_lists_nobody_after_a_record_without_a_commit_until_a_quorum_has_confirmed_it() {
     let mut leader = Instance::under_setting(1);
     leader.member().status.term = 2;
-    // The record has no commit, as if a later leader on release 0.7 had written it. Its wait may
-    // then be shortened only once a quorum has confirmed this leader after the read.
+    // The record has no commit, as if a later leader on release 0.7, which drops that field, had
+    // written it. The record's wait may then be shortened only once a quorum has confirmed this
+    // leader after the read.
     leader.record().wait = Some(seconds(90));
     for (is_confirmed, wait) in [(false, 90), (false, 90), (true, 20)] {
         // This runs until the protocol asks for the node's request.
@@ -177,7 +179,9 @@ fn a_follower_of_a_working_leader_cancels_a_rescue_but_no_recovery() {
 #[test]
 fn a_leader_that_cannot_read_does_not_wait_for_the_extensions_if_a_voter_is_not_listed() {
     // The only voter is 1, and the record lists the voter `listed`. The permit of the renewal ends
-    // at 10 s, and its extension at 30 s. The handover is due 3 s before the end that counts.
+    // at 10 s, and its extension at 30 s. The handover is due 3 s before the end of the extension.
+    // Only if voter 1 is unlisted and reads fail too is it due 3 s before the earlier end, because
+    // another leader could probably list that voter.
     for (listed, fails_reads, since) in [(1, true, 27), (2, true, 7), (2, false, 27)] {
         let mut leader = Instance::under_setting(1);
         // After a record without a commit, the leader would list no voters.

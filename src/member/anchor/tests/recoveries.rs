@@ -1,8 +1,9 @@
 //! Permits, and the choice of the founder in an automatic recovery (docs/design/recovery.md).
 //!
-//! The *cluster wait* is the replicated `recover_after`, here 20 s. The leader serves only on a
-//! *permit*, which a renewal gives it for half of that time. Without renewals, any instance marks
-//! the record after about 16 s. That *automatic mark* has a wait of 5 s.
+//! The *cluster wait*, or *setting*, is the replicated `recover_after`, here 20 s. The leader
+//! serves only on a *permit*, which a renewal gives it for half of that time. Without renewals, any
+//! instance marks the record 5 s before the cluster wait ends, which with the margin for clock
+//! drift is after about 16 s. That *automatic mark* has the remaining 5 s as its wait.
 //!
 //! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
 //! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and

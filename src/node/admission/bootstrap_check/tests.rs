@@ -225,6 +225,7 @@ fn a_bounded_number_of_the_latest_holders_of_a_name_is_remembered() {
     for process in 2..1_000 {
         check.claimed(&name("b"), ProcessId(process), seconds(0));
     }
+    // No process has returned, so the name was not shared within the last 5 s (`RECENT`).
     assert_eq!(check.shared_names(seconds(0), RECENT).count(), 0);
 
     // Both are among the latest 256 holders (`HOLDERS_MAX`), so their return is recognized.

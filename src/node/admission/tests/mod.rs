@@ -47,7 +47,7 @@ const OWN_LINEAGE: Lineage = Lineage::from_bytes([1; 16]);
 const OTHER_LINEAGE: Lineage = Lineage::from_bytes([2; 16]);
 /// The checksum of the initial state of a new cluster, on which its founders must agree.
 const CHECKSUM: u32 = 7;
-/// Longer than any listening period.
+/// Longer than any period for which an empty founder listens for an existing cluster.
 const LONG: Duration = Duration::from_secs(10);
 
 // The verdicts that `check` compares. A frame is consumed if only the admission handles it, as a
@@ -194,6 +194,7 @@ impl Fixture {
         if let Some(record) = record {
             identity.restore(record).expect("the record is usable");
         }
+        // A sole founder that need not listen for an existing cluster bootstraps as it opens.
         identity.found_alone_if_permitted(&config);
 
         let admission = Admission::new(&config, identity);
@@ -415,7 +416,8 @@ fn removal(from: u64, store: u8) -> Frame {
 }
 
 /// Returns the response to a `Hello` of member 1's first boot, from a boot that follows `earlier`.
-/// Its `opening` lists that earlier boot, which shows that the store was not rolled back.
+/// Its `opening` lists that earlier boot, which shows that the store was not rolled back. A
+/// `since` of 0 declares the list complete.
 fn answer_after(earlier: Incarnation) -> Hello {
     let before = Openings { earlier: vec![earlier.boot], since: 0 };
     let opening = Opening { before, ..Opening::default() };

@@ -62,6 +62,7 @@ impl Owner {
             let create = attempt.create(self.path.clone(), CreateMode::Ephemeral);
             let txn = Txn::all([create]).guard(self.membership.clone());
             let error = match attempt.claim(txn).await {
+                // `claim` is `None` only if the transaction has created no ephemeral znode.
                 Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
                 Err(error) => error,
             };
@@ -86,9 +87,9 @@ impl Owner {
 
             // Waiting for another owner may take any time, and causes no warning.
             attempt.set_blocked(true);
-            // An ACL can hide the deletion from the follower, so `recheck` also looks for the znode
-            // periodically. Its last argument ignores a denial, because the deletion is found even
-            // then.
+            // An ACL can hide the deletion from the follower, so `recheck` also reads the znode
+            // periodically. The empty closure ignores reads that the ACL denies: they show that the
+            // znode still exists, and a read after its deletion is not denied.
             let rechecks =
                 recheck(client, WAITER_INTERVAL, || vec![followed.checked_znode()], |_| {});
             or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;

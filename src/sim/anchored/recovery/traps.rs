@@ -1,5 +1,6 @@
 //! Sequences of faults that chance rarely produces. Each begins without pods. Most only have to
-//! pass the checks that run after every step.
+//! pass the checks that run after every step. After a sequence, `play` ends all faults, and checks
+//! that the cluster becomes healthy and has every acknowledged write.
 //!
 //! The check that matters most is that no pod holds the application's lock once the record's *wait*
 //! has passed, which is the time without a renewal that allows a recovery.
@@ -10,6 +11,10 @@
 //! completes. `crash` restarts a process after the given time, `isolate` cuts a pod off from the
 //! others, and `cut_off` also from the anchor. `expect_recovery` checks that a new cluster grants
 //! the lock within a bound, and `forget_writes` permits the loss of the writes so far.
+//!
+//! `PRODUCTION` is the environment, one cluster with its anchor, in which all these pods run.
+//! `settle` waits until it is healthy. `check_origin` checks whether its cluster was founded from
+//! the data of a survivor, or empty.
 
 use std::time::Duration;
 
@@ -154,6 +159,7 @@ impl Deployment {
     }
 
     /// After an outage, a newcomer that cannot hear the cluster reaches the anchor first.
+    /// `without_recovery` then reconnects the leader, and checks that its cluster was not replaced.
     pub(super) fn reconnect_the_leader_last(&mut self) -> Result<(), String> {
         self.scale_to(1)?;
         self.without_recovery(|world| {
@@ -247,7 +253,7 @@ impl Deployment {
     }
 
     /// The leader has lost one of its two followers. It answers probes and reaches the anchor, but
-    /// must not renew it.
+    /// cannot commit without its own disk, and so must not renew the record.
     pub(super) fn hang_the_disk_of_the_leader(&mut self) -> Result<(), String> {
         let (leader, followers) = self.leader_of_three()?;
         self.kill(followers[0]);
@@ -298,6 +304,7 @@ impl Deployment {
         let mut voters = self.voters(PRODUCTION);
         let behind = (0..4).find(|at| !voters.contains(at)).expect("there are three voters");
         self.isolate(behind);
+        // The grants of the lock are writes that the isolated pod misses.
         self.wait_for_grants()?;
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         voters.retain(|at| *at != leader);

@@ -94,16 +94,19 @@ impl Progress {
         }
         let now = cluster.now();
         self.journals.values().for_each(|journal| journal.borrow_mut().now = now);
-        // A fault may be over before the next regular check.
+        // A new fault, whether planned or injected by hand, causes a check at once, because it may
+        // be over before the next regular one.
         let faults = cluster.faults().len() + cluster.by_hand().len();
         if now < self.checked_at + CHECK_INTERVAL && faults == self.faults {
             return Ok(());
         }
         self.faults = faults;
         let elapsed = now - std::mem::replace(&mut self.checked_at, now);
+        // `update` returns whether the leader of an undisturbed cluster has just failed.
         self.coverage.failovers += u64::from(self.health.update(cluster));
         self.freshness.record(cluster);
         self.coverage.time += elapsed;
+        // The check is in force while at least one client has no excuse.
         if self.health.timelines.iter().any(|timeline| timeline.calm_from <= now) {
             self.coverage.in_force += elapsed;
             // A member that the operator is removing does not count as a fault.
@@ -147,7 +150,8 @@ impl Progress {
     fn check_calls(&mut self, journal: &mut Journal, timeline: &Timeline) -> Result<(), String> {
         // The readiness of the member on its machine means nothing to a remote client.
         let is_remote = self.bounds.is_remote;
-        // The time from which a call that began at `since` is not excused.
+        // The time from which a call that began at `since` is not excused. A member that was ready
+        // by then has claimed to have caught up, so `serves_from` allows it no time for that.
         let owed_from =
             |since| if is_remote { timeline.calm_from } else { timeline.serves_from(since) };
         for (call, since, error) in journal.results.drain(..) {
@@ -179,6 +183,7 @@ impl Progress {
         let lapsed = holds.clone().filter(|hold| hold.until < now);
         for hold in journal.losses.drain(..).chain(lapsed) {
             // A TTL with the margin for an election must survive the failure of one other member.
+            // That margin grows with each split vote of the election.
             let is_tolerant = hold.ttl >= self.bounds.failover_ttl(self.health.split_votes);
             let excused = if is_tolerant { timeline.one_failure_from } else { timeline.calm_from };
             // The loss is a violation if the excuses had ended when the keep-alive was due. Drift

@@ -80,7 +80,8 @@ fn named(identity: &'static str) -> Partitioning {
     Partitioning::new(2).identity(identity)
 }
 
-/// Returns the paths of the children of `members` that end with `suffix`, oldest first.
+/// Returns the paths of the children of `members` that end with `suffix`, oldest first. The suffix
+/// gives the kind of znode: `-member`, `-probation` or `-instance`.
 fn find_members(scene: &mut Scene, suffix: &str) -> Vec<String> {
     let followed = scene.fleet.wait(scene.operator().follow_tree("/group/members")).unwrap();
     let znodes = followed.latest();
@@ -88,7 +89,8 @@ fn find_members(scene: &mut Scene, suffix: &str) -> Vec<String> {
 }
 
 /// Asserts that `instance` gets its share of one partition this many TTLs after its start. It must
-/// have just been started, which has taken `PROMPT` of that time.
+/// have just been started, which has taken `PROMPT` of that time. The range allows another `PROMPT`
+/// on either side.
 #[track_caller]
 fn expect_probation(scene: &mut Scene, instance: &Instance, ttls: u32) {
     let length = ttls * TTL;
