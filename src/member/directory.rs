@@ -41,8 +41,8 @@ impl Location {
 
     /// Returns the name by which an operator knows the instance.
     ///
-    /// An instance of release 0.2 has no field for a founder address, and announces that as its
-    /// address.
+    /// An instance of release 0.2 has no field for a founder address, and announces its founder
+    /// address as `address`.
     pub(super) fn name(&self) -> &String {
         self.founder.as_ref().unwrap_or(&self.address)
     }
@@ -195,14 +195,14 @@ fn is_usable(address: &str) -> bool {
     address.len() <= ADDRESS_BYTES_MAX && is_address(address)
 }
 
-/// Formats the line of the lineage. It has a checksum, because a wrong lineage would block the
-/// repair of a damaged store.
+/// Formats the line of the lineage. It has a checksum, because the repair of a damaged store waits
+/// for a quorum of the cluster with this lineage. With a wrong one, it would wait forever.
 fn lineage_line(lineage: Lineage) -> String {
     format!("lineage {lineage} {:08x}", crc32c::crc32c(lineage.as_bytes()))
 }
 
 /// The number of entries in a directory: four times the maximum number of members, which leaves
-/// room for former members and applicants.
+/// room for former members and for instances that wait to be added.
 pub(super) const LOCATIONS_MAX: usize = 256;
 /// The number of addresses of one instance beside its preferred one.
 pub(super) const ALTERNATES_MAX: usize = 3;

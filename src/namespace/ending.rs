@@ -60,8 +60,9 @@ impl Namespace {
         let Some(end_us) = state.tree.lifetime_end(&path, czxid) else {
             return Applied::NotReaped { path };
         };
-        // The margin of one tick makes up for the lag of the replicated clock, so that no TTL ends
-        // early. Releases before 0.6 apply this command without it, and all members must agree.
+        // The replicated clock can lag by up to a tick when a znode is written, so a margin of one
+        // tick keeps a TTL from ending early. Releases before 0.6 apply this command without the
+        // margin, and all members must agree.
         let has_margin = state.release >= Release::V0_6;
         let deadline_us = if has_margin { state.parameters.with_margin(end_us) } else { end_us };
         if state.clock_us < deadline_us {

@@ -47,7 +47,7 @@ impl Past {
         Self { now, history }
     }
 
-    /// Applies the permissions of `who` instead.
+    /// Makes reads check the ACLs against `who`, in place of the present identities.
     pub(crate) fn seen_by(self, who: Identities) -> Self {
         Self { now: self.now.seen_by(who), ..self }
     }
@@ -74,6 +74,8 @@ impl Past {
     /// Returns a [`PastError`] if `zxid` is outside the retained history.
     pub fn at(&self, zxid: Zxid) -> Result<View, PastError> {
         self.check(zxid)?;
+        // `into_past` keeps the current tree beside the one to rewind, because a reader needs
+        // permission in both.
         Ok(self.rewind(self.now.clone().into_past(), zxid, |_| {}))
     }
 
@@ -82,7 +84,8 @@ impl Past {
     ///
     /// A znode differs if it was created, deleted or recreated, or if its data or ACL was set, even
     /// to the same value. A parent is not reported if only its children changed. A znode is skipped
-    /// if the caller may not read it at either zxid or, if it still exists, now.
+    /// unless the caller may read it wherever it exists: at `from`, at `to`, and in the current
+    /// tree.
     ///
     /// # Errors
     ///
@@ -118,6 +121,7 @@ impl Past {
             view.undo(change);
             visit(&change.path);
         }
+        // Unlike `Past::at`, this only sets the zxid that the view reports.
         view.at(zxid)
     }
 }

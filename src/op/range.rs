@@ -50,10 +50,12 @@ impl ChildRange {
         self
     }
 
-    /// Stops after `nodes` znodes, or at the limit for one transaction, instead of failing there.
-    /// The outcome reports whether any are left. With 0, the operation deletes nothing.
+    /// Deletes at most `nodes` znodes, including descendants, and at most as many as one
+    /// transaction may. Without a limit, a range that is too large for one transaction fails
+    /// instead. The outcome reports whether any znodes are left. With 0, the operation deletes
+    /// nothing.
     ///
-    /// For [`delete_in_steps`](crate::Client::delete_in_steps), it is the total of all steps.
+    /// For [`delete_in_steps`](crate::Client::delete_in_steps), `nodes` is the total of all steps.
     #[must_use]
     pub fn limit(mut self, nodes: u32) -> Self {
         self.limit = Some(nodes);
@@ -74,11 +76,11 @@ impl ChildRange {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct NameBounds<'a> {
     pub(crate) prefix: &'a str,
-    /// Inclusive.
+    /// An inclusive lower bound.
     pub(crate) start: Option<&'a str>,
-    /// Exclusive.
+    /// An exclusive lower bound.
     pub(crate) after: Option<&'a str>,
-    /// Exclusive.
+    /// An exclusive upper bound.
     pub(crate) end: Option<&'a str>,
 }
 

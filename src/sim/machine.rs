@@ -39,20 +39,22 @@ pub(super) struct Machine {
     pub(super) state: State,
     /// The time until which the process is paused.
     pub(super) paused_until: Duration,
-    /// The end of the pause that belongs to the last jump of its clock. The part of a jump that a
-    /// leader counts against leases is simulated as a real pause. `Cluster::heal` must not shorten
-    /// that pause, or the clock of a leader would run fast.
+    /// The end of the pause that belongs to the last jump of its clock. A leader cannot tell a jump
+    /// from a pause, and counts a part of it against the leases, so that part is simulated as a
+    /// real pause. `Cluster::heal` must not shorten that pause, or the clock of a leader would run
+    /// fast.
     pub(super) jump_ends_at: Duration,
     /// The factor by which the work of its turns takes longer, as with a part of a core.
     pub(super) slowdown: u32,
     /// The number of times that the process has started.
     pub(super) lives: u64,
-    /// The number of hosts that its processes have opened.
+    /// The number of hosts that its processes have opened, which tells those hosts apart.
     pub(super) openings: u64,
     /// The value of `lives` that the network has last been told of, or 0 if it was told that the
     /// process is down.
     pub(super) connected: u64,
-    /// The number of its connections that were broken manually.
+    /// The number of its connections that `Cluster::disconnect` has broken. The swarm's check of
+    /// progress treats each like a restart.
     pub(super) disconnects: u64,
     /// Whether the process has just ended without closing its connections.
     pub(super) lost_power: bool,
@@ -147,6 +149,7 @@ impl Machine {
         self.state = State::Down(starts_at);
         self.paused_until = Duration::ZERO;
         self.jump_ends_at = Duration::ZERO;
+        // `None` keeps the power on, so unsynced data survives.
         self.disk.crash(None);
     }
 
@@ -255,7 +258,8 @@ impl Machine {
         }
     }
 
-    /// Reschedules the ticks after a change of the clock.
+    /// Schedules a turn at once after a change of the clock, so that the process reschedules its
+    /// ticks.
     pub(super) fn clock_changed(&mut self, now: Duration) {
         if let Some(process) = self.process_mut() {
             process.turn_by(now);

@@ -52,8 +52,9 @@ struct ProbedMember {
     asked_at: Duration,
 }
 
-/// Makes a transport answer the requests that are addressed to the id `receiver`, with an empty
-/// presence until its host has set one. Returns the handle with which the host asks others.
+/// Makes a transport answer the requests that are addressed to `receiver`, the id that marks a
+/// discovery request. The answer is an empty presence until the host has set one. Returns the
+/// handle with which the host asks others.
 pub(super) fn name_probes(network: &Arc<Mutex<Network>>, receiver: NodeId) -> NameProbes {
     let network = Arc::clone(network);
     let shared = Arc::<Mutex<State>>::default();
@@ -128,10 +129,10 @@ impl State {
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.address == address)
         {
             // `is_running` means that a process of this cluster has responded, but authentication
-            // has failed. It may have the cluster's data, so the member is pending again. Any other
-            // outcome settles the address. That includes an empty presence, which comes from a
-            // transport that has no host yet. It may stay without one for long, so the bootstrap
-            // does not wait for it.
+            // has failed. That process may have the cluster's data, so the member is pending again.
+            // Any other outcome settles the address. That includes an empty presence, which comes
+            // from a transport that has no host yet. Such a transport may stay without a host for
+            // long, so the bootstrap does not wait for it.
             if outcome.result.as_ref().is_err_and(|error| error.is_running) {
                 member.settled.get_or_insert_default().remove(&outcome.socket);
             } else if let Some(settled) = &mut member.settled {

@@ -11,7 +11,9 @@
 //! 80  .. body: one prost message          all numbers little-endian
 //! ```
 //!
-//! Each field above has its offset and its size in bytes.
+//! Each field above has its offset and its size in bytes. The *boot counter* counts the openings of
+//! the sender's store, and the *boot nonce* is a random number that tells two boots with the same
+//! counter apart.
 //!
 //! Two other formats share the transport with frames, and are told apart by their magic numbers:
 //! the pieces of a large frame (`fragment`), and the messages with which a stopping host asks
@@ -196,8 +198,8 @@ const CHECKSUM_OFFSET: usize = 76;
 /// limits. It fits the largest command, plus an allowance of 16 fields for the entry, the Raft
 /// message and the header around it.
 pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
-/// The maximum command size: its payloads and paths, and the encoding overhead of the most guards
-/// and operations.
+/// The maximum command size: its payloads and paths, and the encoding overhead of the maximum
+/// numbers of guards and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
 /// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room

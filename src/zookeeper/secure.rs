@@ -23,8 +23,8 @@ pub struct SecurePort {
     /// Whether the plaintext ports accept TLS clients too, like ZooKeeper's
     /// `client.portUnification`. Default: `false`.
     ///
-    /// `addresses` may then be empty, and [`secure_addrs`](super::Listener::secure_addrs) lists
-    /// only those. A client that chooses plaintext needs no certificate.
+    /// `addresses` may then be empty, and [`secure_addrs`](super::Listener::secure_addrs) does not
+    /// list the plaintext ports. A client that chooses plaintext needs no certificate.
     #[doc(alias = "portUnification")]
     pub shares_plain_ports: bool,
     /// The logger for warnings about failed handshakes, an expiring certificate, and renewed files

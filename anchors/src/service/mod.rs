@@ -1,4 +1,5 @@
-//! The parts of a service around its jobs and routes: its configuration, its probes and its stop.
+//! The parts of a deployed service around its jobs and HTTP routes: its configuration, its health
+//! probes and its stop.
 
 mod environment;
 pub(crate) mod error;

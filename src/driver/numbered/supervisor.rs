@@ -1,9 +1,9 @@
 //! The life cycle of a numbered server, without I/O (docs/design/identity.md, "Servers that lose
 //! their store").
 //!
-//! The owner opens the store and reports it with [`Supervisor::open`], runs the member, reports its
-//! status regularly, and reports its end. The supervisor answers each report with the next step, so
-//! the owner decides nothing by itself.
+//! The supervisor's *owner*, which is `quorate serve` or a host, opens the store and reports it
+//! with [`Supervisor::open`], runs the member, reports its status regularly, and reports its end.
+//! The supervisor answers each report with the next step, so the owner decides nothing by itself.
 //!
 //! A *server* has a fixed number, and runs one member at a time. If the cluster rejects the id of
 //! an empty member, the server starts another under a new id.
@@ -99,7 +99,8 @@ pub enum Action {
     Dial(NodeId, String),
     /// Stop dialing this member id.
     Disconnect(NodeId),
-    /// Request this change, unless one is in flight. It is repeated while it is needed.
+    /// Request this change, unless one is in flight. The supervisor repeats this action for as long
+    /// as the change is needed.
     Change(Change),
     /// Stop the member, and open the store again.
     Reopen(JoinReason),
@@ -119,7 +120,7 @@ pub enum JoinReason {
 pub enum Stop {
     /// Its member has ended, and only an operator may give up its data.
     Ended(Ended),
-    /// Its store waits for a cluster, and it does not listen for other servers.
+    /// Its store waits to join a cluster, but the server does not listen for other servers.
     Unreachable,
 }
 
@@ -195,6 +196,7 @@ impl Supervisor {
         let mut actions = Vec::new();
         if let Addressing::ByMemberId { dialer, recorded } = &mut self.addressing {
             // The configuration takes precedence over the addresses that were recorded earlier.
+            // `of_server` finds an entry of the same server, under any of its member ids.
             let mut given = self.ensemble.addresses.clone();
             for (&other, address) in recorded.iter() {
                 if of_server(&given, other).is_none() {
@@ -234,6 +236,7 @@ impl Supervisor {
             if connection.is_established {
                 peers.connected.insert(connection.peer);
             }
+            // The process at the peer's address has answered with another member id.
             if let Some(id) = connection.answered_by {
                 peers.answered_by.insert(connection.peer, id);
             }

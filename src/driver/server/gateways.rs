@@ -158,9 +158,9 @@ impl Gateways {
         submitted
     }
 
-    /// Refuses the clients that wait for a session while the node has no leader, or refuses clients
-    /// for another reason. Another member may be able to serve them, and waiting here would use up
-    /// their session's TTL.
+    /// While the node has no leader, or has another reason to refuse clients, this refuses the
+    /// clients that wait for a session. Another member may be able to serve them, and waiting here
+    /// would use up their session's TTL.
     pub(super) fn tick(&mut self, node: &Node) {
         if node.has_leader() && node.refusal().is_none() {
             return;
@@ -196,8 +196,9 @@ impl Gateways {
             Routed::WatchEnded(_, cause) => {
                 self.end_gateway(id.queue, Error::WatchEnded(cause), node, routes);
             }
-            // Gateways have no additional leases, claims or progress notifications, and only
-            // transactions without a session are refused late.
+            // Gateways have no additional leases, claims or progress notifications. Only a
+            // transaction without a session can be `Refused` after it was accepted, and gateways
+            // submit none.
             Routed::LeaseRenewed { .. }
             | Routed::LeaseEnded { .. }
             | Routed::Claim(..)
@@ -305,8 +306,8 @@ impl Gateways {
             }
         }
         for id in overflowed {
-            // `max` usually names the capacity of the inbox. It is 0 here, because it is the
-            // gateway's own queue that is full.
+            // In `Error::Full`, `max` is usually the capacity of the host's inbox. It is 0 here,
+            // because the full queue is the gateway's own.
             self.end_gateway(id, Error::Full { max: 0 }, node, routes);
         }
     }

@@ -56,10 +56,12 @@ fn a_permission_excludes_others_and_is_not_released_while_it_is_granted() {
     let other = Arc::default();
     request(&mut sole, (2, &holder), Remainder::Quorum).expect("it is free");
     assert!(!holder.is_stale(&sole.host(1).node().view(), id(2)));
+    // `release` must do nothing while its own process still wants the permission.
     holder.release(&sole.client(1), id(2));
     assert!(is_held(&mut sole));
 
-    // The release after the first refusal must not hold up the second request.
+    // A refused request ends by releasing any permission in its own name, and the next request
+    // waits for that release. The loop checks that this wait ends.
     for _ in 0..2 {
         let refusal = request(&mut sole, (3, &other), Remainder::Quorum).expect_err("it is held");
         assert!(refusal.starts_with("voter 2 has permission"), "{refusal}");
@@ -74,6 +76,7 @@ fn a_host_releases_a_permission_in_its_name_that_another_process_has_obtained() 
     assert!(!is_held(&mut sole));
 }
 
+/// Such a voter could not write the znode, and is of no use to the quorum anyway.
 #[test]
 fn a_voter_whose_disk_hangs_needs_a_quorum_and_no_write() {
     let mut sole = Testbed::sole_voter(|config| config);
@@ -96,6 +99,7 @@ fn a_leader_gets_the_permission_and_renews_it_while_it_shuts_down() {
         assert_eq!(result.is_ok(), is_granted, "{result:?}");
     }
 
+    // This is the signal that a service is shutting down. Its argument, the date, is irrelevant.
     testbed.client(leader).shared().services.begin_shutdown(Duration::ZERO);
     testbed.run(Duration::from_millis(50));
     let view = testbed.host(leader).node().view();

@@ -181,7 +181,8 @@ impl Admission {
             is_response: true,
             is_restored: cx.ancestry.is_restored(),
             is_joining: cx.is_joining(),
-            // This member is empty and will never bootstrap, which delays other empty founders.
+            // Whether this member is empty and will not bootstrap, because it has met a cluster or
+            // is forbidden to found one. Empty founders that learn this do not bootstrap either.
             only_joins: self.only_joins(cx),
             lacks_leader: cx.leader.is_none(),
             keeps_learner: false,
@@ -261,6 +262,7 @@ impl Admission {
     /// Logs a warning if the voters have changed, and differ from the configured ones.
     fn log_different_voters(&mut self, cx: &Context<'_>) {
         let configured = cx.configured_members();
+        // A member without a lineage has no cluster yet, and so no voters to compare.
         if configured.is_empty() || cx.lineage == Lineage::NONE {
             return;
         }

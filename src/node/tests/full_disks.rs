@@ -7,7 +7,7 @@
 use super::*;
 
 /// Sets whether a member's disk is full, and runs until the others know. A member reports that once
-/// per election timeout.
+/// per election timeout, so 25 ticks leave time for two reports.
 fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
     cluster.node(id(member)).set_disk(DiskUse { is_full, ..DiskUse::default() });
     cluster.run(25);
@@ -56,6 +56,7 @@ fn a_burst_enters_a_full_log_gradually() {
     for delete in deletes {
         assert!(cluster.reply(leader, delete).is_ok());
     }
+    // The deletions must be spread over several entries. The exact number does not matter.
     assert!(cluster.nodes[&leader].status().commit > commit + 5, "more than one entry");
 }
 

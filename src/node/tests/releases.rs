@@ -39,7 +39,8 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 fn an_entry_of_a_later_release_names_that_release() {
     // `needs_release` has the major version in its upper 16 bits, so this is 0.99.
     let later = proto::EntryRecord { version: 2, needs_release: 99, ..Default::default() };
-    // A command of an unknown kind (protobuf field 99), in an entry of the current version.
+    // A command of an unknown kind (protobuf field 99), in an entry of the current version. Its
+    // bytes are the length 3, the field's tag in two bytes, and the length of an empty value.
     let unknown = proto::EntryRecord {
         version: 1,
         commands: Bytes::from_static(&[3, 0x9a, 0x06, 0]),
@@ -83,6 +84,7 @@ fn an_entry_of_a_later_release_names_that_release() {
 
 #[test]
 fn each_entry_names_the_release_that_wrote_it() {
+    // The entry has no commands, and the zeros are its advance of the clock and its wall time.
     let entry = crate::command::Entry::encode(0, 0, &[]);
     let record = proto::EntryRecord::decode(entry).expect("our own");
     assert_eq!((record.version, record.needs_release), (1, Release::OWN.to_u32()));
@@ -161,6 +163,7 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     cluster.earlier = [id(2)].into();
     [1, 3].into_iter().for_each(|member| cluster.restart(id(member)));
     cluster.elect();
+    // This and the similar waits below give the members time to learn each other's releases.
     cluster.run(30);
     let refused = cluster.node(id(3)).submit(Request::FinishUpgrade).expect_err("not all run it");
     let told = refused.to_string();
@@ -172,7 +175,7 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     assert_eq!(cluster.change(id(3), Request::FinishUpgrade), Ok(()));
     assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
     assert_eq!(cluster.change(id(1), Request::FinishUpgrade), Ok(()), "it is finished");
-    // After a restart from the log, and from a snapshot, they are still in force.
+    // The rules are still in force after all members have restarted.
     (1..=3).for_each(|member| cluster.restart(id(member)));
     cluster.elect();
     cluster.run(3);
@@ -294,6 +297,7 @@ fn put_and_delete_if_present_wait_for_the_rules_of_0_3() {
     cluster.run(delay + 50);
     assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
     assert_0_3_is_refused(&mut cluster, Release::FIRST, &[id(2), id(3)]);
+    // `SetLimits` was added in 0.2, so only member 3 holds it back.
     let limits = cluster.limits.clone();
     let refused = SubmitError::NeedsRelease { needed: Release::V0_2, held_back_by: [id(3)].into() };
     assert_eq!(cluster.node(id(1)).submit(Request::SetLimits(limits)), Err(refused));
@@ -318,6 +322,7 @@ fn put_and_delete_if_present_wait_for_the_rules_of_0_3() {
     }
     cluster.restart(id(3));
     cluster.run(50);
+    // The put of `/new/value` has created this parent, which the deletions have left.
     assert!(cluster.exists(id(3), "/new"));
     cluster.assert_agreement();
 }

@@ -1,9 +1,10 @@
 //! Tests of the dialing policy, against members that behave in a fixed way.
 //!
 //! To *dial* is to connect and complete the handshake. A client that has lost its member waits at
-//! random for up to 300 ms, so 310 ms is the bound for an undisturbed move, with two steps of the
-//! test. Each dial runs alone for the *stagger* of 250 ms before the next one starts. The *given*
-//! addresses are those of the application, and the others are learned from members.
+//! random for up to 300 ms, so 310 ms is the bound for an undisturbed move: it adds two of the
+//! test's steps of 5 ms. Each dial runs alone for the *stagger* of 250 ms before the next one
+//! starts. The *given* addresses are those of the application, and the others are learned from
+//! members.
 //!
 //! The first argument of `Scene::new` and `Scene::connected` is the random seed.
 
@@ -61,6 +62,7 @@ impl Scene {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         Self {
             now: Duration::ZERO,
+            // The link needs random bytes only for sessions, which these tests do not open.
             link: Link::new(options, Duration::ZERO, || None),
             dialer: Dialer::new(given, logger, move || random.index(1_000) as f64 / 1_000.0),
             members: BTreeMap::new(),
@@ -98,6 +100,7 @@ impl Scene {
             ..MemberState::default()
         };
         let mut frame = BytesMut::new();
+        // The number 0 marks a message that answers no request.
         ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
         self.link.receive(frame.freeze()).expect("valid");
     }
@@ -359,7 +362,8 @@ fn no_more_addresses_are_learned_beyond_a_limit_but_the_known_ones_are_updated()
     assert_eq!(candidates.len(), 1_024);
     let addresses = vec!["member-500".to_owned()];
     candidates.learn(ReportedAddresses { addresses, voters: 1, is_complete: false });
-    // That address is now known as a voter's, so it is dialed first. It has had 0 failures.
+    // That address is now known as a voter's, so it is dialed first. It has had 0 failures. The
+    // argument 0.0 is the random number that chooses among equally good addresses.
     assert_eq!(candidates.dial(Duration::ZERO, 0.0), Some(("member-500".to_owned(), 0)));
 }
 

@@ -147,7 +147,8 @@ impl Link {
             return self.end_session(session, Detach::Moved);
         }
         if Mutant::TakenBack.active() {
-            // This jumps to a later holder, and so takes the session back from another client.
+            // The holder starts at bit 20, so this jumps about a million holders ahead, which
+            // takes the session back from another client.
             next += 1 << 40;
         }
         let number = self.next_number();
@@ -191,8 +192,8 @@ impl Link {
     fn continue_as_new_holder(&mut self, number: u64, session: SessionId, epoch: u64) {
         if self.takeover_epoch(session, epoch).is_none() {
             // Another client may be taking the session over concurrently. A random offset makes it
-            // unlikely that both choose the same holder. It has 24 bits, which leaves room for
-            // about a million takeovers.
+            // unlikely that both choose the same holder. The offset has 24 of the holder's 44 bits,
+            // which leaves room for about a million takeovers.
             let offset = match (self.random_bytes)() {
                 Some(bytes) => u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]),
                 None => 0,
@@ -212,6 +213,7 @@ impl Link {
     /// Sends the request `number` to attach `session` with `epoch`.
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
         self.mark_in_flight(number);
+        // The member fills in the identities with which the connection has authenticated.
         let request = Request::Attach { session, secret, epoch, identities: Identities::none() };
         self.outbox.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
     }
@@ -279,6 +281,7 @@ impl Link {
             let epoch = state.reported_epoch();
             self.sessions.insert(session, state);
             self.takeovers.remove(&session);
+            // The link scales its ticks, windows and delays to the shortest TTL in use.
             self.ttl_min = self.ttl_min.min(ttl);
             let attachment =
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
@@ -441,7 +444,7 @@ impl Link {
         self.takeovers.retain(|_, takeover| self.now.saturating_sub(takeover.tried_at) < age_max);
     }
 
-    /// Abandons a member that does not attach or open a session (rule 3).
+    /// Abandons a member that does not attach or open a session (docs/design/remote.md, rule 3).
     pub(super) fn time_out_attempts(&mut self) {
         let timeout = ATTACH_TIMEOUT + self.liveness.slack();
         let is_overdue = self

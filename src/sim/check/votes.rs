@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::{id::NodeId, sim::Cluster};
 
-/// Checks the membership of every running member. `is_checked` selects the voters that count.
+/// Checks the membership of every running member. `is_checked` selects the voters that count. A
+/// scenario exempts those that may share a machine, such as the members of deleted pods, whose
+/// simulated machines are reused.
 pub(in crate::sim) fn check_votes(
     cluster: &Cluster,
     is_checked: impl Fn(NodeId) -> bool,

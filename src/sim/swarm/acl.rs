@@ -53,6 +53,7 @@ impl AclReader {
 
     /// Returns the reader's identities.
     pub(super) fn identities(&self) -> Identities {
+        // The reader and the ACLs use the same placeholder as the hash of a password.
         let id = DigestId::new(self.name, "hash").expect("short");
         Identities::new([Identity::Digest(id)]).expect("one")
     }
@@ -114,7 +115,8 @@ impl AclReader {
             }
             _ => {}
         }
-        // The reader also watches one znode, with the contents of each change and a credit of 64.
+        // The reader also watches one znode, with the contents of each change and an arbitrary
+        // credit of 64.
         if self.watch.is_none() {
             let watch = Watch {
                 caller: Caller::Plain(self.identities()),
@@ -125,6 +127,7 @@ impl AclReader {
         }
     }
 
+    /// Returns whether any request, or the registration of the watch, is still unanswered.
     pub(super) fn is_waiting(&self) -> bool {
         let watch = matches!(self.watch, Some((_, Err(_))));
         watch || !(self.reads.is_empty() && self.denied_writes.is_empty() && self.writes.is_empty())
@@ -313,7 +316,7 @@ fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the ACL of a version: the right to read for its readers, and all rights for a user that
-/// no client acts as.
+/// no client acts as. The owner needs no grant, because it is the superuser.
 fn acl(number: u64, version: u64) -> Acl {
     let user = |name: &str| Principal::Digest(DigestId::new(name, "hash").expect("short"));
     let owner = Grant { principal: user("keeper"), rights: Rights::ALL };

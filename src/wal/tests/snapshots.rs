@@ -6,7 +6,9 @@
 //!
 //! A snapshot is *staged* when its file is complete, and *installed* when the manifest, the log's
 //! list of live files, has it. `staged(index, term, data)` returns the steps of the former, and
-//! `installed` a write that does both. `FailSync(1)` fails the next sync.
+//! `installed` a write that does both. Its `Log::Reset` also discards all entries, as after a
+//! snapshot from a leader. `FailSync(1)` fails the next sync. `open_small` opens the log with small
+//! segments, and `run_chores` does its pending background work.
 
 use std::path::PathBuf;
 
@@ -31,7 +33,7 @@ fn uninstalled(index: u64, data: &[u8]) -> Write {
     Write { snapshot: staged(index, 1, data), ..Write::default() }
 }
 
-/// Other releases must be able to read it (docs/design/storage.md, "Snapshot files").
+/// Other releases must be able to read the file (docs/design/storage.md, "Snapshot files").
 #[test]
 fn a_snapshot_file_has_the_documented_layout() {
     let fs = MemoryFs::new();
@@ -87,7 +89,8 @@ fn a_snapshot_cannot_be_finished_after_its_sync_has_failed() {
     let crc = crc32c::crc32c(b"state");
     staging.finish(&fs, dir(), 5, crc).expect_err("the sync fails");
 
-    // A caller that retries as documented has no bug, so the error must name the disk.
+    // `finish` may be retried after some failures, so a retry is no bug of the caller. The error
+    // must therefore be the failed sync, and not `Misuse`.
     let finished = staging.finish(&fs, dir(), 5, crc).map(drop);
     for retried in [finished, staging.chunk(0, &"state".into())] {
         assert!(matches!(retried, Err(WalError::Io { op: "sync", .. })), "{retried:?}");
@@ -115,7 +118,8 @@ fn a_snapshot_that_is_truncated_while_it_is_read_is_corrupt() {
     assert!(matches!(read, Err(WalError::Corrupt { .. })), "{read:?}");
 }
 
-/// The new file must not get the name of the old one, which is about to be removed.
+/// The new file must not get the name of the old one, which was never installed, and which
+/// `run_chores` removes.
 #[test]
 fn a_snapshot_that_was_finished_before_a_restart_can_be_written_again() {
     let fs = MemoryFs::new();

@@ -119,6 +119,8 @@ impl World {
     /// Returns the requests of all clients during `action`.
     pub(super) fn cost<T>(&mut self, action: impl FnOnce(&mut Self) -> T) -> Cost {
         let before = self.total();
+        // The output stays alive until after the count, so that requests caused by dropping it are
+        // not included.
         let _output = action(self);
         let after = self.total();
         Cost { writes: after.writes - before.writes, reads: after.reads - before.reads }

@@ -1,8 +1,9 @@
 //! `Host::manual`, and hosts on a `Store`.
 //!
 //! A manual host has no thread or transport: the test turns it, and carries its messages. The
-//! `limit` of `run_until` and `finish` is 0 for a single member, which sends no messages. The later
-//! tests run hosts on a `Driver`, which turns them on its own thread.
+//! `limit` of `run_until` and `finish` is the size of the largest message that is delivered. It is
+//! 0 for a single member, which sends no messages. The later tests run hosts on a `Driver`, which
+//! turns them on its own thread.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,8 @@ use quorate::{
 use testkit::wait;
 
 /// Returns the configuration of member `id` in a cluster of the founders 1 to `members`. Its
-/// request timeout is 60 s, so that a busy machine fails no call.
+/// request timeout is 60 s, so that a busy machine fails no call. `found_at_once` skips the seconds
+/// for which founders listen for an existing cluster.
 pub(super) fn config(id: u64, members: u64) -> ConfigBuilder {
     let ids = (1..=members).filter_map(NodeId::new);
     let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
@@ -46,7 +48,7 @@ pub(super) fn run_until(
         let mut timeout = Duration::from_millis(5);
         for at in 0..hosts.len() {
             let turn = hosts[at].turn(hosts[at].now());
-            // A manual host never leaves background tasks to its loop.
+            // Only a host with a transport returns background tasks for its caller to run.
             assert!(turn.housework.is_empty());
             timeout = timeout.min(turn.timeout);
             for Message { to, bytes, .. } in turn.messages {
@@ -73,6 +75,7 @@ async fn calls_and_completed_writes_wake_an_async_loop() {
         // With ticks and renewals a minute apart, no timer can complete a write.
         let minute = Duration::from_secs(60);
         let mut limits = Limits::default();
+        // The shortest TTL must be at least two renewal intervals.
         limits.session_ttl_min = minute * 10;
         let slow = config(1, 1).tick_interval(minute).renewal_interval(minute).limits(limits);
         let mut host = Host::manual(slow.build().unwrap(), MemoryStore::new()).unwrap();
@@ -101,6 +104,7 @@ async fn calls_and_completed_writes_wake_an_async_loop() {
             tokio::time::timeout(wait::DEADLINE, write).await.unwrap().unwrap();
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
+        // The bound is a generous ten turns for each write.
         assert!(turns.load(Ordering::Relaxed) < 200, "the loop must not spin");
         task.abort();
     }
@@ -112,6 +116,7 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
     let stores = [(); 3].map(|()| MemoryStore::new());
     let open = |id: u64| {
         let mut limits = Limits::default();
+        // These limits cause early snapshots, and keep little of the log behind them.
         (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (16 << 10, 1 << 10);
         let config = config(id, 3).limits(limits).frame_bytes_max(LIMIT).build().unwrap();
         Host::manual(config, stores[id as usize - 1].clone()).unwrap()
@@ -147,7 +152,8 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
         let open = || {
             let mut limits = Limits::default();
             (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (256 << 10, 1 << 10);
-            // The log may grow to the size of the last snapshot, which includes the history.
+            // The log may grow to the size of the last snapshot, which includes the history. A
+            // short history therefore keeps the log small.
             limits.history_count_max = 4;
             let config = config(1, 1).limits(limits).build().unwrap();
             let mut options = WalOptions::default();
@@ -276,6 +282,7 @@ fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
     };
     // The smallest limit that a transport may declare is 256 bytes.
     assert!(matches!(open(1, 255), Err(HostError::Config(_))));
+    // Each member's transport has a different limit.
     let start = || [1, 2, 3].map(|id| Driver::spawn(open(id, 256 * id as usize).unwrap()).unwrap());
     let large = Bytes::from(vec![7; 70_000]);
     let drivers = start();

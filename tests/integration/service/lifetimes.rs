@@ -51,7 +51,7 @@ fn a_value_lasts_for_its_ttl_from_the_call_at_any_phase_of_a_tick() {
         let service = sim.service(sim.local);
         sim.wait(service.put("/values", "")).unwrap();
         // The writes are 17 ms apart, so they fall at many points of the tick of 50 ms. Together
-        // they span more than one interval in which the leader renews leases.
+        // they span more than the 500 ms between the leader's renewals of leases.
         let tasks = Vec::from_iter((0..40).map(|round| {
             let service = service.clone();
             sim.spawn(async move {
@@ -135,6 +135,7 @@ fn a_lease_is_read_after_its_earlier_writes() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
         let lease = sim.wait(service.grant_lease(10 * SECOND)).unwrap();
+        // The refusal of the oversized write must not let the read overtake the write behind it.
         drop(lease.create(&path("/large"), vec![0; 2 << 20]));
         drop(lease.create(&path("/small"), ""));
         assert_eq!(sim.wait(lease.owned(None)).unwrap().paths, [path("/small")]);
@@ -154,6 +155,7 @@ fn one_caller_creates_a_value_on_the_parent_of_a_lock() {
 
         // The znode has a value, so it must stay after its last child is gone.
         drop(job);
+        // This is well beyond the grace period of an empty container, which is 1 s in a `Sim`.
         sim.run_for(10 * SECOND);
         let stat = sim.wait(service.client().exists(&path("/orders/9"), Consistency::Linearizable));
         assert_eq!(stat.unwrap().map(|stat| stat.children), Some(0));

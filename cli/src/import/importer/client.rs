@@ -63,6 +63,7 @@ impl Client {
         // A read with a long path tests the size without changing anything.
         let path = format!("/{}", "x".repeat(bytes));
         let answer = self.send_request(&Request::GetAcl(PathRecord { path: &path }));
+        // `take` waits for the response, and this closure accepts a response of any type.
         answer.and_then(|answer| answer.take(|_| Some(()))) == Err(Error::Lost)
     }
 
@@ -96,7 +97,8 @@ impl Client {
             for (position, server) in self.servers.iter().enumerate() {
                 match Connection::open(server.as_str(), auth) {
                     Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
-                        // A frozen server takes the whole timeout, and must not exclude the others.
+                        // The time is checked only after the last server. A frozen server uses up
+                        // the whole timeout, and the others must still be tried.
                         let is_last = position + 1 == self.servers.len();
                         if is_last && begun.elapsed() > SESSION_TIMEOUT {
                             return Err(error);

@@ -19,6 +19,7 @@ fn never_found_keeps_an_empty_server_from_starting_anew() {
     let lines = servers.lines(&[1]);
     servers.start(1, &lines, &["--never-found"]);
     servers.wait_for_log(1, "`never_found` forbids");
+    // The value `no` turns the option off, so the server bootstraps.
     servers.start(1, &lines, &["--never-found", "no"]);
     servers.wait_for(1, &["set", "/a", "kept"], "");
     servers.wait_for_log(1, "note: bootstrapping a new cluster");
@@ -43,7 +44,8 @@ fn a_server_that_has_grown_its_ensemble_waits_for_it_on_an_empty_disk() {
         let text = fs::read_to_string(&file).unwrap();
         text.lines().any(|line| line.starts_with("server.2=") && line.contains("participant"))
     });
-    // If the file still listed server 1 alone, it would now found a new cluster.
+    // If the file still listed only server 1, that server would found a new cluster on its empty
+    // disk.
     (1..=2).for_each(|n| servers.kill(n));
     fs::remove_dir_all(servers.path(1)).unwrap();
     servers.start(1, &dynamic, &[]);
@@ -97,7 +99,8 @@ fn an_ensemble_has_the_name_and_the_secret_in_its_configuration() {
     let credentials = ["--secret-file", secret.to_str().unwrap(), "--cluster", "staging"];
     servers.wait_for(1, &[&credentials[..], &["set", "/a", "1"]].concat(), "");
     assert!(!servers.log(1).contains("unknown key"), "{}", servers.log(1));
-    // Without the key, the server has the default name, which its store contradicts.
+    // Without `quorate.clusterName`, the server has the default name, which differs from the name
+    // in its store.
     assert!(servers.refused(1, &lines).contains("quorate.clusterName"));
     assert!(servers.refused(1, "quorate.secretFile=").contains("must not be empty"));
 }

@@ -33,10 +33,12 @@ fn quorum_tls_accepts_certificates_for_the_listed_hosts_only() {
     servers.wait_for_log(1, "CN=other");
     servers.start(2, &listed, &[]);
     servers.wait_for_voters(&[1, 2]);
+    // The command uses the member port, so it needs a certificate too.
     assert!(!servers.run(1, &["ls"]).status.success(), "it has no certificate");
     let files = authority.write(&["operator"], "operator", 2040).map(|it| it.display().to_string());
     let [certificate, key, authorities] = &files;
     let tls = ["--certificate", certificate, "--key", key, "--authorities", authorities];
+    // `--member-hosts` makes the command accept members whose certificates name only their host.
     let names = ["--cluster", "zookeeper", "--member-hosts", "127.0.0.1", "ls"];
     servers.wait_for(1, &[&tls[..], &names].concat(), "zookeeper");
 
@@ -70,6 +72,7 @@ fn a_tls_only_server_has_no_plaintext_way_in_and_logs_refused_handshakes() {
     );
     servers.wait_for_log(1, "serving TLS on");
     assert!(!servers.log(1).contains("serving on"));
+    // Without a plaintext client port, the member port refuses unauthenticated commands too.
     assert!(!servers.run(1, &["ls"]).status.success());
     assert!(!exchange(port, "srvr and more").contains("Mode"));
     servers.wait_for_log(1, "TLS handshake");
@@ -102,6 +105,8 @@ fn a_byte_order_mark_in_a_secret_is_reported() {
     servers.wait_for(1, &["--secret-file", &secret, "ls"], "zookeeper");
 }
 
+/// Such a server does not know the name by which its peers list it, and so cannot check its own
+/// certificate for that name.
 #[test]
 fn a_server_that_lists_itself_as_a_wildcard_does_not_expect_to_be_refused() {
     let mut servers = Servers::new();

@@ -3,8 +3,8 @@
 //! A learner *parks* another learner: it knows the address, but does not connect until one of them
 //! needs the other. An *idle* controller takes no turns until its next probe is due.
 //!
-//! A healthy member is probed every 10 s. An address without one is probed every 1.5 s, or every
-//! 300 ms if it is a founder's, where an empty instance might otherwise bootstrap.
+//! A healthy member is probed every 10 s. An address without a healthy member is probed every
+//! 1.5 s, or every 300 ms if it is a founder's, where an empty instance might otherwise bootstrap.
 //!
 //! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
 //! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
@@ -44,6 +44,7 @@ fn dial(number: u64, address: &str) -> Action {
 /// Returns learner 1 beside the voters 2 and 3, after it has parked learner 4 at `x:1`.
 fn learner() -> Harness {
     let mut cluster = Harness::new(&["y:1", "b:1", "c:1", "x:1"], 3);
+    // `false` makes member 1 a learner, and `None` means that no store is recorded for it.
     cluster.status.members.insert(id(1), MemberEntry::new(false, None));
     let park = Action::Transport(TransportAction::Park(id(4), "x:1".to_owned()));
     let actions = cluster.run(1);
@@ -177,6 +178,7 @@ fn a_removed_member_is_dialed_for_another_minute() {
     cluster.status.members.remove(&id(4));
     let disconnect = Action::Transport(TransportAction::Disconnect(id(4)));
     cluster.turn();
+    // `at` turns seconds into a `Duration`. The minute ends during the second `run`.
     cluster.now += at(58);
     assert!(!cluster.run(1).contains(&disconnect));
     assert!(cluster.run(2).contains(&disconnect));
@@ -235,6 +237,7 @@ fn an_idle_controller_wakes_for_its_next_probe_and_for_any_relevant_change_of_th
 fn a_probe_in_either_direction_wakes_an_idle_controller() {
     let mut cluster = idle();
     cluster.call_from("b:1");
+    // With `None`, `is_idle` does not look for changes in the node's status.
     assert!(!cluster.controller.is_idle(None));
 
     let mut cluster = idle();
@@ -268,7 +271,8 @@ fn a_controller_does_not_sleep_while_it_has_work() {
     for (number, cause) in causes.into_iter().enumerate() {
         let mut cluster = idle();
         cause(&mut cluster);
-        // The probes of this turn stay unanswered, because a response ends the sleep by itself.
+        // The probes of this turn stay unanswered. A response would keep the controller awake,
+        // whatever the cause under test.
         let links = Links { connected: cluster.connected, ..Links::default() };
         cluster.controller.turn(Some(cluster.status), links, cluster.now);
         assert!(!cluster.controller.is_idle(None), "case {number}");

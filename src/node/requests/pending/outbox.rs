@@ -105,7 +105,8 @@ impl PendingCommands {
 
         // A sessionless command that was sent may still be committed from the earlier leader's log.
         // Sending it again now could apply it twice, so it waits for `earlier_terms_ended`. Opening
-        // and attaching a session are idempotent.
+        // and attaching a session are idempotent, and `session_requested_at` is set only for those
+        // commands.
         let mut unsent = Vec::with_capacity(self.count);
         let mut in_doubt_bytes = 0;
         for (&ticket, plain) in &self.plain {
@@ -144,7 +145,8 @@ impl PendingCommands {
     }
 
     /// Queues a command that has no sequence number. A request to attach a session bypasses the
-    /// fair queue and the window.
+    /// fair queue and the window, because a session that has moved is not renewed until it is
+    /// attached.
     pub(super) fn queue_plain(&mut self, ticket: u64) {
         let plain = &self.plain[&ticket];
         if matches!(plain.flow, Flow::Session(_)) {
@@ -296,9 +298,9 @@ impl PendingCommands {
         self.window_admission(plain.load(), Duration::ZERO)
     }
 
-    /// Decides whether the window has room for a command. Too much work holds back only the
-    /// command's own flow, because commands without work may still pass. Too many bytes hold back
-    /// all flows.
+    /// Decides whether the window has room for a command. Its *work* is the estimated time to apply
+    /// it, beyond the time for its bytes. Too much work holds back only the command's own flow,
+    /// because commands without work may still pass. Too many bytes hold back all flows.
     fn window_admission(&self, load: Load, read_time: Duration) -> Admission {
         if !self.window.admits_work(load.work, read_time) {
             Admission::Park
@@ -432,6 +434,8 @@ impl PendingCommands {
         let newest_frame = self.plain.values().filter_map(|plain| Some(plain.sent?.frame)).max();
         for (&ticket, plain) in &self.plain {
             let Some(Sent { frame, first_tick, tick, resends, .. }) = plain.sent else { continue };
+            // If a later frame, or a command that was sent later, has been answered, this command
+            // is probably lost.
             let may_be_queued =
                 frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
             // Of a large backlog, only the newest frame is retransmitted. Its answer shows whether

@@ -147,7 +147,8 @@ fn find_zone(name: &str) -> Result<TimeZone, Error> {
     }
 }
 
-/// Returns the first due time after `after`. The search fails only beyond the year 5000.
+/// Returns the first due time after `after`. The search fails only beyond the year 5000, where
+/// croner stops.
 fn next(cron: &Cron, zone: &TimeZone, after: SystemTime) -> Option<SystemTime> {
     let after = Timestamp::try_from(after).ok()?;
     let mut due = search(cron, zone.clone(), after)?;
@@ -341,7 +342,8 @@ mod tests {
             ("0 0 */2 * 1,*", "0 0 */2 * *"),
             ("0 0 1-31 * MON", "0 0 * * *"),
             ("0 0 1/1 * MON", "0 0 * * *"),
-            // Debian's cron and Kubernetes disagree on these two.
+            // Debian's cron and Kubernetes disagree on these two, so a day that matches either
+            // field is due.
             ("0 0 */2 * MON", "0 0 1-31/2 * MON"),
             ("0 0 1,* * MON", "0 0 * * *"),
         ] {

@@ -1,4 +1,4 @@
-//! The part of the application that fills the quota, and takes any room that a job gives up.
+//! A simulated tenant that fills the quota, and takes any room that a job gives up.
 //!
 //! It writes under the same quota as the jobs, like another user of the cluster, and keeps writing
 //! after the quota is full. A job that deletes its znode then finds no room for the next one.
@@ -23,8 +23,8 @@ impl Tenant {
         Self { service, batch, next_batch_at: Duration::ZERO, written: 0, has_filled_quota: false }
     }
 
-    /// Starts a batch of writes, if the last one has ended. Their sizes halve, so that they fill a
-    /// quota of bytes exactly.
+    /// Starts a batch of writes, if the last one has ended. Their sizes halve, so that the smaller
+    /// writes use up the bytes that are too few for the larger ones.
     pub(super) fn step(&mut self) {
         let now = self.service.now();
         if !self.batch.iter().all(Completion::is_done) || now < self.next_batch_at {

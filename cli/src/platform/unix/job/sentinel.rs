@@ -1,7 +1,7 @@
 //! A process in the job's group that shows which signals the terminal sends to that group.
 //!
-//! The command may ignore or translate them, as `timeout` and `su` do. The supervisor cannot be in
-//! the group itself, because a job may stop or kill its whole group.
+//! The user's command may ignore or translate those signals, as `timeout` and `su` do. The
+//! supervisor cannot be in the group itself, because a job may stop or kill its whole group.
 //!
 //! The *supervisor* is the parent of the user's command and of this process (see `mod.rs`).
 
@@ -65,8 +65,8 @@ pub(crate) fn run() -> Result<(), Failure> {
         // On SIGQUIT, exit with the signal's number. The default action would dump core.
         let quit = Signal::QUIT.as_raw();
         signal_hook::flag::register_conditional_shutdown(quit, quit, Arc::new(true.into()))?;
-        // The supervisor has blocked the signals for job control, but this process must stop on
-        // them.
+        // This process inherits the supervisor's mask, which blocks the signals for job control. It
+        // must stop on them, because its stop shows the supervisor that the group has received one.
         suspension::unblock()?;
         io::stdin().read_to_end(&mut Vec::new()).map(drop)
     };

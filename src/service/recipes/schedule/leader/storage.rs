@@ -1,12 +1,13 @@
-//! A leader's writes of the record, and the reports that follow them (docs/design/schedules.md).
+//! A leader's writes of its schedule's record, and the reports that follow them
+//! (docs/design/schedules.md).
 //!
 //! Every write goes through the leader's term, so a deposed leader cannot change the record. A loss
 //! is reported after the write that stores it, and is then marked as reported.
 //!
 //! The record has these znodes: `last`, the time up to which nothing remains to be run; the
-//! *notes*, which list the next times; and the *outcomes*. A *loss* is an outcome other than
-//! `Done`. Each write that the leader waits for also sets the leader's own znode in the election,
-//! whose mzxid is the *fence* of the next run.
+//! *notes*, which list the upcoming due times; and the *outcomes*. A *loss* is an outcome other
+//! than `Done`. Each write that the leader waits for also sets the leader's own znode in the
+//! election, whose mzxid is the *fence* of the next run.
 
 use std::time::Duration;
 
@@ -58,13 +59,14 @@ impl Leader<'_> {
             Op::Set { path: last.clone(), data: encode_time(self.record.last()), version: None };
         // The transaction fails if an operator has edited `last`, and the leader then resigns.
         let check = Check::Value { is: Relation::Equal, to: encode_time(self.stored_last) };
+        // `candidates.data()` is the data that a candidate's znode has while that candidate leads.
         let mut txn =
             Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
 
         let mut attempts = self.stored_attempts;
         if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
             // The due time whose attempts are stored now has its outcome. The count is cleared, so
-            // that it gets new attempts if an operator sets the record back.
+            // that this due time gets new attempts if an operator sets the record back.
             attempts = Some(AttemptCount::default());
             let exists = true;
             txn = txn.then(put(
@@ -137,6 +139,7 @@ impl Leader<'_> {
         match self.write(txn.clone().then(write)).await {
             Ok(_) => self.stored_outcomes = Some(data),
             // A quota or an ACL has refused to create the znode, or to bring it to its full size.
+            // `is_outdated` means instead that an operator has changed the record.
             Err(error) if !has_room && error.op().is_some() && !is_outdated(&error) => {
                 self.write(txn).await?;
                 *outcomes_retry_at.lock() = service.now() + CREATION_INTERVAL;
@@ -199,6 +202,6 @@ impl Leader<'_> {
     }
 }
 
-/// The time after which a call tries again to create the znode of the outcomes. Each refusal costs
-/// an entry in the Raft log, and a warning.
+/// The time after which a leader tries again to create the znode of the outcomes. Each refusal
+/// costs an entry in the Raft log, and a warning.
 const CREATION_INTERVAL: Duration = Duration::from_secs(60);

@@ -5,8 +5,9 @@
 //! numbers in the order in which `write_position` writes them.
 //!
 //! An *entry* has the outcome of a range of due times. `until` is the time up to which the entries
-//! are complete, `restored_at` is that of the latest restore, and `attempted` counts the attempts
-//! at the latest time that was started.
+//! are complete, `restored_at` is the time of the latest restore, and `attempted` counts the
+//! attempts at the latest due time that was started. The *flags* hold further state of the
+//! schedule, mostly about a change of its due times.
 
 use super::{ENTRIES_MAX, Entry, Outcomes, ScheduleOutcome};
 use crate::service::recipes::schedule::position::Reader;

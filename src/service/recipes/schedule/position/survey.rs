@@ -53,7 +53,7 @@ pub(crate) struct Survey {
 /// A schedule that competes for a place.
 struct Applicant {
     key: u64,
-    /// `None` if no instance has called the schedule in this tree.
+    /// `None` if the schedule has only an inherited position, and no znodes in this tree.
     znodes: Option<Znodes>,
     inherited: Option<StoredPosition>,
     presence: Presence,
@@ -84,8 +84,8 @@ struct Znodes {
 
 impl Survey {
     /// Reads the positions from `view`. `placed` has the keys of the schedules that have a place
-    /// now. Such a schedule loses it only if it has no candidates, and one that is in use needs the
-    /// room.
+    /// now. Such a schedule loses its place only if it has no candidates, and a schedule that is in
+    /// use needs that place.
     pub(crate) fn take(view: &View, placed: &BTreeSet<u64>) -> Self {
         let mut survey = Self { zxid: view.zxid(), ..Self::default() };
         let mut inherited = view.inherited_positions();
@@ -150,6 +150,8 @@ impl Applicant {
             Some(inherited) => {
                 is_exact &= inherited.is_exact;
                 let mut position = Position::decode(&inherited.data)?;
+                // The previous cluster may have started the requested runs since it stored this
+                // position.
                 if !inherited.is_exact {
                     position.give_up_requests();
                 }
@@ -188,8 +190,8 @@ impl Znodes {
         let mut attempts = AttemptCount::default();
         let mut attempted_at = None;
         if let Some((data, stat)) = self.read_child(view, AttemptCount::NAME) {
-            // The latest attempt is stored as a child, which is deleted if the attempt is taken
-            // back.
+            // The latest attempt is stored as a child. That is deleted if a shutdown, a drain or a
+            // dropped call interrupts the run, so that the attempt does not count.
             let has_latest = stat.children > 0;
             let count = AttemptCount::parse(&data, has_latest);
             // The attempts matter only if their due time remains to be run.
@@ -216,11 +218,13 @@ impl Znodes {
             pauses.add(&command, &stat);
             pauses.remove_passed(last);
         }
+        // `request` asks for a run now, and `rerun` for a run of a given due time.
         let request = view.read(&self.paths.request).ok();
         let rerun = view.read(&self.paths.rerun).ok();
         Commands {
             pauses,
-            // The Raft leader may have had no wall clock, and the time 0 stands for no request.
+            // The time of the request is its mtime, which is 0 if the Raft leader had no wall
+            // clock. It is raised to 1, because 0 stands for no request.
             request: request.map(|(_, stat)| stat.mtime_ms.max(1)),
             rerun: rerun.and_then(|(data, _)| parse_request(&data)),
         }

@@ -13,6 +13,10 @@
 //! An instance's `share` is the number of partitions that it owns. `PROMPT` (90 ms) is enough for a
 //! few round trips, but not for a periodic check. `while_stalled` takes steps without polling the
 //! earlier calls.
+//!
+//! `fail` ends an instance's call with a failure. `expect_probation` asserts that an instance gets
+//! its share after the given number of TTLs. It needs a `healthy` instance beside that one, because
+//! the only member of a group gets all partitions even on probation.
 
 use super::*;
 
@@ -91,6 +95,7 @@ fn a_presence_that_has_been_rewritten_after_a_failure_is_deleted_by_an_orderly_e
 
 #[test]
 fn a_probation_that_moves_no_partition_still_ends_under_any_strategy() {
+    // The first case has the default strategy, and the second one that the application supplies.
     for options in [named("web"), named("web").strategy(Group::balance)] {
         let mut scene = Scene::single();
         Instance::start(&mut scene, options.clone()).fail(&mut scene);
@@ -116,8 +121,8 @@ fn a_probation_that_may_not_be_ended_is_an_error_and_one_that_is_deleted_is_not(
         if !is_deleted {
             scene.set_rights(&probation, Rights::READ);
         }
-        // The probation runs out while the call is not polled. The instance then marks its znode,
-        // with a write that takes 50 ms.
+        // The probation runs out while the call is not polled. The instance then marks the
+        // probation's znode as over, with a write that takes 50 ms.
         scene.while_stalled(|scene| scene.fleet.run_for(2 * TTL));
         if is_deleted {
             // This write is just ahead of the one that ends the probation.
