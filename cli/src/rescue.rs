@@ -147,10 +147,10 @@ fn remove(file: &Path) -> Result<(), Failure> {
     }
 }
 
-/// The time for the instance to take the request, and then for its first report. It looks for a
-/// request at least every 2 s.
+/// The time for the instance to take the request, and then for its first report. The instance looks
+/// for a request at least every 2 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The longest time between two reports. There is none while the instance rewrites its state, which
-/// can be large.
+/// The longest time between two reports. The instance makes no report while it rewrites its state,
+/// which can be large.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -11,7 +11,8 @@ use crate::mutant::Mutant;
 
 impl Parameters {
     /// Returns `true` if the values are within the ranges that any member can be configured with.
-    /// `advance_us_max` is the election timeout.
+    /// `advance_us_max` is the election timeout, which is the most by which one log entry may
+    /// advance the replicated clock.
     ///
     /// This ensures that derived values cannot overflow, and that a snapshot cannot allow longer
     /// records than a valid configuration does.
@@ -51,7 +52,8 @@ impl Parameters {
         if !is_short {
             return self.renewal_us;
         }
-        // The leader cannot renew more often than it is ticked.
+        // `SHORT_TTL_TICKS` is also the number of renewal intervals per short TTL. The leader
+        // cannot renew more often than it is ticked.
         (shortest_us / SHORT_TTL_TICKS).max(self.tick_us).min(self.renewal_us)
     }
 

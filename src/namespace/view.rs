@@ -43,7 +43,8 @@ pub struct View {
     /// exists must also be readable under its current ACL.
     current_tree: Option<Tree>,
     /// Whether `current_tree` also restricts a znode that another one has replaced at its path.
-    /// Giving a znode another owner replaces it in that way. Only scans set this.
+    /// `Op::PutLeased` replaces a znode in that way to move it to another lease. Only scans set
+    /// this.
     follows_paths: bool,
 }
 
@@ -122,7 +123,8 @@ impl View {
         self.tree.undo(change);
     }
 
-    /// Marks the view as historical. Must be called before the first `undo`.
+    /// Marks the view as historical. Must be called before the first `undo`, while the view's tree
+    /// is still the current one.
     pub(super) fn into_past(self) -> Self {
         let current_tree = (!self.who.is_super()).then(|| self.tree.clone());
         Self { current_tree, ..self }
@@ -135,8 +137,9 @@ impl View {
         Self { current_tree, who, follows_paths: true, ..self }
     }
 
-    /// Returns whether a recursive list continues below a znode that was readable, and now is not.
-    /// The rest of that znode's descendants would then be missing without notice.
+    /// Returns whether a recursive list resumes (`list.after`) at or below a znode that was
+    /// readable, and now is not. The rest of that znode's descendants would then be missing without
+    /// notice.
     pub(super) fn has_lost_position(&self, list: &List) -> bool {
         if !list.is_recursive || self.current_tree.is_none() {
             return false;

@@ -5,9 +5,9 @@
 //!
 //! The copy may contain contenders that have left, but must never miss one. `QueueFollower` decides
 //! what each event means for the copy. Each child takes the next sequence number of its parent, so
-//! a *gap* in the numbers shows that an ACL has hidden a creation. The first creation that the
-//! follower sees after the listing also counts as a gap, unless an earlier event has shown the next
-//! number.
+//! a *gap* in the numbers shows that an ACL has hidden a creation. A listing does not tell the next
+//! number. The first creation after it therefore also counts as a gap, unless an earlier event has
+//! shown that number.
 //!
 //! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
 

@@ -20,9 +20,9 @@ impl Service {
     /// [`Session::grant_lease`](crate::Session::grant_lease) does. Put znodes under it with
     /// [`Op::PutLeased`](crate::Op::PutLeased) in [`txn`](Self::txn).
     ///
-    /// The lease's own writes are ordered as [`put`](Self::put) is, and a refused write affects no
-    /// other. The lease ends with the current session, and is not granted again:
-    /// [`Lease::states`] reports that. Waits for at most the request timeout.
+    /// Writes through the lease, such as `Lease::create`, are ordered as [`put`](Self::put) is, and
+    /// a refused write affects no other. The lease ends with the current session, and is not
+    /// granted again: [`Lease::states`] reports that. Waits for at most the request timeout.
     ///
     /// # Errors
     ///
@@ -54,9 +54,9 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
         let attempt = async {
             let session = service.session().await?;
             let client = &service.client;
-            // A grant cannot be withdrawn. Those of an outage would all be applied after it, and
-            // use up the session's leases. So unless a write has just succeeded, an empty read must
-            // first show that there is a quorum.
+            // A request for a grant cannot be withdrawn. All those made during an outage would be
+            // applied after it, and use up the session's leases. So unless a write has just
+            // succeeded, an empty read must first show that there is a quorum.
             if !client.shared().write_latency.is_recent(client.now()) {
                 client.read(ReadOp::Barrier, Consistency::Linearizable).await?;
             }
@@ -70,8 +70,8 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
             }
         };
 
-        // A service closes a session that seems unused. That would end the lease early, which must
-        // last for its TTL even after its last handle has been dropped.
+        // A service closes a session that seems unused. The lease would end with it, but must last
+        // for its TTL even after its last handle has been dropped.
         service.session.keep_open();
         let origin = Origin::Session(Arc::clone(lease.session().cell()));
         return Ok(lease.writing_through(ServiceQueue { service, origin }));

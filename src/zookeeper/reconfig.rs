@@ -52,7 +52,7 @@ pub(super) struct Reconfig {
     leaving: String,
     /// The complete new list of servers. Unless it is empty, it replaces `joining` and `leaving`.
     members: String,
-    /// The version that the configuration must have, or -1 for any.
+    /// The version that `/zookeeper/config` must state in its text, or -1 for any.
     config_id: i64,
     /// The identities of the client, which must be allowed to write `/zookeeper/config`.
     who: Identities,
@@ -161,9 +161,9 @@ impl Reconfigs {
 struct Plan {
     /// The member ids to add as learners.
     add: Vec<NodeId>,
-    /// The marker to add in place of an observer in `add`, if the observer's id turns out to have
-    /// been used before. A *marker* is a special member id that holds the server's place until its
-    /// real id replaces it, and tells every leader not to promote that server.
+    /// The marker for each observer in `add`, which is added instead if the observer's id turns out
+    /// to have been used before. A *marker* is a special member id that holds the server's place
+    /// until its real id replaces it, and tells every leader not to promote that server.
     markers: BTreeMap<NodeId, NodeId>,
     /// The servers to promote. These are server numbers, because a server may take a new member id
     /// meanwhile.
@@ -229,7 +229,8 @@ impl Plan {
         let is_listed = |id: &NodeId| plan.addresses.contains_key(&status.server_number(*id));
         plan.remove =
             members.keys().filter(|id| !staying.contains(id) && !is_listed(id)).copied().collect();
-        // No two servers of the new configuration may have the same address.
+        // No two servers of the new configuration may have the same address. Wildcard addresses,
+        // and loopback addresses for clients, are not `exclusive_addresses`.
         let kept =
             staying.iter().filter_map(|id| Some((status.server_number(*id), published.get(id)?)));
         let listed = plan.addresses.iter().map(|(server, address)| (*server, address));
@@ -248,8 +249,8 @@ impl Plan {
     /// Adds an observer, which must stay a learner.
     ///
     /// With self-healing, which is in use if the modulus is `numbered::MODULUS`, the leader
-    /// promotes a learner whose server it knows as a voter. It takes that learner for a voter that
-    /// has lost its disk. A marker (see `markers`) prevents that.
+    /// promotes a learner whose server it knows as a voter, because it takes that learner for a
+    /// voter that has lost its disk. A marker (see `markers`) prevents the promotion.
     fn add_observer(&mut self, id: NodeId, status: &Status) {
         let marker = match status.id_modulus {
             Some(numbered::MODULUS) => observer_marker(id, numbered::MODULUS),
@@ -296,8 +297,8 @@ fn parse_joining(text: &str) -> Option<Vec<Server>> {
     items(text).map(parse).collect()
 }
 
-/// Parses a complete list of servers. `zkCli.sh` appends a version to the contents of a file, but
-/// only the request's own field is a condition.
+/// Parses a complete list of servers. `zkCli.sh` appends a version to the contents of a file. That
+/// item is skipped, because only the request's `config_id` is compared with the current version.
 fn parse_members(text: &str) -> Option<Vec<Server>> {
     items(text).filter(|item| !item.starts_with(servers::VERSION)).map(Server::parse).collect()
 }
@@ -387,7 +388,8 @@ struct Change {
     client: Client,
     config: Path,
     deadline: Duration,
-    /// Whether the leader replaces a member whose server answers with another id.
+    /// Whether self-healing is in use, so that the leader replaces a member whose server answers
+    /// with another id.
     takes_new_ids: bool,
     /// Whether any step has been applied.
     has_changed: bool,

@@ -61,7 +61,8 @@ records! {
         cversion: i32,
         /// The number of changes to its ACL.
         aversion: i32,
-        /// The session that owns an ephemeral znode. For other znodes, 0 or a marker of their kind.
+        /// The session that owns an ephemeral znode, and 0 for other znodes. ZooKeeper itself may
+        /// put a special value here to mark a container or a TTL znode.
         ephemeral_owner: i64,
         /// The length of its data in bytes.
         data_length: i32,

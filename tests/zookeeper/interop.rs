@@ -7,7 +7,8 @@
 //!
 //! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
 //! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client.
+//! member's own client. `client` connects a ZooKeeper client. A `Layout` is the way in which a
+//! library names the znodes of a lock, and `Protected` detects handles that hold a lock together.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 #[expect(dead_code, reason = "`clients.rs` uses the rest")]

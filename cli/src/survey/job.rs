@@ -1,4 +1,4 @@
-//! One recipe, with its holders and waiters.
+//! One recipe, with its holders and waiters, as the command line has found it in the tree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -79,9 +79,10 @@ pub(crate) struct Claim {
     pub(crate) running: Option<Duration>,
     /// The time for which the holder's job has blocked its task without yielding.
     pub(crate) stalled: Option<Duration>,
-    /// The data of the znode, if nothing else names its owner.
+    /// The start of the znode's data, if its session has published no record that names the owner.
     pub(crate) data: Option<String>,
-    /// Whether it stands in for a claim that is being evicted.
+    /// Whether it stands in for a claim that is being evicted. Such a znode keeps the next holder
+    /// out until the lease of the evicted one has run out.
     is_placeholder: bool,
 }
 

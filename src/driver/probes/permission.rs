@@ -30,7 +30,8 @@ use crate::{
     time::as_micros,
 };
 
-/// The state of the permission, which the successive hosts of a member share with its probes.
+/// The state of the permission, which the successive hosts of a member share with its health
+/// probes. The pre-stop probe is the one that requests the permission.
 #[derive(Debug, Default)]
 pub(crate) struct Permission {
     state: Mutex<State>,
@@ -39,7 +40,8 @@ pub(crate) struct Permission {
     /// Whether the disk has hung for so long that the member is of no use to the quorum.
     is_disk_hung: AtomicBool,
     /// The time until which the member takes no part in the cluster. A member whose disk hangs
-    /// cannot write the znode, and *withdraws* in this way instead.
+    /// cannot write the znode, and *withdraws* in this way instead, so that no other voter counts
+    /// on it if its disk recovers before it stops.
     withdrawn_until_us: AtomicU64,
 }
 

@@ -46,8 +46,9 @@ pub(in crate::driver) fn respond(request: &ReportMessage, node: &Node) -> Option
         ReportMessage { response: Some((status.id, None)), stopping: None, ..*request };
     if status.role == Role::Leader {
         let synced = synced_voters(&status);
-        // `stopping` is the voter that has permission to stop. A requester whose disk hangs cannot
-        // take that permission, and so must leave its holder out of the quorum.
+        // `stopping` is the voter that has permission to stop. A requester whose disk hangs stops
+        // without that permission, possibly at the same time as the holder. It therefore takes the
+        // holder out of `synced` before it counts the voters that remain.
         response.stopping = status.stopping.filter(|id| synced.contains(id));
         response.response = Some((status.id, Some(synced)));
     }

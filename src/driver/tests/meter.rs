@@ -1,7 +1,8 @@
 //! The exact values of metrics, in virtual time. `tests/metrics.rs` has those of real members.
 //!
 //! A `Testbed` has three hosts with the ids 1 to 3, and `board` is their network. Setting an entry
-//! of `hosts` to `None` is a crash, and taking it out for a while is a stall.
+//! of `hosts` to `None` is a crash, and taking it out for a while is a stall. `unturned` creates
+//! the hosts without running a turn.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +123,8 @@ fn the_metrics_follow_a_slow_commit_a_removal_and_the_end_of_each_member() {
     assert_eq!(recording.value("requests_total", leader, "write ok"), 1.0);
     assert_eq!(recording.value("members_behind", leader, ""), 1.0);
     assert!(recording.value("lag_entries", leader, &absent.to_string()) > 0.0);
-    // The gauges of a member that was stopped must trigger no alert.
+    // The gauges of a member that was stopped must trigger no alert. They are set to 0, or to NaN
+    // if 0 would indicate a problem.
     assert!(recording.value("has_leader", absent, "").is_nan());
     assert_eq!(recording.value("term", absent, ""), 0.0);
 

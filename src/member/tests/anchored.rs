@@ -53,6 +53,7 @@ pub(super) fn builder(world: &World, dir: &str, anchor: &InMemory) -> Builder {
 }
 
 /// Returns the text and the zxid of the znode that describes the founding of the member's cluster.
+/// The text ends with the origin of the tree, `empty` or `survivor`.
 fn founded(member: &Member) -> (String, u64) {
     let path = "/quorate/founded".parse().unwrap();
     let (data, stat) = member.client().get(&path, Consistency::Linearizable).wait().unwrap();
@@ -128,7 +129,8 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     let unanchored = world.builder("3", "127.0.0.1:0").seeds(seeds).start().unwrap();
     until("it says why", || unanchored.waiting().filter(|why| why.contains("has an anchor")));
     // This instance has an empty anchor of its own, and must not found beside the member at its
-    // seed.
+    // seed. It has to listen for that member first, which the instances of a `World` skip by
+    // default.
     let other = builder(&world, "4", &InMemory::default()).found_at_once(false).seeds(seeds);
     let other = other.start().unwrap();
     until("it says why", || other.waiting().filter(|why| why.contains("answers at the seed")));
@@ -137,7 +139,8 @@ fn options_and_stores_that_do_not_fit_an_anchor_are_refused() {
     assert!(refusal(with_founder("1")).contains("a cluster with an anchor"));
     assert!(refusal(anchored("2")).contains("a cluster without an anchor"));
 
-    // A damaged store is replaced even if there is no peer, so that a rescue can run there.
+    // A damaged store is replaced even if there is no peer, so that a rescue can run there. The
+    // instance then waits for the member at the address in the record.
     std::fs::write(world.data.path().join("1").join(crate::wal::MANIFEST), [0; 200]).unwrap();
     let damaged = anchored("1").start().unwrap();
     until("it looks for its cluster", || damaged.waiting().filter(|why| why.contains("127.0.0.1")));
@@ -194,9 +197,10 @@ fn two_voters_keep_their_lock_without_the_anchor_and_say_so() {
     };
     let pair = [start("1"), start("2")];
     let lock = pair[1].lock("/lock").acquire().wait().unwrap();
-    // The record lists the voters together with the long wait: the outage of 300 s and a margin.
-    // Those voters can then extend the leader's permit by promising not to begin a recovery. A
-    // second record with the list shows that the leader has got the reply to the first.
+    // To outlast an outage, the leader writes a longer wait before a recovery to the record, here
+    // the 300 s and a margin, and lists the voters with it. Those voters can then extend the
+    // leader's permit by promising not to begin a recovery. A second record with the list shows
+    // that the leader has got the reply to the first.
     let mut records = BTreeSet::new();
     until("the voters are listed", || {
         records.extend(anchor.record.lock().clone().filter(|text| text.contains("\nwait 330\n")));
@@ -257,7 +261,7 @@ fn recovery_needs_an_anchor_a_wait_in_range_and_a_ttl_that_fits() {
     assert!(error.to_string().contains("must be at most 3600s"), "{error}");
     let error = Member::standalone().recover_after(seconds(20)).start().unwrap_err();
     assert!(matches!(error, MemberError::RecoveryWithoutAnchor), "{error}");
-    // The wait is rounded up to 22 s, which allows this TTL.
+    // The wait is rounded up to whole seconds, and 22 s allow this TTL.
     let longest = with_wait(Duration::from_millis(21_001)).outlast_anchor_outage(seconds(3_600));
     longest.session_ttl(seconds(11)).start().unwrap();
 }

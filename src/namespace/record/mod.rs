@@ -1,12 +1,14 @@
 //! Conversions between the state's types and snapshot records.
 //!
 //! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
-//! The fields and their numeric codes are described in proto/quorate.proto. No id is 0, and no
-//! *fingerprint* (the hash of a transaction that is kept with its reply), so 0 stands for `None`.
+//! The fields and their numeric codes are described in proto/quorate.proto. Neither an id nor a
+//! *fingerprint* (the hash of a transaction that is kept with its reply) can be 0, so 0 stands for
+//! `None`.
 //!
 //! In the record of a znode, `since_us` is the start of its TTL or grace period, and
-//! `next_sequence` the number of its next sequential child. The *opener* of a session is the member
-//! and boot on which it was opened.
+//! `next_sequence` the number of its next sequential child. A znode's `listing` has that number,
+//! its pzxid and its cversion. The *opener* of a session is the member and boot on which it was
+//! opened.
 
 mod page;
 mod reply;
@@ -217,7 +219,8 @@ pub(crate) fn stat_from_record(record: &proto::StatRecord) -> Option<Stat> {
             0 => None,
             owner => Some(LeaseId::new(owner)?),
         },
-        // Only a TTL znode has a TTL, and only a container can be transient.
+        // Only a TTL znode has a TTL. Only a container can be transient, which means that it is
+        // removed together with its last child.
         lifetime: match (record.lifetime, record.ttl_ms, record.transient) {
             (0, 0, false) => Lifetime::Unlimited,
             (1, 0, _) => Lifetime::Container,

@@ -69,7 +69,8 @@ impl Node {
         self.admission.has_pinned(other.config.id, other.admission.incarnation())
     }
 
-    /// Forges a frame from this member that no correct node sends: a heartbeat of term 0.
+    /// Forges a frame from this member that no correct node sends: a heartbeat of term 0, which
+    /// claims that the log is committed up to the index `commit`.
     pub(crate) fn forge(&self, to: NodeId, commit: u64) -> Bytes {
         let message = RaftMessage { kind: HEARTBEAT, commit, ..RaftMessage::default() };
         self.frame(to, Body::Raft(message)).bytes

@@ -17,8 +17,8 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Returns the number of ticks until the next operation is allowed, or 0 if it is allowed now.
     pub(crate) fn wait_ticks(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
-        // A full bucket has tokens for `burst` operations. The wait lasts until the refills cover
-        // the part of the next operation that exceeds it.
+        // A full bucket has tokens for `burst` operations. If the next operation would take more
+        // than is left, the wait lasts until the refills cover the difference.
         let missing = self.missing_at(rate, config, tick) + TOKENS_PER_OPERATION;
         let excess = missing.saturating_sub(u64::from(rate.burst) * TOKENS_PER_OPERATION);
         excess.div_ceil(refill_per_tick(rate, config))

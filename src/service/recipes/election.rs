@@ -32,7 +32,7 @@ impl Service {
     /// the future also resigns.
     ///
     /// A [shutdown](Self::close) ends the term at once, unless the job has looked at its
-    /// [notice](Term::stopping) before. It then gets 5 s to return. A job that panics or
+    /// [notice](Term::stopping) before. Such a job gets 5 s to return. A job that panics or
     /// [fails](Term::fail) ends the call, unless the service has a
     /// [failure policy](Self::with_failure_policy).
     ///
@@ -170,9 +170,9 @@ impl Service {
     /// [`follow_leader`](Self::follow_leader) shows `value` while this instance leads. The campaign
     /// runs in the background, so nothing has to be spawned or polled.
     ///
-    /// The result completes once this instance leads, has queued behind another, or is found to be
-    /// drained or unable to write. It waits for a quorum without a timeout. Dropping the result
-    /// leaves the election.
+    /// The returned `Completion` resolves once this instance leads, has queued behind another, or
+    /// is found to be drained or unable to write. It waits for a quorum without a timeout. Dropping
+    /// it leaves the election.
     ///
     /// # Errors
     ///

@@ -15,6 +15,7 @@ use crate::{
 /// Returns a service on the leader, whose session is open, and the leader's index in `hosts`.
 fn on_leader(testbed: &mut Testbed) -> (Service, usize) {
     let leader = testbed.leader();
+    // The TTL is generous, so that the session outlasts a write that times out.
     let service = Service::with_ttl(testbed.client(leader), Duration::from_secs(60));
     testbed.wait(service.put("/value", "first")).unwrap();
     (service, leader as usize - 1)
@@ -31,6 +32,7 @@ fn a_write_reaches_the_node_in_the_next_turn_and_needs_no_task() {
     assert_eq!(host.node().status().pending, 1);
     assert_eq!(service.client().shared().tasks.len(), 1, "only the check for an unused session");
     testbed.wait(put).unwrap();
+    // The host no longer lists the service's queue, which is empty.
     assert_eq!(service.client().shared().writes.len(), 0);
 }
 
@@ -77,6 +79,7 @@ fn writes_time_out_while_the_disk_hangs_and_an_unsent_one_is_never_applied() {
         disk.publish_results();
         testbed.step();
     };
+    // The disk works again. These 5 s, and the second for the read below, are generous.
     for _ in 0..500 {
         step(&mut testbed);
     }
@@ -95,7 +98,7 @@ fn a_write_times_out_while_the_member_has_no_node() {
     let context = HostContext::simulated(Inbox::new(), Clock::new(move || *time.lock().unwrap()));
     let config = Config::joining(ClusterId::named("absent"), id(1)).build().unwrap();
     // A placeholder serves the handles of a member that has no node yet. Each of its turns returns
-    // the time of the next. The loop gives up after 20 s.
+    // the time of the next. The loop gives up after 20 s (`2 * LONG`).
     let placeholder = PlaceholderEndpoint::new(config, Arc::default()).unwrap();
     let mut put = Service::new(context.client()).put("/value", "");
     let mut mono = Duration::ZERO;

@@ -19,7 +19,7 @@ pub struct Moves {
 
 #[derive(Debug)]
 struct Attachment {
-    /// The first transaction that the attachment wrote, or the highest zxid if it has written none.
+    /// The first transaction that the attachment wrote, or `u64::MAX` if it has written none.
     first: Zxid,
     /// The last transaction that it wrote or was notified of.
     last: Zxid,
@@ -93,6 +93,8 @@ mod tests {
         moves.wrote(session(2), 1, Zxid::new(4));
         assert!(moves.check().is_ok());
         assert_eq!(moves.moves(), 1);
+        // The third attachment sees zxid 8, although the second has seen 9. That is allowed,
+        // because only a write of the later attachment ends the earlier one.
         moves.told(session(1), 2, Zxid::new(9));
         moves.told(session(1), 3, Zxid::new(8));
         assert!(moves.check().is_ok(), "what it was told of may be older");

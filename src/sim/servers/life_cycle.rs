@@ -11,9 +11,9 @@
 //! (the *manual*) lists.
 //!
 //! `configure` and `wait_for_members` take a range of machines and the number of voters among them.
-//! `add` takes the machine that gets the `reconfig`, the new server's address and number, and
-//! whether it votes. `LISTENED` is the time by which empty founders have bootstrapped, if they are
-//! going to.
+//! `PRODUCTION` names the environment, which determines the servers' addresses. `add` takes the
+//! machine that gets the `reconfig`, the new server's address and number, and whether it votes.
+//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
 
 use std::time::Duration;
 
@@ -154,6 +154,7 @@ fn lose_disks(world: &mut World, case: &Disaster) -> Outcome {
         world.is_ready(at) && world.status(at).is_some_and(|status| status.lineage != old)
     };
     let second = world.run_until(LISTENED, |world| all.clone().find(|at| is_second(world, *at)))?;
+    // A second cluster is expected if all founders are empty, and no process with data runs.
     let excuse = if never_found { None } else { Fate::excuse(fates, founders) };
     match (second, excuse) {
         (Some(_), Some(cause)) => return Ok(Some(cause)),
@@ -235,7 +236,7 @@ fn restore(world: &mut World, case: &Restore) -> Outcome {
     let backup = world.backup(survivor)?;
     world.restore(survivor, &backup)?;
     world.start(0..servers);
-    // A restored observer votes too.
+    // An observer on which a backup is restored becomes a voter, so all servers vote.
     world.wait_for_members(0..servers, servers)?;
     if world.required_status(0)?.predecessors != [old] {
         return Err("the backup is lost".to_owned());

@@ -1,7 +1,8 @@
 //! A workload of scans, which must each equal one version of a subtree.
 //!
 //! A transaction takes the subtree from one version to the next, and its operations depend only on
-//! that number. The model therefore knows every version, even if the writer got no response.
+//! the number of the version. The model therefore knows every version, even if the writer got no
+//! response.
 //!
 //! Under `SCANNED` are the marker `a`, which holds the version, the groups `g0` to `g2` with keys
 //! such as `g1/k0`, and the leased znode `z`. Version 0 is the empty subtree. Each key holds the
@@ -198,6 +199,7 @@ fn model(version: u64) -> Vec<(String, Bytes)> {
 fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Result<(), String> {
     let written = match result {
         Ok(written) => written,
+        // One of the operations has failed, although `advance` makes only valid ones.
         Err(error) if matches!(error.op(), Some(OpError::InTxn { .. })) => {
             return Err(format!("a valid transaction failed: {error}"));
         }
@@ -205,8 +207,8 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
         Err(_) => return Ok(()),
     };
     let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
-    // The fourth and the fifth operation put the same key, with a lease and without. The version of
-    // that znode must grow, although its owner changes.
+    // The fourth and the fifth operation put the same key, with a lease and without. The version in
+    // the stat of that znode must grow, although its owner changes.
     if let [_, _, _, leased, released, ..] = &results[..] {
         let version = |outcome: &Outcome| match outcome {
             Outcome::Created { stat, .. } | Outcome::Set { stat } => Some(stat.version),
@@ -244,7 +246,8 @@ fn number(data: &[u8]) -> u64 {
 pub(super) const SCANNED: &str = "/scanned";
 /// The first child, which holds the version.
 const MARKER: &str = "a";
-/// The last child. It ends with a session, so scans leave it out.
+/// The last child. It is deleted when its session ends, which the model cannot predict, so the
+/// range of each scan ends before it.
 const LEASED: &str = "z";
 /// The number of groups. It is so small that the bounds of all deleted ranges have one digit, and
 /// thus sort like their numbers.

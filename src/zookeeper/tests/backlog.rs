@@ -47,7 +47,7 @@ impl Crowd {
         };
         crowd.write_on_another_member();
         for _ in 0..=BYSTANDER {
-            // The client has seen no zxid, and session 0 asks for a new one.
+            // The client has seen no zxid. Session 0 asks for a new one, so the password is blank.
             crowd.world.send_handshake(0, 0, Some(&[0; 16]));
         }
         crowd.world.run(10);
@@ -191,7 +191,8 @@ fn writers_that_await_each_write_do_not_outrun_their_notifications() {
 fn a_writer_on_another_member_delays_no_request_or_renewal_of_a_bystander() {
     let mut crowd = Crowd::new(usize::MAX);
     crowd.lag_behind(40);
-    // These watches are set behind changes of their znodes, which must not trigger them.
+    // The backlog still has earlier changes of these znodes, which must not trigger the new
+    // watches.
     crowd.ask(&get("/services/0", true));
     crowd.ask(&Request::GetChildren(WatchedRequest { path: "/", watch: true }));
     assert_eq!(crowd.notified[BYSTANDER], []);
@@ -258,7 +259,8 @@ fn a_client_that_begins_to_lag_later_gets_no_change_twice() {
 #[ignore = "slow"]
 fn a_write_is_held_for_at_most_a_third_of_the_session_timeout() {
     let mut crowd = Crowd::new(usize::MAX);
-    // The backlog must outlast the hold, also if many turns take no virtual time.
+    // The backlog must outlast the hold. Virtual time passes only in turns after which the member
+    // has no work left, so the hold can last for many turns.
     crowd.lag_behind(120);
     let writer = WRITERS.start;
     crowd.write(writer);
@@ -282,6 +284,7 @@ fn the_listings_of_lagging_clients_take_no_places() {
     crowd.lag_behind(10);
     let world = &mut crowd.world;
     for mut client in std::mem::take(&mut world.clients) {
+        // Each listing of this connection waits for `start_listing`.
         client.connection = client.connection.with_listings_in_turn();
         world.clients.push(client);
     }
@@ -302,6 +305,7 @@ fn the_listings_of_lagging_clients_take_no_places() {
 
 #[test]
 fn a_backlog_above_its_limit_closes_only_the_lagging_clients() {
+    // The limit in bytes is above the backlog of three transactions, and below that of 20 more.
     let mut crowd = Crowd::new(100_000);
     crowd.lag_behind(3);
     assert!(WATCHERS.into_iter().all(|id| crowd.is_connected(id)));

@@ -4,11 +4,11 @@
 //! operator evicts some of them. This has a cluster of its own, because the other workloads need
 //! small limits and faults.
 //!
-//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*.
-//! The *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
-//! which has only a client and a ZooKeeper client, and the last one, which has only a client. A
-//! job *is short* if it has the short TTL of a fast takeover. `rng.chance(n)` is true with a
-//! probability of `n` in a million.
+//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*. The
+//! *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
+//! which has only a client and a ZooKeeper client, and the last one, which has only a client. A job
+//! *is short* if it has the short TTL of a *fast takeover*, the option that moves jobs sooner after
+//! a crash. `rng.chance(n)` is true with a probability of `n` in a million.
 //!
 //! A run goes through each `Phase`, and measures the calls of the bystanders in it. In the end,
 //! there must have been no election, the calls must have stayed within their bounds, each evicted
@@ -73,7 +73,7 @@ struct Scenario {
     /// port with the offender.
     choice: u64,
     /// The TTL of further jobs, which have a fast takeover. It also shrinks the flow-control
-    /// windows of all clients.
+    /// windows, which are sized by the shortest TTL so that queues do not delay a renewal.
     short_ttl: Option<Duration>,
     /// The time from the start of the offense to the evictions.
     eviction_delay: Duration,
@@ -340,7 +340,7 @@ impl Scenario {
             return;
         }
         let idle = shared.longest(bystander, Phase::Idle).unwrap_or_default();
-        // An offense may delay a call for longer on the links of 10 Mbit/s.
+        // These are the delays that docs/design/flow-control.md guarantees at 10 and 100 Mbit/s.
         let delay_max = Duration::from_secs(if self.megabits < 100 { 5 } else { 1 });
         let bounds = [
             (Phase::Offense, idle + delay_max),
@@ -364,6 +364,7 @@ impl Scenario {
         let sockets = Sockets::default();
         let streams = Streams::new(sockets.clone(), Rng::stream(seed, STREAM + 1));
         let shared = Rc::clone(shared);
+        // With `costs`, the work of a turn takes simulated time, so an offense can overload a CPU.
         let builder = Cluster::builder()
             .plan(&Plan::new(seed))
             .machines(self.machines)

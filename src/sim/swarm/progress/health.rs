@@ -7,9 +7,9 @@
 //! `Timeline` with the times at which its excuses end. A fault moves them into the future, by the
 //! times in `Bounds`.
 //!
-//! A *remote client* here is also a worker, and its `server` is the member that it uses. `at` is
-//! the position of a machine. A `Failure` is `Closed` if the others see the connections close, and
-//! `Silent` if the machine only stops responding.
+//! A *remote client* here is also a worker. A process has it as `outside`, and its `server` is the
+//! member that it uses. `at` is the position of a machine. A `Failure` is `Closed` if the others
+//! see the connections close, and `Silent` if the machine only stops responding.
 
 use std::time::Duration;
 
@@ -38,7 +38,8 @@ pub(super) struct Health {
     /// Whether that leader could still send. The others then start an election only after it has
     /// stepped down, which takes about as long as a split vote.
     was_heard: bool,
-    /// The number of terms since then that have had no leader, plus one if it `was_heard`.
+    /// The number of terms since then that have had no leader, plus one if it `was_heard`. Each
+    /// raises the TTL that a session needs to survive the failover.
     pub(super) split_votes: u32,
     /// The time by which the last election that a fault has caused must be over.
     elected_by: Duration,
@@ -62,7 +63,8 @@ pub(super) struct Timeline {
     pub(super) caught_up: Duration,
     /// The time from which its client is undisturbed. It may be in the future.
     pub(super) calm_from: Duration,
-    /// The time from which at most one failure of another member has disturbed its client.
+    /// The time from which at most one failure of another member has disturbed its client. A
+    /// session whose TTL allows for a failover must not be lost from then on.
     pub(super) one_failure_from: Duration,
     /// The member that its remote client uses, and the failure of that member, if any.
     server: Option<(NodeId, Option<Failure>)>,
@@ -133,6 +135,7 @@ impl Health {
         let ready = voters.filter(|(_, timeline)| timeline.caught_up <= now);
         let has_quorum =
             2 * ready.count() > reference.members.values().filter(|entry| entry.voter).count();
+        // The simulated operator has recently asked for a transfer of the leadership.
         let is_transferring = cluster.operator.transferred_at.is_some_and(|at| now < at + election);
         // A second voter has failed during the election.
         let spoils_election = has_lost_voter && now < self.elected_by;
@@ -157,8 +160,9 @@ impl Health {
         failover.is_some() && was_calm
     }
 
-    /// Returns whether a member is returning with a later term than the leader's, as one does after
-    /// it has truncated its log.
+    /// Returns whether a member is returning with a later term than the leader's. A member that has
+    /// truncated a damaged end of its log does so, and may vote again only after a commit of a
+    /// later term.
     fn is_deposed(&self, cluster: &Cluster) -> bool {
         let Some(leader) = self.leader.map(|at| cluster.machines[at].id) else {
             return false;
@@ -203,8 +207,9 @@ impl Health {
         let bounds = self.bounds;
         let machines = cluster.machines.iter().zip(&self.timelines);
         // The addresses that a dial may try first and get no response from. Each delays the dial. A
-        // worker has no connections, so every failed machine is silent to it. A temporary learner
-        // is tried early only if the client was configured with its address.
+        // worker has no connections, so every failed machine is silent to it. A temporary machine,
+        // one of the learners that come and go, is tried early only if the client was configured
+        // with its address.
         let silent = machines.clone().enumerate().filter(|(position, (machine, timeline))| {
             let is_silent = match timeline.condition {
                 Condition::Failed(_) if cluster.clients == ClientKind::Worker => true,
@@ -219,7 +224,8 @@ impl Health {
         let may_stay = now + bounds.relocation(Failure::Silent, silent);
         let mut running = machines.filter(|(machine, _)| machine.process().is_some());
         if client.is_balanced() && running.any(|(_, timeline)| timeline.caught_up > now) {
-            // The load balancer may choose the faulty member again and again.
+            // The client knows only the address of a load balancer, which may choose the faulty
+            // member again and again.
             self.timelines[at].interrupt(may_stay);
         }
         // The previous member is examined as well as the current one, because a client may leave a
@@ -276,7 +282,8 @@ impl Timeline {
     };
 
     /// Returns the time from which a local call that starts at `since` must make progress. A member
-    /// that has become ready claims that it has caught up.
+    /// that has become ready claims that it has caught up, so from then on only the faults of other
+    /// machines excuse the call.
     pub(super) fn serves_from(&self, since: Duration) -> Duration {
         let is_claimed = self.ready_since.is_some_and(|ready| ready <= since);
         if is_claimed { self.disturbed_until } else { self.calm_from }

@@ -1,9 +1,9 @@
 //! The record of all calls and their results, which outlives the processes that made them.
 //!
-//! Each result is checked here as it arrives (`service results`). At the end, `calls` and
-//! `followers` compare its effects with the *history*, which has each version of the workload's
-//! subtree. A `Moment` is one step of the simulation. A run *is reliable* if no fault can make a
-//! call fail.
+//! Each result is checked here as it arrives, by the check named `service results`. At the end, the
+//! modules `calls` and `followers` compare its effects with the *history*, which has each version
+//! of the workload's subtree. A `Moment` is one step of the simulation. A run *is reliable* if no
+//! fault can make a call fail.
 
 use std::{fmt, sync::Arc};
 
@@ -65,7 +65,8 @@ pub(super) struct ServiceRecord {
     pub(super) process: ProcessId,
     pub(super) calls: Vec<CallId>,
     pub(super) is_closed: bool,
-    /// Whether it was closed while the job of a lock was running, and so has gone on working.
+    /// Whether it was closed while the job of a lock was running. It goes on working until that job
+    /// ends, so its later calls may succeed or fail with `ServiceClosed`.
     pub(super) is_draining: bool,
 }
 
@@ -111,6 +112,7 @@ pub(super) enum Expect {
     /// Success, or the refusal of a delete whose znode has children.
     Success,
     Refusal,
+    /// Success or refusal, as for a write to a service that is still closing.
     Either,
 }
 

@@ -124,8 +124,8 @@ fn a_crash_uses_up_an_attempt_and_a_shutdown_does_not() {
     assert_eq!(reports(&failures), ["is given up 2 0ns"]);
 }
 
-/// A run that has timed out may still be working, so no other instance may start before the
-/// deadline that it was promised.
+/// A run that has timed out may still be working, so no other instance may start before the last
+/// deadline of the lease that the run was told (`until`).
 #[test]
 #[ignore = "slow"]
 fn a_run_that_has_timed_out_keeps_its_lease_even_if_its_call_ends() {
@@ -254,11 +254,13 @@ fn a_restore_repeats_only_the_runs_that_are_due_at_least_once() {
         fleet.client(0).shared().set_logger(log.logger());
         let call = schedule(&mut fleet, 0, options.clone(), &runs, |_, _| ready(()));
         fleet.until(|| runs.len() > 4);
-        // The times 1 to 3 have run since the backup.
+        // The times 1 to 3 have run since the backup. An at-most-once schedule must skip them, and
+        // an at-least-once schedule repeats them.
         assert_eq!(numbers(&runs)[4] > 3, is_at_most_once, "{:?}", numbers(&runs));
         assert_eq!(log.text().contains("before a restore"), is_at_most_once);
 
-        // A later outage skips nothing.
+        // A later outage skips nothing. The three times that fall into it run late, so at least
+        // four runs follow the first four.
         fleet.run_for(SECOND / 2);
         drop(call);
         fleet.run_for(3 * SECOND);
@@ -390,6 +392,7 @@ fn a_run_that_fails_and_then_blocks_still_times_out() {
     });
     let mut blocked = Polled::new(blocked);
     fleet.until(|| blocked.poll().is_pending() && terms.len() == 1);
+    // `blocked` is never polled again, so only the run's timeout can free the claim.
     terms.last().fail("no database");
     let runs = Runs::new();
     let options = (Schedule::every(SECOND), failures.policy());

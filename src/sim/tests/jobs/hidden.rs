@@ -126,6 +126,7 @@ fn a_schedule_warns_of_a_hidden_pause_and_runs_after_its_deletion() {
 fn a_registration_that_its_service_may_not_read_is_created_again() {
     on_each_host(|fleet, service, _| {
         fleet.wait(service.put("/workers", "")).unwrap();
+        // The registration's znode inherits this ACL, so its deletion is hidden too.
         hide(fleet, "/workers");
         let here = fleet.wait(service.register("/workers", "me")).unwrap();
         fleet.run_for(SECOND);

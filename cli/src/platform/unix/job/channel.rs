@@ -30,17 +30,18 @@ use super::Lease;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Message {
-    /// From the holder: the times at which the command gets SIGTERM and SIGKILL, unless the lock's
-    /// lease is renewed.
+    /// From the holder: the absolute times at which the command gets SIGTERM and SIGKILL, unless
+    /// the lock's lease is renewed.
     Lease(Lease),
     /// From the holder: a signal to forward.
     Signal(Signal),
-    /// From the holder: it is about to stop, as after Ctrl-Z.
+    /// From the holder: it is about to be suspended, as after Ctrl-Z.
     Suspend,
     /// From the holder: it runs again after `Suspend`. `has_stopped` is false if the kernel has
-    /// discarded the stop, as it does when no shell could continue the holder.
+    /// discarded the stop signal, as it does when no shell could continue the holder.
     Resume { has_stopped: bool },
-    /// From the holder: a process in its group has tried to use the terminal.
+    /// From the holder: a process in its group has tried to use the terminal from the background,
+    /// so the supervisor must take the terminal from the command and give it back.
     TerminalWanted,
     /// From the supervisor: the command runs in this process group.
     Started(Pid),

@@ -174,7 +174,8 @@ impl<'a> Leader<'a> {
         let bytes = bytes.map_err(|_| conflict(&paths.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
         if stat.version == 0 {
-            // No leader has written the record yet.
+            // No leader has written the record yet, so it begins on this clock. If the clock later
+            // proves wrong, the record may share its error and need a correction.
             clock.has_begun_record = true;
         }
 
@@ -202,6 +203,8 @@ impl<'a> Leader<'a> {
             is_first,
             // Without an inheritance, the anchor may still tell for how long no cluster has run.
             downtime: if is_first { read_downtime(scheduler, stat.ctime_ms).await? } else { None },
+            // A run that an operator requested may have succeeded without the previous leader
+            // recording that.
             successful_request: outcomes
                 .as_ref()
                 .and_then(|outcomes| outcomes.successful_request(&runs)),
@@ -239,6 +242,7 @@ impl<'a> Leader<'a> {
             asked: Vec::new(),
         };
 
+        // Complete the work that the previous leader has left undone.
         leader.catch_up(inheritance, attempts.map(|(_, stat)| stat), &runs);
         Ok(leader)
     }
@@ -422,8 +426,8 @@ impl<'a> Leader<'a> {
             }
             self.record.note_restore(schedule, now);
         }
-        // This sets the record back, or skips times that only a wrong clock has made overdue. It
-        // returns `true` for a skip.
+        // A record that is far ahead of `now` may be set back, and one that is far behind may skip
+        // the times that only a wrong clock has made overdue. The result is `true` for a skip.
         if self.record.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
@@ -485,8 +489,8 @@ impl<'a> Leader<'a> {
         let (question, data) = self.candidates.question();
         // The question goes into the leader's znode, which all candidates follow.
         let stat = self.write(Txn::all([self.set_own_data(data)])).await?;
-        // The Raft leader has dated the write. If the application drives its host, it may have no
-        // wall clock.
+        // The Raft leader has dated the write. The mtime is 0 if that leader has no wall clock,
+        // which is possible if the application drives its host.
         let cluster =
             if stat.mtime_ms > 0 { Some(clock::offset_of(service, stat.mtime_ms)) } else { None };
         let own = clock::own_offset(service);
@@ -519,7 +523,8 @@ impl<'a> Leader<'a> {
         }
 
         if readings.majority().is_none() && !service.client().is_remote() {
-            // If this machine is the Raft leader, its clock must not confirm itself.
+            // Only without a majority does the verdict use the Raft leader's clock. If this machine
+            // is the Raft leader, its clock must not confirm itself.
             let status = service.client().status().await?;
             if status.leader == Some(status.id) {
                 readings.cluster = None;

@@ -87,8 +87,8 @@ impl Leader<'_> {
             // as too late, and must not report that it never started, so wait for the write.
             self.write_with_outcomes(txn).await?;
         } else {
-            // Without a `max_delay`, only a pause can skip this time. That rare case is not worth a
-            // wait before every run.
+            // Without a `max_delay`, this time is skipped only if an operator pauses the schedule.
+            // That rare case is not worth a wait before every run.
             self.write_outcomes_in_background();
         }
         Ok(attempt)
@@ -107,7 +107,8 @@ impl Leader<'_> {
     }
 
     /// Makes the next attempt wait for the rest of an earlier leader's delay. Otherwise the changes
-    /// of leader during a deployment would use up the attempts. Call this once the time is agreed.
+    /// of leader during a deployment would use up the attempts. Call this after `agree_on_time`,
+    /// because the elapsed part of the delay is measured on the agreed clock.
     pub(super) fn resume_backoff(&mut self) {
         let Some(attempt_at) = self.inherited_attempt_at else { return };
         let due = self.stored_attempts.unwrap_or_default().due;
@@ -152,7 +153,8 @@ impl Leader<'_> {
         match self.backoff.take() {
             Some(backoff) if backoff.due == due && backoff.has_failed_here => {
                 // The successor has `ANSWER_MAX` to show that it is alive. `ahead_max` limits how
-                // far its clock may be ahead. The time is overdue anyway, so no limit is needed.
+                // far its clock may be ahead, so that it does not skip times. This time is overdue
+                // anyway, so no limit is needed.
                 let ahead_max = Duration::MAX;
                 self.has_successor(ANSWER_MAX, ahead_max).await
             }
@@ -189,8 +191,8 @@ impl Drop for Refund<'_> {
         // The run may have failed or timed out just before its leader was dropped.
         let has_failed = self.run.as_ref().is_some_and(|run| run.take_failure().is_some());
         let service = &self.scheduler.service.inner;
-        // A shutdown, a drain and a full disk all give the run notice. `is_lost` covers the last
-        // two.
+        // A shutdown, a drain and a full disk all give the run notice. `fitness.is_lost` is true if
+        // the instance must give up the job for one of the last two.
         let had_notice =
             service.shutdown.begun.get().is_some() || service.fitness.is_lost(&self.scheduler.path);
         // The run itself may have caused the loss of the lease, so the attempt then stays counted,
