@@ -300,5 +300,6 @@ const ROUNDS: u64 = 10;
 const RECORD_BYTES_MAX: usize = 16 << 10;
 const SUMMARY_CHARS_MAX: usize = 80;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Longer than a member waits, so that a busy machine does not fail the check.
+/// The time allowed for a call, and for stale reads to end. It is longer than the 5 s for which a
+/// member waits for a call, so that a busy machine does not fail the check.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@
 //! This is the only module that uses `raft::`. raft 0.7 trusts its peers, its caller and its
 //! storage. This module validates all peer input, and meets the requirements on caller and storage
 //! listed in docs/design/raft.md, "Hazards". It must not depend on znodes, sessions, stores, frames
-//! or time. Ids such as C3 or H20 in the comments refer to the rows of that table.
+//! or time. Ids such as C3 or H20 in the comments refer to the rows of the table in that section.
 //!
 //! In all files of this module:
 //!
@@ -137,7 +137,8 @@ pub(crate) struct Consensus {
     log_ends: LogEnds,
     /// The reduced limits on appends in flight, for peers that have lost one.
     windows: Windows,
-    /// The large appends that must not be repeated yet.
+    /// The large probes that must not be repeated yet. A probe is the append by which a leader
+    /// searches for the index at which a peer's log matches its own.
     recent_probes: RecentProbes,
     /// The peers whose links have recently lost many pieces of a split frame. They get fewer
     /// appends.
@@ -150,7 +151,8 @@ pub(crate) struct Consensus {
     suspicion: Option<Suspicion>,
     /// The state by which one of two voters may go on without the other.
     tie_break: TieBreak,
-    /// The latest commit in the anchor's record. A log that ends before it must not lead.
+    /// The latest committed entry that the anchor's record names. A log that ends before that entry
+    /// belongs to a copied or rolled-back store, or is behind, and must not lead.
     floor: Commit,
     /// The last pre-vote request of this tick that was ignored because a leader was known. It is
     /// answered after all if a suspicion begins within the tick.
@@ -168,7 +170,8 @@ pub(crate) struct Consensus {
     /// The term and index last acknowledged to the leader since its last heartbeat. An identical
     /// response need not be sent again.
     acknowledged: Option<(u64, u64)>,
-    /// The recently used read contexts, to reject reuse.
+    /// The recently used read contexts. Reuse is rejected, because raft matches the responses to
+    /// its heartbeats with a read only by the context (H2).
     read_contexts: VecDeque<[u8; 16]>,
     ended: Option<Ended>,
     /// The number of rejected messages, by reason.

@@ -59,8 +59,9 @@ mod tests {
     #[test]
     fn voters_rarely_time_out_together() {
         // Each row has the ids of three voters, and the most of 1,000 terms in which the two
-        // shortest of their timeouts may be equal. The calls pass the seed 3, the role 0 and an
-        // election timeout of 10 ticks.
+        // shortest of their timeouts may be equal. Consecutive ids are spread best, so their bound
+        // is the tightest. The calls pass the seed 3, the role 0 and an election timeout of 10
+        // ticks.
         for (ids, together_max) in [
             ([1, 2, 3], 100),
             ([1, 4, 6], 250),

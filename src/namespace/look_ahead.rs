@@ -19,7 +19,7 @@ impl Namespace {
             };
             txn.into_iter().flat_map(|txn| txn.ops()).filter_map(first_lookup).chain(reaped)
         });
-        // More would be evicted from the CPU cache before they are used.
+        // Any further znodes would be evicted from the CPU cache before they are used.
         let mut ahead = [""; PATHS_AHEAD];
         let mut count = 0;
         for (slot, path) in ahead.iter_mut().zip(paths) {

@@ -71,7 +71,7 @@ impl Names {
         self.runs_from(start).flat_map(|run| run.split_terminator('/'))
     }
 
-    /// Counts the names within `bounds`. Only the last run is split into names.
+    /// Counts the names within `bounds`. Only the run in which the bounds end is split into names.
     pub(super) fn count(&self, bounds: NameBounds<'_>) -> usize {
         if bounds == NameBounds::default() {
             return self.count;
@@ -82,8 +82,8 @@ impl Names {
             if names().next_back().is_some_and(|last| !bounds.contains(last)) {
                 return count + names().take_while(|name| bounds.contains(name)).count();
             }
-            // Each name ends with a slash. Sums of single bytes are vectorized, and that of 128
-            // bytes cannot overflow.
+            // Each name ends with a slash. The compiler vectorizes a sum in `u8`, and the count for
+            // a chunk of 128 bytes cannot overflow that type.
             let slashes = |part: &[u8]| part.iter().map(|&byte| u8::from(byte == b'/')).sum::<u8>();
             count += run.as_bytes().chunks(128).map(slashes).map(usize::from).sum::<usize>();
         }
@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(names.last(), model.last().map(String::as_str));
         let all: Vec<&str> = names.from(Bound::Unbounded).collect();
         assert_eq!(all, model.iter().map(String::as_str).collect::<Vec<_>>());
-        // Iterate run by run, as `Walk` does.
+        // Iterate run by run, as `Walk`, the traversal of a subtree, does.
         let (mut run, mut seen) = (Some(names.first_run()), Vec::new());
         while let Some(text) = run {
             seen.extend(text.split_terminator('/'));

@@ -56,7 +56,7 @@ const PAUSES_MAX: usize = 8;
 
 impl Clock {
     /// Creates a clock from a function. The time must never go backwards, and may run fast but not
-    /// slow.
+    /// slow. With a slow clock, a handle would rely on a lease that has expired.
     ///
     /// ```
     /// use std::time::Duration;

@@ -160,7 +160,8 @@ struct Initiator {
 
 impl Initiator {
     /// Connects to `member`, and sends a hello that offers to prove a secret. It comes from the
-    /// arbitrary id 77, and is meant for `to`. With `ANY_NODE`, a member makes a discovery request.
+    /// arbitrary id 77, and is meant for `to`. `is_member` says whether the sender claims to be a
+    /// member or a remote client. A member's hello for `ANY_NODE` begins a discovery request.
     fn start(member: &Member, to: NodeId, is_member: bool) -> Self {
         Self::start_on(TcpStream::connect(member.transport.local_addr()).unwrap(), to, is_member)
     }

@@ -53,8 +53,9 @@ impl CertificatesBuilder {
 
     /// Sets the PEM file with the trusted CA certificates.
     ///
-    /// Without it, no peer can be verified. The certificates then serve only a port on which client
-    /// certificates are optional, and that port does not request any.
+    /// Without this file, no peer can be verified. The resulting `Certificates` can then be used
+    /// only for a port on which client certificates are optional, and that port does not ask its
+    /// clients for one.
     pub fn authorities(mut self, path: impl AsRef<Path>) -> Self {
         self.authorities = Some(path.as_ref().to_owned());
         self

@@ -27,7 +27,8 @@ fn main() -> ExitCode {
 /// Prints a hash of the events of each simulation, which must be the same on all targets.
 fn trace() -> Result<(), BoxError> {
     // `outside` makes the applications remote clients. `harsh_world` draws random latencies, a
-    // bandwidth and a load.
+    // bandwidth and a load. Seed 13 was chosen to cover the backoff of an update, which must be the
+    // same on 32-bit targets.
     for (seed, outside, harsh_world) in [(2, true, false), (3, false, true), (13, false, true)] {
         let mut swarm = Swarm::default();
         swarm.nodes = Some(3);
@@ -44,7 +45,8 @@ fn trace() -> Result<(), BoxError> {
 }
 
 fn serve(listen: &str, data: &str, founders: &str) -> Result<(), BoxError> {
-    // A few writes then leave both a snapshot and a log.
+    // With this low limit on the log, a few writes of `VALUE_BYTES` leave both a snapshot and a log
+    // on the disk.
     let mut limits = Limits::default();
     limits.snapshot_log_bytes = 16 << 10;
     let member = Member::builder("platforms")

@@ -1,4 +1,5 @@
-//! Jobs as tables. A *claim* is the znode of a holder, a waiter or a group's member.
+//! Jobs as tables. A *claim* is the znode of a holder, a waiter or a member of a *group*, the
+//! instances that share a set of partitions.
 //!
 //! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.

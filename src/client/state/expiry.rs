@@ -25,13 +25,13 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Expiry {
     /// The TTL at the creation. `until` subtracts it from the deadline to get the time of the last
-    /// renewal, from which pauses count.
+    /// renewal, because only the pauses of the machine after that time shorten the lease.
     ttl: Duration,
     /// The deadline that the latest renewal has confirmed, in microseconds on the client's clock.
     until_us: AtomicU64,
-    /// The number of renewals that have arrived after the lease had run out. If a service has a
-    /// short TTL from `fast_takeover`, it takes several of these as a sign that this TTL is too
-    /// short.
+    /// The number of renewals that have arrived after the lease had run out. A service whose TTL
+    /// was shortened by the option `fast_takeover` takes several late renewals as a sign that its
+    /// TTL is too short.
     late_renewals: AtomicU64,
     /// Wakes the observers.
     changed: Notify,

@@ -19,7 +19,8 @@ pub(crate) struct TestHooks {
     pub(crate) is_disk_full: AtomicBool,
 }
 
-/// The numbers of requests that have a response, which leaves out keep-alives and watches.
+/// The numbers of submitted requests that expect a response, whether or not it has arrived.
+/// Keep-alives and watches are not counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct RequestCounts {
     pub(crate) all: u64,

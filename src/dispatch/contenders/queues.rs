@@ -104,6 +104,9 @@ impl Runners {
         let Some(contention) = self.running.get_mut(&id).and_then(Runner::contention) else {
             return false;
         };
+        // `bypass_queue` sets `must_list_itself` for one listing. `shares_queue` is false for a
+        // contender outside the group: one that has other identities, or has held its znode from
+        // the start.
         let lists_itself = mem::take(&mut contention.must_list_itself) || !contention.shares_queue;
         // The shared queue only tells the position of a known znode, which `seeking` returns. It
         // cannot answer the listing by which a contender finds out whether its creation was

@@ -136,8 +136,9 @@ fn a_new_id_is_added_only_if_it_has_applied_and_is_authenticated() {
 
 #[test]
 fn a_replaced_voter_is_removed_first_unless_its_successor_would_then_never_vote() {
-    // `NEW` is a learner that has caught up. Only a configured voter is promoted after the removal
-    // of its old id, so any other successor must be promoted first.
+    // `NEW` is a learner that has caught up. The old id is normally removed first, so that its
+    // server never has two votes. But after that removal, the policy promotes only a later id of a
+    // configured voter that was never an observer. Any other successor must be promoted first.
     let mut scene = Scene::new();
     scene.connect(2, false, Some(NEW));
     scene.connect(NEW, true, None);
@@ -183,6 +184,7 @@ fn a_replaced_voter_is_removed_first_unless_its_successor_would_then_never_vote(
         ),
     ]);
 
+    // The successor inherits the recorded address, so the old id must stay until that is copied.
     scene.record(2);
     scene.check(&[
         ("only the old id has a recorded address", |_| {}, None),
@@ -239,6 +241,7 @@ fn a_new_id_is_dialed_unless_the_old_one_has_completed_a_handshake() {
     assert!(!scene.actions().contains(&dial));
 }
 
+/// The predecessor here is the member that the same server ran before.
 #[test]
 fn a_member_first_dials_the_configured_servers_and_those_that_its_predecessor_knew() {
     let dials = |servers: &[u64]| {
@@ -279,7 +282,9 @@ fn an_empty_server_bootstraps_only_if_nothing_suggests_that_a_cluster_exists() {
 #[test]
 fn a_store_with_data_counts_itself_and_the_servers_that_it_joins_as_voters() {
     // Each case has the member, the servers that it joins, whether it has data, and then the
-    // expected founders and number of voters. The configured voters are 1 to 3.
+    // expected founders and number of voters. The configured voters are 1 to 3. Member 7 is not
+    // among them, so it counts as a fourth. In the last case server 5 is the fourth, because server
+    // 4 is an observer.
     for (member, join, has_state, founders, voters) in [
         (1, None, true, ids([1, 2, 3]), 3),
         (7, None, true, ids([7]), 4),
@@ -366,10 +371,12 @@ fn restoring_server() -> crate::ConfigBuilder {
 fn a_self_healing_server_listens_before_it_restores_despite_found_at_once() {
     let mut server = Testbed::of_one(restoring_server(), HostBuilder::self_healing);
     server.run(Duration::from_millis(100));
+    // `Calls` means that the founder is listening for members of an existing cluster.
     assert_eq!(server.host(1).node().status().waiting, Some(crate::node::Waiting::Calls));
 }
 
-/// The command line of 0.4 runs the policy, but its configuration does not say so.
+/// The command line of release 0.4 can be built with this library. It runs the policy without
+/// declaring that with `healed_by_policy`.
 #[test]
 fn the_policy_promotes_a_returning_server_whether_or_not_the_configuration_names_the_policy() {
     for names_policy in [true, false] {

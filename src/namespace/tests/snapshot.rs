@@ -4,8 +4,8 @@
 //! same bytes again. A snapshot is a sequence of records, each with a `Kind`. In the tables of
 //! impossible states, a row has a part of the expected error text and an edit that is applied to
 //! every record. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
-//! restrict an edit to records of their kind. 9 and 99 stand for ids, counters and zxids beyond
-//! those of the state.
+//! restrict an edit to records of their kind. In the edits, 9 and 99 stand for ids, counters and
+//! zxids beyond those of the state.
 //!
 //! The first record is the *head*, which has the counters and the limits. Its `widest` limits are
 //! the most permissive that the cluster has had, and the state is checked against those. The
@@ -15,7 +15,7 @@
 //! `snapshot(ns)` returns the bytes, `restored(ns, n)` decodes them from chunks of `n` bytes, and
 //! `check_indexes` verifies the derived data. `Fixture::plain` applies a transaction outside any
 //! session, and `txn` one in a session that `open` has returned. Session ids and zxids start at 1.
-//! `length::pick(short, full)` selects the length of a run.
+//! `length::pick(short, full)` returns `short`, unless the tests run at full length.
 
 use std::time::Duration;
 
@@ -69,6 +69,7 @@ fn a_state_that_is_restored_has_no_session_and_no_past() {
     for (seed, steps) in [(5, 200), (4, 600)] {
         let ns = busy(seed, steps);
         let (zxid, next) = (ns.zxid().as_u64(), ns.state.sessions.next_id());
+        // The znodes that a restore keeps are all but the ephemeral ones, which `owned` counts.
         let mut kept = ns.view().descendants(&Path::root(), u64::MAX).unwrap().0;
         let mut session = ns.state.sessions.after(None);
         let mut sessions = 0;
@@ -107,7 +108,8 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
     let lineage = |byte: u8| Lineage::from_bytes([byte; 16]);
     let mut ns = Namespace::new(parameters());
     for byte in 1..=70 {
-        // An absurd clock must not exhaust the zxids.
+        // The second argument is the wall clock, which a restored cluster adds to its zxid. An
+        // absurd value must not exhaust the zxids.
         ns.begin_entry(0, u64::MAX);
         ns.begin_lineage(crate::StoreId::from_bytes([byte; 16]));
         ns = ns.into_restored(RestoreKind::Backup).unwrap();
@@ -156,7 +158,8 @@ fn the_first_entry_begins_the_lineage() {
     assert_eq!(restored(&fixture.ns, 9).lineage(), lineage);
 }
 
-/// The distance between the lengths that are tried, and between the bits that are flipped.
+/// The distance between the lengths that are tried, and between the bits that are flipped. The
+/// short stride is odd, so that it reaches each position within a byte.
 fn stride() -> usize {
     length::pick(61, 1)
 }
@@ -471,9 +474,9 @@ fn a_state_may_reach_each_of_its_limits_and_exceed_none() {
 
 #[test]
 fn an_impossible_head_is_refused() {
-    /// Gives the head its parameters as the widest ones too, and edits both in that order. Equal
-    /// ones are invalid, because the encoder omits them, and so are widest limits below the current
-    /// ones.
+    /// Copies the head's parameters to `widest`, and passes the parameters and that copy to `edit`.
+    /// A `widest` that equals the parameters is invalid, because the encoder would omit it. A
+    /// widest limit below the current one is invalid too.
     fn both(
         kind: &mut Kind,
         edit: impl FnOnce(&mut proto::ParametersRecord, &mut proto::ParametersRecord),
@@ -520,7 +523,8 @@ fn impossible_ids_times_and_replies_of_sessions_are_refused() {
             ("session's id is out of", |kind| session(kind, |session| session.session = 1)),
             ("session's times", |kind| session(kind, |session| session.ttl_us = u64::MAX)),
             ("session's times", |kind| {
-                // This would be valid if short sessions were allowed.
+                // The TTL falls just below the minimum, which is valid only in a cluster that
+                // allows short sessions.
                 session(kind, |session| session.ttl_us -= 1);
                 session(kind, |session| session.deadline_us -= 1);
             }),
@@ -558,7 +562,8 @@ fn an_impossible_znode_is_refused() {
             ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.pzxid = 99)),
             ("znode's zxids", |kind| stat(kind, "/d", |stat| stat.czxid = 0)),
             ("znode's counters", |kind| stat(kind, "/d", |stat| stat.version = COUNTER_MAX)),
-            // The clock is at 10, and a persistent znode has no such time.
+            // `since_us` is the start of the lifetime of a container or TTL znode. It cannot be
+            // later than the clock, which is at 10, and a persistent znode has none.
             ("znode's lifetime", |kind| znode(kind, "/c", |znode| znode.since_us = 11)),
             ("znode's lifetime", |kind| znode(kind, "/d", |znode| znode.since_us = 1)),
             ("znode's lifetime", |kind| stat(kind, "/e", |stat| stat.lifetime = CONTAINER)),

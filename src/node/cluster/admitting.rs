@@ -98,7 +98,9 @@ impl Node {
         self.run_admission(|admission, cx, out| admission.send_hello(cx, to, reply, None, out));
     }
 
-    /// Tells a process that its id has been removed. `answers` is the boot nonce in its frame.
+    /// Tells a process that its id has been removed. `answers` is the boot nonce in the frame to
+    /// which this responds, if any. It shows the process that the notice is meant for its present
+    /// boot.
     pub(super) fn send_removal(&mut self, to: NodeId, answers: Option<u64>) {
         self.send(to, removal_notice(answers));
     }
@@ -129,7 +131,8 @@ impl Node {
     }
 }
 
-// The parts of the status that come from the admission.
+// The parts of the status that come from the admission. A *wait* is a `Waiting`, the reason that
+// the status gives for a member that cannot go on yet.
 impl Node {
     /// Returns the conflict because of which this member refuses clients.
     pub(in crate::node) fn conflict(&self) -> Option<Conflict> {

@@ -153,8 +153,8 @@ impl Schedule {
     }
 }
 
-/// The chunks of a local snapshot written per tick: 10 MiB/s by default. Twice that rate has a
-/// noticeable effect on clients.
+/// The chunks of a local snapshot written per tick: 10 MiB/s with the default chunk size and tick.
+/// Twice that rate has a noticeable effect on clients.
 pub(super) const CHUNKS_PER_TICK: usize = 8;
 /// The headers of a batch, an entry and a hard state in the write-ahead log.
 const BATCH_OVERHEAD_BYTES: usize = 120;

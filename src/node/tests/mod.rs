@@ -96,6 +96,7 @@ pub(super) fn create(path: &str) -> Txn {
 }
 
 pub(super) fn create_as(path: &str, mode: CreateMode) -> Txn {
+    // This also accepts a path that ends with a slash, as that of a sequential znode may.
     let path = crate::Path::sequential_prefix(path).expect("a valid path");
     Op::Create { path, data: Bytes::from_static(b"x"), mode, acl: None }.into()
 }
@@ -247,6 +248,7 @@ pub(super) struct Cluster {
     /// The frames that were sent while `record` was set, including the lost ones.
     pub(super) sent: Vec<Bytes>,
     pub(super) record: bool,
+    /// Whether a member may vote although its disk reports `tail_cut`.
     pub(super) accept_cut_tail: bool,
     /// Whether the founders skip the period in which they listen for an existing cluster.
     pub(super) found_at_once: bool,
@@ -356,6 +358,7 @@ impl Cluster {
             (true, Some(it)) => Config::restoring(cluster, member, founders, it.iter().cloned()),
             (false, _) => Config::joining(cluster, member),
         };
+        // The rules of a newer release are activated after 400 ticks instead of the default hour.
         let builder = builder.accept_cut_tail(self.accept_cut_tail).upgrade_delay(TICK * 400);
         let builder = match self.session_rate {
             Some((per_second, burst)) => builder.session_rate(per_second, burst),
@@ -415,6 +418,7 @@ impl Cluster {
             self.garbage += ready.garbage.items.len();
             if let Some((write, token)) = ready.write {
                 self.disks.get_mut(&member).expect("a disk").persist(&write);
+                // This reports the write as durable, and takes the messages that waited for it.
                 messages.extend(node.confirm_and_take(token).expect("its own token"));
             }
             self.outputs.get_mut(&member).expect("started").extend(ready.outputs);

@@ -78,7 +78,7 @@ struct Entry {
     began: u64,
     /// The time and the result of the response, or `None` if it is pending or unknown.
     ended: Option<(u64, Told)>,
-    /// Whether the transaction was refused, and had no effect.
+    /// Whether `refused` was called for the transaction, which leaves it out of the check.
     void: bool,
 }
 
@@ -104,7 +104,8 @@ impl Transactions {
         }
     }
 
-    /// Records that a transaction was refused, and had no effect.
+    /// Records that a transaction had no effect, for a reason that `Told` does not describe, such
+    /// as an overload. Unlike `Told::Refused`, this says nothing about the znodes.
     pub fn refused(&mut self, transaction: usize) {
         if let Some(entry) = self.entries.get_mut(transaction) {
             entry.void = true;
@@ -196,7 +197,8 @@ mod tests {
     struct Moment(Transaction, u64, u64, Option<Told>);
 
     const READ: Operation = Operation::Read;
-    /// The results of a transaction that sets both znodes for the first time.
+    /// The results of a transaction that sets both znodes for the first time, which gives each the
+    /// version 1.
     const BOTH: [Seen; 2] = [Seen::Set(1), Seen::Set(1)];
 
     /// Returns a transaction without guards. Each operation comes with the number of its znode.

@@ -72,6 +72,7 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
     let machines = founders + rng.below(4) as usize;
     Run::new(founders, machines, Conditions::draw(seed), seed).execute(|run| {
         run.bootstrap_under_faults()?;
+        // Temporary learners come and go from here on, if the conditions have any.
         run.world.admit_learners();
         for _ in 0..4 + run.rng.below(4) {
             run.inject_common_fault()?;
@@ -127,8 +128,8 @@ impl Run {
         Ok(())
     }
 
-    /// Starts the machines at random times, and injects faults until the first instance is a
-    /// member. Up to then, any disk can be lost without consequence.
+    /// Starts the machines at random times, and injects faults until the first instance `belongs`
+    /// to a bootstrapped cluster. Up to then, any disk can be lost without consequence.
     fn bootstrap_under_faults(&mut self) -> Result<(), String> {
         for machine in &mut self.world.cluster.machines {
             machine.start_at(self.rng.between(Duration::ZERO, Duration::from_secs(4)));
@@ -251,7 +252,8 @@ impl Run {
             }
         }
         // A member that was removed while it was down looks healthy until it hears of that, so the
-        // cluster must stay healthy for a while.
+        // cluster must stay healthy for a while: a second more than `call_time`, the time allowed
+        // for a write.
         let mut unhealthy_at = since;
         let stable_for = Duration::from_secs(1) + world.call_time();
         self.wait(expectation, |world| {

@@ -119,6 +119,7 @@ fn a_frame_that_takes_four_election_timeouts_does_not_depose_the_leader() {
     // The write of 1 MB occupies a connection for 2 s, and an election timeout is 500 ms.
     let overlay = Overlay { byte_time: Duration::from_micros(2), ..Overlay::default() };
     let dir = tempfile::tempdir().unwrap();
+    // `found_at_once` skips the seconds for which founders listen for an existing cluster.
     let start = |name| overlay.member(name, &dir.path().join(name)).found_at_once(true).start();
     let members = ["a", "b", "c"].map(|name| start(name).unwrap());
     let term = || members[0].client().status().wait().unwrap().term;

@@ -40,6 +40,7 @@ impl JobCommand {
              command has ended before the lock passes on: run it on Linux or macOS, or call \
              `Service::{method}` in a program"
         );
+        // As on Unix, this exit code means that `lock` or `lead` has failed, and not the command.
         Err(Failure::not_run(SUPERVISION_FAILED, message))
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct ServerLine {
     pub(super) host: String,
     pub(super) peer_port: u16,
     pub(super) is_observer: bool,
-    /// Whether the line has further addresses after `|`.
+    /// Whether the line has further addresses after `|`. Only the first address is used.
     pub(super) has_more_addresses: bool,
     pub(super) client: Option<ClientPort>,
     pub(super) secure_client: Option<ClientPort>,

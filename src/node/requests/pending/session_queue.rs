@@ -33,8 +33,9 @@ use crate::{
 pub(crate) struct SessionQueue {
     /// The epoch of the session's attachment to this member.
     pub(crate) epoch: u64,
-    /// The kind of client that has got this attachment by opening the session, if any has. It
-    /// decides whether a retried open may share the attachment.
+    /// The kind of client that has opened the session with this attachment, or `None` if no open
+    /// has been answered with it. A repeated open gets a new epoch if either client is remote,
+    /// because a remote client must not share an attachment.
     #[cfg(feature = "driver")]
     pub(super) opener: Option<crate::request::OpenerKind>,
     /// The sequence number that the next submitted command must have.
@@ -65,7 +66,8 @@ pub(crate) struct SessionQueue {
     /// The first sequence number of the last resend of all commands in flight, or 0 if the last
     /// resend was not of that kind. A gap at this number needs no further resend.
     resent_from: u64,
-    /// The size of the largest command in the last resend.
+    /// The size of the largest command in the last resend. The retry timer allows for the time that
+    /// its copies take to transmit.
     resent_bytes: usize,
 }
 
@@ -140,7 +142,8 @@ impl SessionQueue {
     }
 
     /// Returns `true` if `numbering` is the next command, and the reply window is full of replies
-    /// that were delivered but not acknowledged.
+    /// that were delivered but not acknowledged. Only an acknowledgement can then make room, so
+    /// waiting does not help.
     pub(crate) fn lacks_acknowledgement(&self, numbering: &Seq, window_max: u64) -> bool {
         let unacknowledged = self.answered.saturating_sub(self.acked.max(numbering.acked));
         numbering.seq == self.next_seq && unacknowledged >= window_max
@@ -218,8 +221,8 @@ impl SessionQueue {
     }
 
     /// Counts the next unsent command as in flight, and returns it. There must be such a command.
-    /// `read_time` is the time for the lists and scans that the session has requested earlier,
-    /// which this member must read before it applies the command.
+    /// Before this member applies the command, it must serve the lists and scans that the session
+    /// has requested earlier. `read_time` is the time for those, and counts as work of the command.
     pub(super) fn send(&mut self, window: &mut Window, read_time: Duration, tick: u64) -> Bytes {
         let next = &mut self.pending[self.in_flight];
         let load = next.load();
@@ -370,7 +373,7 @@ impl SessionQueue {
     }
 
     /// Returns whether the last resend started at the oldest pending command, or no command is
-    /// pending.
+    /// pending. A reported gap then needs no further resend.
     pub(super) fn is_resending_from_oldest(&self) -> bool {
         self.pending.front().is_none_or(|request| request.seq == self.resent_from)
     }

@@ -2,8 +2,8 @@
 //!
 //! A `u64` that a request returns is its number, which the member's response repeats. The usual
 //! session has the id 7 and the epoch 1, and the usual znode is `/a`. `tell` delivers a message of
-//! the member with such a number, or with 0 if it answers no request. A *ping* and a *probe* are
-//! the reads by which the link tests its member.
+//! the member with such a number, or with 0 if it answers no request. The link tests its member
+//! with two reads: a *ping*, which the member answers alone, and a *probe*, which needs a quorum.
 
 use bytes::Bytes;
 
@@ -51,8 +51,8 @@ pub(super) fn is_renewed(link: &mut Link) -> bool {
     reported(link).iter().any(|event| matches!(event, LinkEvent::Output(Output::Renewed { .. })))
 }
 
-/// Returns the state of a serving member that has applied `zxid`. It has `LINEAGE`, and no
-/// predecessors.
+/// Returns the state of a serving member that has applied `zxid`. Its cluster is named `orders`,
+/// and has `LINEAGE` (the repeated byte 1) and no predecessors.
 pub(super) fn member_at(zxid: u64) -> MemberState {
     MemberState { zxid: Zxid::new(zxid), ..member("orders", 1, &[]) }
 }
@@ -157,8 +157,8 @@ pub(super) fn request_session(link: &mut Link, ttl: Duration) -> u64 {
     link.submit(open).unwrap().0
 }
 
-/// Requests to take over the session of another client, with the secret and the `epoch` of the key
-/// that this client has passed on.
+/// Requests to take over the session of another client, with the secret and the `epoch` that the
+/// other client has handed over.
 pub(super) fn take_over(link: &mut Link, session: SessionId, epoch: u64) -> u64 {
     let attach = Request::Attach { session, secret: SECRET, epoch, identities: Identities::none() };
     link.submit(attach).unwrap().0
@@ -240,6 +240,7 @@ pub(super) fn armed(zxid: u64) -> ServerPayload {
     ServerPayload::Armed { zxid: Zxid::new(zxid), lineage: LINEAGE }
 }
 
+/// Returns the message that a watch has delivered all events up to `zxid`.
 pub(super) fn progress(zxid: u64) -> ServerPayload {
     ServerPayload::Progress(Zxid::new(zxid))
 }

@@ -1,7 +1,8 @@
 //! The semaphores that a service has lately found in use (docs/design/recipes.md, "New names").
 //!
-//! The first transaction of a caller depends on whether its semaphore exists. Reading that would
-//! cost a remote client a round trip, so it guesses that exactly the paths in this list exist.
+//! The first transaction of a caller depends on whether its semaphore exists. Finding that out
+//! would cost a remote client a round trip, so the caller guesses that exactly the paths in this
+//! list exist.
 
 use std::{collections::VecDeque, time::Duration};
 

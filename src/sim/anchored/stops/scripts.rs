@@ -8,7 +8,8 @@
 //! `lose_pods(n)` kills all but the first `n`. `expect_doubt` permits the repeated runs and unknown
 //! outcomes that a kill can cause, and `forget_writes` the loss of the writes so far.
 //! `without_recovery` checks that the same cluster goes on. The *large znodes* show whether the
-//! tree has survived.
+//! tree has survived. `PRODUCTION` names the environment to which all pods here belong. The
+//! *ledger* collects the runs and outcomes of the schedules that the pods run.
 
 use std::time::Duration;
 
@@ -77,7 +78,8 @@ impl Deployment {
         self.settle_schedules()
     }
 
-    /// The successor has heard the instance, so it must first notice that it is gone.
+    /// The successor has already heard from the idle instance, so it must first notice that the
+    /// instance is gone.
     fn kill_the_idle_instance_beside_its_successor(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         self.stop(0);
@@ -93,6 +95,7 @@ impl Deployment {
     /// A pod that is cut off holds the lock, with the longest TTL.
     fn kill_the_idle_instance_beside_a_lease(&mut self) -> Result<(), String> {
         let holder = self.start(PRODUCTION);
+        // A TTL is at most 30 s with an anchor, and at most half of a `recover_after` of 20 s.
         let ttl = seconds(if self.recover_after.is_some() { 10 } else { 30 });
         self.pods[&holder].application.borrow_mut().ttl = ttl;
         self.start_with_schedules(2)?;
@@ -111,7 +114,8 @@ impl Deployment {
         self.settle_schedules()
     }
 
-    /// For longer than the wait of the idle record, the successor can reach only the anchor.
+    /// The anchor's record of an idle voter states a wait, after which another instance may replace
+    /// the cluster. For longer than that wait, the successor can reach only the anchor.
     fn hand_the_tree_to_a_late_successor(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         self.without_recovery(|world| {
@@ -173,6 +177,7 @@ impl Deployment {
         self.forget_writes(PRODUCTION);
         self.crash(0, Duration::ZERO);
         self.expect_ready(0, seconds(11))?;
+        // The new cluster must tell the application that it has kept a survivor's tree.
         self.check_origin("survivor")?;
         self.run_for(seconds(20))?;
         self.set_paused(false)?;
@@ -224,7 +229,7 @@ impl Deployment {
     fn kill_all_again_and_again(&mut self) -> Result<(), String> {
         self.start_with_schedules(1)?;
         for _ in 0..4 {
-            // The run that has just begun is not in the record yet.
+            // The run that has just begun is not in the anchor's record yet.
             let ledger = self.ledger();
             let starts = ledger.borrow().starts();
             self.wait_until("a run starts", |_| ledger.borrow().starts() > starts)?;
@@ -281,6 +286,7 @@ impl Deployment {
         let before = self.anchor().record().map_or(0, |record| record.lineages.len());
         self.ledger().borrow_mut().expect_doubt();
         let voters = self.voters(PRODUCTION);
+        // This kills two voters, and starts two new pods.
         self.replace(&voters[..2]);
         self.forget_writes(PRODUCTION);
         let founder = self.wait("a survivor has won", |world| {
@@ -290,7 +296,7 @@ impl Deployment {
             let is_founder = |at: &usize| record.members[0].starts_with(&format!("{}:", ip(at)));
             world.pods_of(PRODUCTION).into_iter().find(is_founder)
         })?;
-        // 1 MB at 50 microseconds for each byte.
+        // The large znodes have 1 MB, and each byte takes 50 microseconds.
         self.cluster.machines[founder].disk.limit_throughput(Duration::from_micros(50));
         self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
         let after = self.anchor().record().map_or(0, |record| record.lineages.len());

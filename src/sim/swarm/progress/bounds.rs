@@ -2,8 +2,16 @@
 //! the shortest TTLs (docs/design/sessions.md, "The margin for an election"). They include the
 //! syncs of the log's maintenance.
 //!
-//! R is the longest round trip, and C the commit latency. For a remote client, r equals R; for a
-//! local one, r is 0.
+//! R is the longest round trip, and C the commit latency, which is the duration of one sync. The
+//! round trip between a client and its member is r, which equals R for a remote client, and 0 for a
+//! local one.
+//!
+//! # Terms
+//!
+//! A fault *excuses* a client for a time, in which the client is not checked. The *probes* are the
+//! clients that the check observes, and a *world* is the set of round trips and disks of a run.
+//! A *guarantee* is the time until which a keep-alive has confirmed a lease. The
+//! log's *maintenance* is the start of new segments and the writing of snapshots.
 //!
 //! # Checks
 //!
@@ -11,8 +19,8 @@
 //!
 //! - `timely calls`: No call fails. A write or a linearizable read takes at most
 //!   0.2 s + 3R + 12C + r, and a free lock three times that.
-//! - `kept leases`: A keep-alive is acknowledged within 65% of 1 s + 4R + 20C + 2r. Nothing with at
-//!   least that TTL is lost.
+//! - `kept leases`: A keep-alive is acknowledged within 65% (see `margin`) of the TTL
+//!   1 s + 4R + 20C + 2r. No session, lease or job with at least that TTL is lost.
 //! - `readiness`: The client's member is ready. Under any fault, a member that runs and is ready
 //!   has all entries that were committed 5.1 s ago.
 //!
@@ -27,12 +35,13 @@
 //! - If no quorum has caught up, a voter fails during an election, or a member returns with a later
 //!   term, all clients are excused until 2.45 s + 10R + 10C after the end of that condition.
 //! - A faulty leader that still reaches a quorum is not replaced, so it excuses all clients for as
-//!   long as its own.
+//!   long as it excuses its own client.
 //! - A remote client whose connection closes is excused for 0.4 s + 8R + 4C. Each silent machine
 //!   adds 0.25 s, except a temporary learner whose address the client was not given.
 //! - A remote client whose member falls silent is excused for 6.4 s + 5R + 6C more.
-//! - A remote client that uses a faulty member that responds, or a load balancer that has one, gets
-//!   the time for a silent member from the end of that condition.
+//! - A remote client may use a faulty member that still responds, or a load balancer with such a
+//!   member behind it. The client is excused meanwhile, and afterwards for as long as if its member
+//!   had fallen silent.
 //!
 //! Any other fault of a minority excuses no other client.
 //!
@@ -44,14 +53,8 @@
 //! and 1.5 times (0.65 s + 8R + 4C).
 //!
 //! The probes use the shortest TTL for a steady leader, the shortest for a failover, and longer
-//! ones. Both allow for the log's maintenance, which the swarm's segments of 64 KiB make frequent.
-//!
-//! # Terms
-//!
-//! A fault *excuses* a client for a time, in which the client is not checked. The *probes* are the
-//! clients that the check observes, and a *world* is the set of round trips and disks of a run.
-//! A *guarantee* is the time until which a keep-alive has confirmed a lease. The
-//! log's *maintenance* is the start of new segments and the writing of snapshots.
+//! ones. The two shortest TTLs allow for the log's maintenance, which the swarm's segments of
+//! 64 KiB make frequent.
 
 use std::time::Duration;
 

@@ -90,7 +90,8 @@ impl Link {
     }
 
     /// Returns a flag that is set if the server resumes the session after the client has closed
-    /// this connection.
+    /// this connection. The server then accepts the writes that were sent on the abandoned
+    /// connection, which it cannot prevent.
     pub(super) fn was_resumed_late(&self) -> Rc<Cell<bool>> {
         self.socket.was_resumed_late()
     }
@@ -99,7 +100,8 @@ impl Link {
         self.pending.len()
     }
 
-    /// Returns whether a write is pending whose result the check of linearizability needs.
+    /// Returns whether a write is pending whose result the check of linearizability needs. That
+    /// check treats a znode as a *register*, a single value that is read and written.
     pub(super) fn has_register_write(&self) -> bool {
         self.pending.iter().any(|(_, _, purpose)| matches!(purpose, Purpose::Write(_)))
     }

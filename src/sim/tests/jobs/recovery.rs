@@ -50,7 +50,7 @@ fn set_quota(fleet: &mut Fleet, quota: Option<Quota>) {
     fleet.wait(fleet.client(2).set_quota(&"/app".parse().unwrap(), quota)).unwrap();
 }
 
-/// Runs a schedule whose job logs its due times, and returns at once.
+/// Spawns a schedule that is due every second. Its job only logs the due time.
 fn schedule(
     fleet: &mut Fleet,
     service: &Service,
@@ -151,8 +151,9 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
     let is_frequent = Arc::new(Mutex::new(false));
     let frequent = Arc::clone(&is_frequent);
     let times = Schedule::new(move |after| {
-        // Until the flag is set, the times after the tenth second of the simulation are 400 days
-        // apart. A record lists only one time that is over a year ahead.
+        // The simulation starts at the Unix time 1,700,000,000 s. Until the flag is set, the times
+        // after the tenth second of the simulation are 400 days apart. A record lists only one time
+        // that is over a year ahead.
         let is_listed = *frequent.lock() || after < std::time::UNIX_EPOCH + 1_700_000_010 * SECOND;
         after + if is_listed { 2 * SECOND } else { 400 * 86_400 * SECOND }
     });
@@ -214,7 +215,8 @@ fn a_member_that_may_no_longer_read_its_plan_warns_and_resumes_with_the_permissi
     let _successor = join(&mut fleet, 1);
     fleet.run_for(SECOND);
     set_rights(&mut fleet, Rights::ADMIN);
-    // A member checks its plan every 10 s. Both members warn.
+    // The *plan* assigns the partitions to the members of the group. Each of the two members checks
+    // it every 10 s, and warns.
     fleet.run_for(10 * SECOND);
     assert_eq!(count_lines(&log, &["path=/group", "permission denied"]), 2, "{}", log.text());
     assert!(terms.last().is_held());
@@ -261,6 +263,7 @@ fn a_member_that_may_no_longer_read_the_number_of_partitions_warns() {
     let _call = fleet.spawn(fleet.service(0).partitions("/group", 1, |_, _| pending::<()>()));
     fleet.run_for(SECOND);
     let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
+    // The data of `/group/owners` has the number of partitions.
     fleet.wait(fleet.client(2).set_acl(&"/group/owners".parse().unwrap(), acl, None)).unwrap();
     fleet.run_for(10 * SECOND);
     assert_eq!(count_lines(&log, &["path=/group", "permission denied"]), 1, "{}", log.text());
@@ -367,7 +370,8 @@ fn a_run_that_outlasts_an_orderly_shutdown_uses_up_no_attempt() {
                     pending()
                 }));
             fleet.until(|| runs.len() == attempts);
-            // An application may select between its signal and the call.
+            // An application that selects between a shutdown signal and the call drops the call
+            // before it closes the service.
             let _kept = (!drops_call).then_some(call);
             fleet.wait(service.close()).unwrap();
         }
@@ -382,7 +386,8 @@ fn with_distant_machine(round_trip: Duration) -> Fleet {
     let builder = Cluster::builder().config(|config| config.fast_takeover(SECOND / 2));
     let mut fleet =
         Fleet::of(builder.round_trips(move |_, other| if other == 2 { round_trip } else { MS }));
-    // The indexes of the fleet must be the positions that `round_trips` has used.
+    // `Fleet::of` has moved the leader to the end. This restores the order that `round_trips` has
+    // used, so that index 2 is the distant machine.
     fleet.nodes = fleet.cluster.nodes();
     // The Raft leader must not be the distant machine.
     fleet.wait(fleet.client(0).transfer_leader(fleet.nodes[0])).unwrap();

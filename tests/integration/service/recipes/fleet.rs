@@ -111,7 +111,8 @@ fn overdue_times_can_be_skipped_and_a_record_in_the_future_is_an_error() {
         // The first run has hung for about 10 s, and only times of the last 2 s may still be run.
         assert!((7..=9).contains(&(log.entries()[1] - log.entries()[0])), "{log:?}");
         drop(second);
-        // `last` holds the last due time in milliseconds.
+        // `last` holds the last due time in milliseconds. A time that is over an hour ahead, and
+        // cannot be set back, ends the call with a conflict.
         sim.wait(service.put("/report/last", u64::MAX.to_be_bytes().to_vec())).unwrap();
         let third = run(&mut sim, &service, schedule, &log, 0);
         assert!(matches!(sim.join(third), Err(Error::Conflict { .. })));
@@ -126,6 +127,7 @@ fn a_blocking_schedule_runs_until_its_service_is_closed() {
         assert!(due <= SystemTime::now());
         times.push(due);
         if times.len() == 3 {
+            // The shutdown goes on although its result is dropped.
             drop(member.close());
         }
     });

@@ -56,8 +56,8 @@ impl Leader<'_> {
             return Ok(false);
         }
 
-        // This is true for an at-most-once schedule. Each mutant reverses it for one kind of
-        // schedule.
+        // Only an at-most-once schedule records a time before its run. Each mutant reverses the
+        // order for one kind of schedule.
         let records_first = if schedule.is_at_most_once {
             !Mutant::RecordsAfterRun.active()
         } else {
@@ -127,7 +127,7 @@ impl Leader<'_> {
             }
             // Without a policy, a failure ends the call. No outcome is written, because the call
             // must end even if the cluster cannot be written. The next leader finds the failure in
-            // the list of runs.
+            // the stored list of recent runs, which `history` maintains.
             (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
             // After an interruption or a timeout, this leader resigns. The host has already
             // reported a timeout, and keeps the claim for as long as the job may rely on it.
@@ -138,6 +138,7 @@ impl Leader<'_> {
                 Ok(false)
             }
             (Ended::Failed(failure), Some(attempt)) => {
+                // The job has ended, so only the policy determines the delay before a retry.
                 let least_delay = Duration::ZERO;
                 let delay = attempt.report(failure.cause(), least_delay);
                 if is_only_attempt {
@@ -166,7 +167,8 @@ impl Leader<'_> {
         if self.record.outcomes.open.is_some() {
             self.record.outcomes.close(outcome);
             if outcome == ScheduleOutcome::Done {
-                // If an operator has requested the time that is failing, that time is now done too.
+                // If an operator has requested a run of the due time that is waiting for its next
+                // attempt, that due time is done too.
                 self.record.count_request_as_run(&self.scheduler.schedule, due);
             }
         } else {
@@ -200,8 +202,8 @@ impl Leader<'_> {
         // A request or an at-most-once time is recorded already, so no other leader would run it.
         // It therefore starts even during a shutdown.
         let is_recorded = self.record.outcomes.open.is_some();
-        // Unless it is cancelled below, this takes the attempt back, so that an interruption does
-        // not use up the attempts.
+        // Unless it is cancelled below, `refund` takes back the attempt that was counted, so that
+        // an interruption does not use up the attempts.
         let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
         if !is_recorded && service.inner.shutdown.begun.get().is_some() {
             return Ok(Ended::Interrupted);
@@ -212,6 +214,7 @@ impl Leader<'_> {
         let to = self.fence_zxid.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
+        // `token` is the fencing token of the run. The leader's loop ends if there is none.
         let token = self.token.expect("a leader without a token resigns");
         // There is no term for the run if the lease has run out.
         let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };

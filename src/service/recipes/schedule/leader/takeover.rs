@@ -42,17 +42,21 @@ impl Leader<'_> {
     ) {
         if let Some(Inheritance { position, .. }) = &inheritance {
             self.record = position.record.clone();
-            // This flag says that the record began on this machine's clock, and so may share its
-            // error. An inherited record did not, even if this instance has created its znodes.
+            // This flag says that the record began on this machine's clock, and so may need a
+            // correction if that clock proves wrong. An inherited record began elsewhere, even if
+            // this instance has created its znodes.
             self.clock.has_begun_record = false;
         }
-        // The last leader may have failed between storing a loss and reporting it.
+        // The last leader may have failed between storing a *loss*, which is any outcome but
+        // `Done`, and reporting it.
         self.report_losses();
         // Record the outcomes that the last leader has not stored, using the results in `runs`.
         self.record.reconcile(&self.scheduler.schedule, runs);
         if let Some(stat) = attempts {
             self.inherit_attempts(stat.mtime_ms, runs);
-            // This shows whether an earlier leader has made an attempt since the end of a pause.
+            // When an operator resumes a paused schedule, a due time that was failing is given up,
+            // but only once. An attempt after the resumption shows that an earlier leader has
+            // already done so.
             self.pausing.inherited_attempt_zxid = Some(stat.mzxid);
         }
         // `runs` may also list a failed attempt that the outcomes lack.
