@@ -6,6 +6,8 @@
 //! the *shutdown* is that of the member. `drain_timeout` is the time that the servers get to
 //! finish. `NEVER` is a time that no test reaches, so a test fails at `DEADLINE` if the code waits
 //! for it.
+//!
+//! A task that fails causes no shutdown, because the process will restart and must remain a member.
 
 use std::{future::pending, io, sync::Arc, time::Duration};
 
@@ -96,6 +98,8 @@ async fn a_job_that_ignores_its_long_notice_does_not_delay_the_exit_after_a_fail
     assert_eq!(received.recv().await, Some("running"));
     lifecycle.spawn(async { Err::<(), _>("no database") });
     let message = run(lifecycle, &member).await.unwrap_err().to_string();
+    // The lifecycle has stopped waiting for the job, and adds that the jobs move only when their
+    // session expires.
     assert!(message.contains("no database; the jobs move only when"), "{message}");
 }
 

@@ -50,7 +50,7 @@ impl Merged<'_> {
         &self.accounts[0].1
     }
 
-    /// Returns one line that says when which leader was lost, and which member has followed it.
+    /// Returns one line that says when which leader was lost, and which member has succeeded it.
     pub(crate) fn summary(&self) -> String {
         let Election { at_ms, previous, term, .. } = self.first();
         // `successor` is the next leader that a member has seen, with the time until then.

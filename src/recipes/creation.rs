@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// Returns the transaction that adds a contender to `queue`. With `with_parents`, a cluster under
-/// the rules of 0.6 or later also creates the missing parents, as containers.
+/// the rules of 0.6 or later also creates the missing parents, as containers. Under older rules a
+/// missing parent causes `NoNode`, and the contender then creates the parents one by one.
 pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Bytes) -> Option<Txn> {
     let create = Op::Create {
         path: prefix,
@@ -22,6 +23,7 @@ pub(super) fn join(layout: Layout, queue: &Path, prefix: PathPrefix, data: &Byte
         mode: CreateMode::EphemeralSequential,
         acl: None,
     };
+    // One create is enough if the queue may be a container, or is the root, which always exists.
     if layout.uses_containers() || queue.is_root() {
         return Some(Txn::new(create).with_parents(true));
     }

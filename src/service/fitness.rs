@@ -383,8 +383,8 @@ impl Drop for Monitored {
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
 
-    // The record of the session is first written before the first regular check, so that the writes
-    // of a job's start end sooner.
+    // The record of the session is first written before the first regular check, so that the tree
+    // is at rest sooner after a job has started.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
         service.reporter.check(&service);
@@ -413,9 +413,9 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             service.check_renewals();
         }
 
-        // A status costs a remote client a request, so it asks only if there is a sign of a full
-        // disk. It leaves a full member by itself, so a refused write means that it has found no
-        // member with space.
+        // A remote client needs a request to get the status, so it asks only if there is a sign of
+        // a full disk. Such a client moves away from a member whose disk is full, so a refused
+        // write means that it has found no member with space.
         let is_suspect = service.fitness.take_disk_suspicion() || symptoms.full_since.is_some();
         drop(service);
         if client.is_remote() && !is_suspect {

@@ -67,8 +67,9 @@ use crate::{
 /// Znodes that the service may not read appear as absent. One that has become unreadable keeps its
 /// last value, or drops out when the copy is reloaded. While the followed path itself is
 /// unreadable, [`error`](Self::error) and a warning in the log say so. The copy is brought up to
-/// date when the permission returns, and about 10 s after a deletion that was hidden. Such a
-/// deletion can go unnoticed for as long as other znodes below the path are unreadable too.
+/// date when the permission returns. No event reports the deletion of an unreadable znode, so the
+/// copy shows it only after a check that runs every 10 s. Such a deletion can go unnoticed for as
+/// long as other znodes below the path are unreadable too.
 pub struct Followed<T> {
     source: Arc<Source>,
     /// Computes the value from the followed znodes.
@@ -282,8 +283,9 @@ impl<T> Followed<T> {
     /// while the member has no room for its watch, or once the member has stopped.
     /// [`latest`](Self::latest) is then empty or outdated.
     ///
-    /// A denial shows from the first value on, or about 10 s after it has begun. It does not
-    /// complete [`changed`](Self::changed). Unreadable znodes below a readable path are no error.
+    /// A denial that exists at the start is reported from the first value on, and a later one
+    /// within about 10 s. It does not complete [`changed`](Self::changed). Unreadable znodes below
+    /// a readable path are no error.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

@@ -140,6 +140,7 @@ pub(super) struct Active {
 
 impl Active {
     pub(super) fn new(mut file: Box<dyn FsFile>, offset: u64) -> Self {
+        // The segment is written sequentially with a sync after each write, so caching is useless.
         file.bypass_cache();
         Self { file, offset }
     }
@@ -250,7 +251,7 @@ impl Wal {
         Ok(log)
     }
 
-    /// Makes a write durable, processing its parts in field order.
+    /// Makes a write durable, in this order: its snapshot steps, its batch, and its compaction.
     ///
     /// The local record, entries and hard state form one batch, which is atomic across a crash.
     /// Empty parts cost nothing. A batch costs one write and one `fdatasync` of the segment, and a
@@ -465,7 +466,8 @@ impl Wal {
         let is_unused = matches!(self.active, Some(Active { offset: 0, .. }));
         match self.segments.back() {
             Some(segment) if is_unused && segment.length >= bytes => return Ok(()),
-            // A segment in the manifest must have a first batch before another can follow it.
+            // Opening takes a segment without a batch for corrupt unless it is the last one, so the
+            // unused segment gets an empty batch before another follows it.
             Some(_) if is_unused => self.write_batch(&Write::default())?,
             _ => {}
         }
@@ -570,8 +572,8 @@ impl Wal {
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
-            // The write waits while the spare is created, so choose a length that needs only one
-            // sync.
+            // The write waits while the spare is filled with zeros, which takes a sync for every
+            // `SYNC_INTERVAL_BYTES`. Choose a length that needs only one, if the batch fits.
             self.make_spare(bytes.max(self.next_segment_bytes().min(chore::SYNC_INTERVAL_BYTES)))?;
         }
         let sequence = self.manifest.active_segment + 1;

@@ -3,6 +3,7 @@
 //! session's TTL must be fenced off.
 //!
 //! `QUORATE_ROUNDS=100 cargo test --workspace --all-features --test processes stopped` runs longer.
+//! The word `stopped` is a filter on the names of tests, which those of this file match.
 //!
 //! A *register* is one of the znodes below `/r`, which all members read and write at random. The
 //! *history* has the start and the response of each such request, and a checker searches for an
@@ -43,7 +44,7 @@ fn histories_are_correct_while_processes_are_stopped_killed_and_partitioned() {
 fn histories_are_correct_while_tls_members_are_stopped_killed_and_partitioned() {
     let authority = testkit::certificates::Authority::new();
     // The arguments are the DNS names, the subject and the last valid year. A member of the cluster
-    // `member` needs this name.
+    // `NAME` needs the DNS name `member.NAME`, and this cluster is called `member`.
     let files = authority.write(&["member.member"], "member", 2040);
     let mut trust = Vec::new();
     // Any file that the members share can serve as the secret.
@@ -72,6 +73,8 @@ fn histories_are_right(trust: Vec<String>) {
                 order.swap(at, other);
             }
         }
+        // Each fault waits for some successful responses, which show that the cluster has recovered
+        // from the previous one. Their number is arbitrary.
         world.progress(30);
         let fault = order[round % FAULTS.len()];
         let member = world.inject(fault);
@@ -219,6 +222,7 @@ impl World {
             answered: 0,
         };
         (0..3).for_each(|it| world.spawn(it));
+        // The last word of each command is the znode's initial data.
         for path in ["create /r root", "create /f none"] {
             world.retry(0, path);
         }

@@ -1,8 +1,9 @@
-//! The znodes of a scan that may belong to recipes. It goes by names and stats alone.
+//! The znodes of a scan that may belong to recipes, selected by their names and stats alone.
 //!
-//! A *claim* is the znode of a holder, a waiter or a group's member. A scan has the size of each
-//! znode's data, but not the data, so `assemble.rs` confirms the `candidates` with reads. kazoo is
-//! ZooKeeper's library for Python, whose semaphores have a layout of their own.
+//! A *claim* is the znode of a holder, a waiter or an instance that shares in a set of partitions.
+//! A scan has the size of each znode's data, but not the data, so `assemble.rs` confirms the
+//! `candidates` with reads. kazoo is ZooKeeper's library for Python, whose semaphores have a layout
+//! of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,8 +124,8 @@ impl Index {
         self.note_if_failed(&path);
         let name = path.name();
         let parent = || path.parent().expect("a child has a parent");
-        // A part is a child of a recipe with a fixed name, such as `owners`. Its parent is a
-        // candidate if its data has the size of a recipe's description.
+        // A *part* is a child that recipes create under a fixed name, such as `owners`. The parent
+        // is a candidate if the parent's data has the size of a recipe's description.
         if Part::parse(name).is_some() && DESCRIPTION_BYTES.contains(&parent_bytes) {
             self.candidates.insert(parent());
         }
@@ -214,7 +215,8 @@ fn is_uuid(name: &str) -> bool {
 
 /// The most requests in flight. Each scan among them may keep a snapshot on the member.
 pub(super) const IN_FLIGHT_MAX: usize = 16;
-/// The sizes of the data with which a recipe names its kind, such as `quorate:schedule`.
+/// The sizes of the data with which a recipe names its kind, such as `quorate:schedule`, which is
+/// the shortest. Semaphores and barriers append their size, and the upper end leaves room for that.
 const DESCRIPTION_BYTES: std::ops::RangeInclusive<u64> = 16..=32;
 /// The sizes of a `u32` in decimal.
 const KAZOO_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 1..=10;

@@ -112,8 +112,8 @@ impl Surveyor {
         let scans_all = self.is_scan_due();
         if scans_all {
             let start = Instant::now();
-            // If the root is itself a job, two of its znodes may be siblings: the mutex of a
-            // semaphore in kazoo's layout, and a leader's last failure.
+            // If the root is itself a job, two of its znodes may lie beside the root instead of
+            // below it: the mutex of a semaphore in kazoo's layout, and a leader's last failure.
             let mut roots = vec![self.root.clone(), index::kazoo_mutex(&self.root)];
             roots.extend(FailedJob::Leader.znode(&self.root));
             index.scan(&client, &roots)?;
@@ -157,14 +157,16 @@ impl Surveyor {
         let failures = failures::read(&client, &failure_znodes, &jobs, &instances, now_ms)?;
         for job in &mut jobs {
             for claim in &mut job.holders {
-                // This adds the times from the holder's record: held, running and stalled.
+                // This adds from the holder's record how long it has held the claim, how long a
+                // scheduled run has lasted, and how long the job has blocked its task.
                 instances.describe(claim, &job.path, now_ms);
             }
             job.problems = problems::find(job, &instances, failures.get(&job.path), now_ms);
         }
         // An owner without a record is named by its connection, and by its claim's data.
         if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
-            // Without the permission for this, such holders are shown by their sessions.
+            // `loads` lists the connections. If this client may not read them, those owners are
+            // shown by their sessions.
             if let Ok(loads) = fleet.loads() {
                 instances.add_connections(&loads);
             }

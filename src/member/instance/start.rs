@@ -22,9 +22,10 @@ impl Instance {
         // With automatic recovery, the start may first have to wait until a dead cluster can be
         // replaced.
         let mut recovery_time = own_wait.and_then(RecoveryWait::finite).unwrap_or_default();
-        // With `outlast_anchor_outage`, a new instance may replace a dead cluster only later: by
-        // that outage, by 2 % for the drift of clocks, and by the margin that the leader adds to
-        // the outage. An application that gave up earlier would restart, and begin the wait anew.
+        // `outage` is the longest outage of the anchor that a cluster should serve through
+        // (`outlast_anchor_outage`). A new instance may replace a dead cluster only that much
+        // later, plus 2 % for the drift of clocks and the margin that the leader adds. An
+        // application that gave up earlier would restart, and begin the wait anew.
         if let (Some(_), Some(outage)) = (own_wait, controller.settings().outage()) {
             let drift = outage / 50;
             recovery_time += outage + drift + OUTAGE_MARGIN;
@@ -66,6 +67,6 @@ impl Instance {
     }
 }
 
-/// The time that a start without a recovery may take: the wait for the leases of a previous
-/// cluster, and 10 s for some calls to the anchor.
+/// The time that a start without a recovery may take: the wait until the leases of a previous
+/// cluster have expired, which is their longest TTL, and 10 s for some calls to the anchor.
 const START_TIME: Duration = ANCHORED_TTL_MAX.saturating_add(Duration::from_secs(10));

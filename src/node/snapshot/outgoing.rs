@@ -2,7 +2,7 @@
 //!
 //! The receiver pulls the offset that it needs next, which acknowledges all bytes before it. The
 //! sender keeps a window of chunks in flight beyond that offset. A repeated pull means that a chunk
-//! was lost.
+//! was lost. A transfer begins with an *offer*, the message that invites the receiver to pull.
 
 use std::collections::VecDeque;
 
@@ -163,6 +163,7 @@ impl Outgoing {
             if chunk.offset < offset && offset <= end {
                 chunk.bytes = chunk.bytes.slice((offset - chunk.offset) as usize..);
                 chunk.offset = offset;
+                // Sending starts again with the shortened chunk, which begins at the pulled offset.
                 self.in_flight = 0;
             }
         }
@@ -228,7 +229,8 @@ impl Window {
     }
 }
 
-/// The most bytes in flight. This is twice what 100 Mbit/s carry in 300 ms.
+/// The most bytes in flight. This is twice what 100 Mbit/s carry in 300 ms, the longest supported
+/// round trip.
 pub(super) const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// The most chunks in flight, if they are small.
 pub(super) const WINDOW_CHUNKS_MAX: usize = 256;

@@ -153,6 +153,7 @@ fn a_stopped_node_ends_its_requests_and_ignores_or_refuses_all_input() {
     node.campaign();
     node.unreachable(leader);
     node.disconnected(leader);
+    // In these three election timeouts, a running node would campaign.
     for _ in 0..30 {
         assert_eq!(tick(&mut cluster, at), Ok(()));
     }
@@ -171,6 +172,8 @@ fn a_transfer_fails_on_a_leader_that_has_just_stepped_down() {
         }
         cluster.drain(leader);
     }
+    // Raft has stepped down, but the node learns of that only in its next drain. It reports Raft's
+    // refusal of the transfer as `UnderWay`.
     let refused = cluster.node(leader).transfer_leader(peer);
     assert_eq!(refused, Err(SubmitError::Membership(MembershipError::UnderWay)));
 }
@@ -192,7 +195,7 @@ fn a_stopping_leader_attempts_one_transfer() {
     );
     assert!(cluster.node(leader).hand_over());
     assert!(cluster.node(leader).consensus.is_transferring());
-    // The transfer times out, and the next call must not start another.
+    // The transfer times out well within these ticks, and the next call must not start another.
     cluster.run(22);
     // `hand_over` is the transfer before a shutdown. It returns whether the member still leads, and
     // has a successor.
@@ -234,7 +237,8 @@ fn the_status_explains_each_change_of_leader() {
             leader
         }),
         ("had not run", |cluster, leader, other| {
-            // The late tick makes the leader record a pause of its process.
+            // The tick is over half an election timeout late, so the leader records a pause of its
+            // process.
             cluster.now += 6 * TICK;
             cluster.run(1);
             cluster.node(leader).transfer_leader(other).unwrap();
@@ -305,7 +309,8 @@ fn a_long_time_without_a_leader_is_logged_once() {
 fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick_interval() {
     let mut pieces = Vec::new();
     let frame = Message::new(id(1), vec![7; 1_000].into());
-    // Split the frame into pieces of 256 bytes, of which only the first will arrive.
+    // Split the frame into pieces of 256 bytes, of which only the first will arrive. The 0 is the
+    // sender's nonce, from which the ids of its split frames are derived.
     Fragments::new(Some(256), 0).send(frame, &mut pieces);
     // This is the number of ticks in the default interval of 50 ms.
     for ticks_per_default in [1, 5] {
@@ -319,7 +324,8 @@ fn missing_pieces_of_a_frame_are_requested_after_the_same_time_whatever_the_tick
             cluster.tick_all();
             ticks += 1;
         }
-        // The request leaves within the second 50 ms.
+        // Frames are checked every 50 ms, and a piece is requested at the second idle check.
+        // The request therefore leaves after more than 50 ms, and at most 100 ms.
         assert!((ticks_per_default + 1..=2 * ticks_per_default).contains(&ticks), "{ticks}");
     }
 }
@@ -381,7 +387,7 @@ fn a_node_is_crowded_once_reads_or_writes_take_more_than_half_of_its_capacity() 
 #[test]
 fn the_reserve_is_for_senders_that_hold_little() {
     // A flow may use the reserve while it has fewer than `pending_count_max` / 4,096 pending
-    // requests. With this limit, one is too many.
+    // requests. With this limit, a single pending request excludes it.
     let mut cluster = single(Limits { pending_count_max: 4_096, ..Limits::default() });
     let node = cluster.node(id(1));
     // `busy` is a remote client, to which `set_source` attributes the requests that follow. The
@@ -411,6 +417,8 @@ fn the_lineage_of_a_watch_counts_only_if_it_resumes_on_a_node_that_has_one() {
     assert_eq!(cluster.node(id(1)).watch(resumed.clone()).err(), Some(behind));
 
     cluster.elect();
+    // A zxid of another lineage names no position in this history, so it counts as compacted. The
+    // last watch does not resume from a zxid, so its lineage is ignored.
     let compacted = SubmitError::Compacted { from, resume_at: Zxid::ZERO };
     assert_eq!(cluster.node(id(1)).watch(resumed).err(), Some(compacted));
     assert!(cluster.node(id(1)).watch(Watch { lineage: other, ..watch_all() }).is_ok());

@@ -107,20 +107,25 @@ mod tests {
 
     #[test]
     fn corrupt_memory_exempts_only_its_member_until_its_state_is_replaced() {
+        // Member 3 is corrupt, so its digest for entry 5 is not the reference. That of member 1 is.
         let mut states = States::default();
         states.expect_rot(id(3));
         assert!(states.observe(id(3), 5, 9).is_ok());
         assert!(states.observe(id(1), 5, 7).is_ok(), "what is bad is no measure");
         assert!(states.observe(id(2), 5, 8).is_err());
+        // Member 3 is exempt until the sound member 1 reports the same state, at entry 6.
         assert!(states.observe(id(3), 6, 4).is_ok());
         assert!(may_be_bad(&states, 3));
         assert!(states.observe(id(1), 6, 4).is_ok(), "it was replaced");
         assert!(states.observe(id(1), 7, 1).is_ok());
         assert!(states.observe(id(3), 7, 2).is_err());
+        // A restart may load the corrupt state from disk, so it exempts member 3 again, but not 2.
         states.started(id(3));
         states.started(id(2));
         assert!(states.observe(id(3), 7, 2).is_ok(), "its disk had the bad one");
         assert!(states.observe(id(2), 7, 2).is_err());
+        // Member 2 may install the state of 3, so their agreement proves nothing. Once member 2
+        // differs from the reference, the corruption has spread, and all members are exempt.
         states.expect_rot(id(3));
         states.offered(id(2));
         assert!(states.observe(id(2), 8, 5).is_ok());

@@ -2,7 +2,8 @@
 //!
 //! While a quorum is healthy, a read or write on a healthy, ready instance must complete within
 //! [`World::call_time`], and the instance must stay ready. A fault that begins or ends on any
-//! permanent machine suspends the check for [`World::recovery_time`]. Temporary learners never do.
+//! permanent machine suspends the check for [`World::recovery_time`]. A fault of a temporary
+//! learner never suspends it.
 //!
 //! Machines are given by their positions (`at`). The first `World::size` are permanent, and the
 //! others are temporary learners that come and go.
@@ -122,6 +123,7 @@ impl World {
         // A node `belongs` once it is a member of a bootstrapped cluster.
         let is_running = machine.paused_until <= self.cluster.now
             && machine.node().is_some_and(|node| node.belongs());
+        // `names` has the faults of addresses: a machine that cannot dial, or whose name is stale.
         let is_impaired = self.cluster.network.impairs(machine.id)
             || self.cluster.names.impair(at)
             || machine.disk.is_full();

@@ -133,7 +133,7 @@ fn leader(cluster: &Cluster) -> NodeId {
 
 /// `pace` is the mean time between two actions of a process, and `short_ttl` the TTL of most
 /// services. `is_reliable` forbids transient errors. `oversized_bytes` is more than a znode may
-/// hold.
+/// hold. Without `fast_takeover`, no service has a TTL below the cluster's usual minimum.
 const OPTIONS: Options = Options {
     pace: Duration::from_millis(60),
     short_ttl: Duration::from_secs(2),
@@ -144,6 +144,7 @@ const OPTIONS: Options = Options {
     oversized_bytes: 2 << 20,
     recipes: Recipes::ALL,
 };
+/// Returns 1 by default, and 50 if the tests run at full length.
 fn seed_count() -> u64 {
     length::pick(1, 50)
 }
@@ -152,8 +153,8 @@ fn seed_count() -> u64 {
 const DURATION: Duration = Duration::from_secs(16);
 /// The time after which the cluster deletes an empty container.
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
-/// The longest time for which a member is down, or cut off. It is well below the shortest session
-/// TTL, so that no lock is lost.
+/// The longest time for which a member is down, and for which it is cut off after its restart. It
+/// is well below the shortest session TTL, so that no lock is lost.
 const OUTAGE_MAX: Duration = Duration::from_millis(1_200);
 /// The time that all calls get to complete after the workload has stopped.
 const SETTLE_MAX: Duration = Duration::from_secs(15);

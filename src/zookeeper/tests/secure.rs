@@ -64,6 +64,7 @@ fn a_clients_certificate_is_who_it_is() {
     let Response::WhoAmI(who) = ask(&mut ann, &Request::WhoAmI, &mut packet) else { panic!() };
     let who = format!("{who:?}");
     assert!(who.contains("127.0.0.1") && who.contains("x509") && who.contains("CN=ann"), "{who}");
+    // The data spans many records, which hold at most 16 KiB each.
     let data = vec![7; 900_000];
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "x509", id: "CN=ann" } }];
     let create = CreateRequest { path: "/anns", data: Some(&data), acl, flags: 0 };
@@ -71,7 +72,7 @@ fn a_clients_certificate_is_who_it_is() {
     let get = Request::GetData(WatchedRequest { path: "/anns", watch: false });
     let Response::Node(node) = ask(&mut ann, &get, &mut packet) else { panic!("a node") };
     assert_eq!(node.data, Some(&data[..]), "large data comes whole");
-    // Somebody else may not read it.
+    // Another client may not read the znode. -102 is ZooKeeper's code for `NoAuth`.
     let mut bob = dial_secure(address, &Certificates::sample(&authority, &["bob"], "bob", 2040));
     connect(&mut bob);
     let mut request = Vec::new();
@@ -113,7 +114,8 @@ fn each_port_takes_its_own_and_no_bad_certificate() {
     settle(&driver);
     let address = listener.secure_addrs()[0];
     let mut plain = dial(address);
-    // The start of a plaintext handshake, on the TLS port. Then follows TLS on the plaintext port.
+    // This is the start of a plaintext handshake, on the TLS port. The limit of 20 bytes allows for
+    // a TLS alert, but not for ZooKeeper's response. `sealed` then tries TLS on the plaintext port.
     plain.write_all(&[0, 0, 0, 45, 0, 0, 0, 0]).expect("it is open");
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
@@ -166,6 +168,8 @@ fn responses_before_the_close_of_a_session_all_arrive() {
     }
 }
 
+/// The Python client kazoo reads one packet whenever its socket is readable, and would not notice a
+/// second packet in a record that it has already decrypted.
 #[test]
 fn each_packet_ends_a_record() {
     let authority = Authority::new();
@@ -250,7 +254,8 @@ fn records_that_the_peer_does_not_read_are_bounded() {
     let mut stream = crate::net::Stream::new(mio::net::TcpStream::from_std(socket));
     stream.secure(session);
     let part = [7; 16 << 10];
-    // This is 64 MiB, far more than the buffers of a socket.
+    // This is 64 MiB, far more than the buffers of a socket. Their size is not known, so the bound
+    // of 48 MiB is generous, and only shows that the stream stops taking data.
     let writes = (0..1_024).map(|_| stream.write_records([&part[..]; 4].into_iter()));
     assert!(writes.filter_map(Result::ok).sum::<usize>() < 48 << 20);
     assert!(stream.has_unsent() && !stream.is_writable());

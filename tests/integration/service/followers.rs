@@ -112,6 +112,7 @@ fn the_first_value_on_a_joining_member_waits_for_the_tree() {
 #[test]
 fn the_first_value_after_a_restart_has_the_writes_that_were_missed() {
     on_member_and_remote(|mut sim| {
+        // The machine restarts after 5 s, and the publisher writes while it is down.
         sim.crash(sim.local, 5 * SECOND);
         let _publisher = Publisher::on_peer(&mut sim, "1");
         sim.await_start(sim.local);
@@ -304,6 +305,7 @@ fn an_unread_follower_shows_its_own_write_after_many_changes() {
     });
 }
 
+/// A view that is requested after a watch has delivered an event must contain that event's change.
 #[test]
 fn a_view_after_an_event_has_it() {
     let data = tempfile::tempdir().unwrap();

@@ -77,9 +77,11 @@ fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
         assert!(stored_ids.contains(&*status.id.to_string()), "{} is a new id", status.id);
         assert_eq!(status.members.len(), MEMBERS);
         assert_eq!(status.members[&status.id].voter, index < VOTERS);
+        // Newer rules take effect only after all members have run their release for an hour.
         assert_eq!(status.release, release, "the stored rules are still in force");
 
-        // This is the writer's last value. The linearizable read also brings the view up to date.
+        // 7 is the last value that `tests/stores/common` has written. The linearizable read also
+        // brings the view up to date.
         let report = member.get("/app/report").wait().expect("a read");
         assert_eq!(report, Some("7".into()));
         let view = member.client().view().wait().expect("a view");

@@ -6,7 +6,8 @@
 //! - `records`: the same on a `Store`. Each file is a sequence of key (8 bytes), length (4 bytes)
 //!   and record; the numbers are big-endian.
 //! - `backup`: an image of the first cluster. `backup.expected` lists the znodes after a restore.
-//! - `restored`: the store of the cluster that was restored from it, and so has an ancestry.
+//! - `restored`: the store of the cluster that was restored from it, and so records the lineage of
+//!   its predecessor.
 //! - `members`: the directories of three voting `Member`s and a learner. Their log segments are
 //!   preallocated and mostly empty, so they are compressed. `members/expected` lists the znodes.
 //!
@@ -113,8 +114,8 @@ impl Cluster {
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let mut hosts = Vec::new();
         for config in configs {
-            // Each host counts up from its own id in place of random bytes, so no two draws are
-            // equal.
+            // In place of random bytes, each host counts up from its own id in steps of 1,000, so
+            // no two draws are equal.
             let mut random = config.id().as_u64();
             let now = Arc::clone(&now);
             let clock = Clock::new(move || *now.lock().expect("one thread"));
@@ -333,6 +334,8 @@ fn fill(mut cluster: Cluster, contents: Contents) -> Result<Vec<u8>> {
 /// `tests/integration/storage/recipes.rs` expects these numbers.
 pub(crate) async fn use_recipes(service: &Service) -> Result<()> {
     service.counter("/recipes/counter").add(41).await?;
+    // This reserves a block of 100 ids. The semaphore then starts with a limit of 1, and the
+    // barrier is for two participants.
     service.ids("/recipes/ids", 100).next().await?;
     service.semaphore("/recipes/semaphore", 1).run(|_| async {}).await?;
     service.set_semaphore_limit("/recipes/semaphore", 3).await?;
@@ -348,7 +351,8 @@ pub(crate) async fn use_recipes(service: &Service) -> Result<()> {
     Ok(service.with_lock("/recipes/lock", job).await??)
 }
 
-/// Makes a claim in every recipe.
+/// Makes a claim in every recipe. It takes two of the semaphore's three permits, and publishes
+/// "old" as the value of the leader and as the address of the partitions' owner.
 fn hold_recipes(cluster: &mut Cluster, service: &Service) {
     cluster.keep_running(service.with_lock("/recipes/lock", |_| pending::<()>()));
     cluster.keep_running(service.read_lock("/recipes/shared").run(|_| pending::<()>()));

@@ -57,7 +57,8 @@ pub(crate) fn other_owner(_: &Path) -> Option<(u32, u32)> {
 pub(crate) const DIRECTORY_LOCK: Option<&str> = Some(LOCK_NAME);
 
 const LOCK_NAME: &str = "restore.lock";
-/// The time after which an error counts as permanent. A missing permission has the same code.
+/// The time after which an error counts as permanent. The code cannot tell, because both a file in
+/// use and a missing permission can cause `ERROR_ACCESS_DENIED`.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const FILE_FLAG_DELETE_ON_CLOSE: u32 = 0x0400_0000;

@@ -184,8 +184,10 @@ fn errors_name_the_flag_the_variable_or_the_key() {
     assert!(stderr(&variable).contains("QUORATE_TICK_MS takes"), "{variable:?}");
     let mut servers = Servers::new();
     assert!(servers.refused(1, "tickTime=soon").contains("tickTime takes"));
+    // The server has no SASL, and refuses to start with a restriction that it cannot enforce.
     let log = servers.refused(1, "sessionRequireClientSASLAuth=true");
     assert!(log.contains("--ignore-setting sessionRequireClientSASLAuth"), "{log}");
+    // `serve` also accepts its options after `--`, for compatibility with release 0.2.
     let help = quorate().args(["serve", "--", "--help"]).output().unwrap();
     assert!(String::from_utf8_lossy(&help.stdout).contains("Minimum session timeout"), "{help:?}");
 }

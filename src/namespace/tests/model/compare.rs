@@ -161,12 +161,14 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
     for (id, lease) in &model.sessions {
         assert_eq!(ns.session(*id), model.session(*id));
         check_lease(ns, model, id.lease(), (*id, lease.ttl_us, lease.deadline_us));
+        // The range includes the next sequence number, which must have no reply yet.
         for seq in 0..lease.last_seq + 2 {
             assert_eq!(ns.cached_reply(*id, seq), lease.replies.get(&seq).cloned());
         }
     }
     compare_leases(ns, model);
-    // A container or a TTL znode is due one tick after the end of its grace period or TTL.
+    // A container or a TTL znode is due one tick after the end of its grace period or TTL, because
+    // the replicated clock may have lagged by that much when the deadline was set.
     let deadline = |path: &String| Some((model.lifetime_end(path)?, path.clone()));
     let mut due: Vec<_> = model.nodes.keys().filter_map(deadline).collect();
     assert_eq!(ns.has_deadlines(), !model.sessions.is_empty() || !due.is_empty());
@@ -179,6 +181,7 @@ pub(in crate::namespace) fn compare(ns: &Namespace, model: &Model, random: &mut 
     assert_eq!(ns.due_nodes(model.clock_us, 3), due);
     assert_eq!(ns.history_floor(), model.floor);
     // The history after the newest zxid and after two older ones, which may be below the floor.
+    // Their distance of 9 is arbitrary.
     for back in 0..3 {
         let zxid = Zxid::new(model.zxid.saturating_sub(back * 9));
         let told = |it: &Change| it.event(Detail::BeforeAndAfter);

@@ -13,11 +13,11 @@
 //!
 //! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
 //! number. `plain` and `greeting` take the sender, the store and the boot counter.
-//! `member_hello(store)` is from a member whose log records that store for member 1, so 9 is a
-//! wrong one. `removal(from, store)` tells member 1 that it was removed. A *probe* carries its
-//! sender's lineage: `probing(from, ..)` has a `request(lineage)` or the response `probe(lineage)`,
-//! both of a cluster with a leader. A row of `check` has a name, the frames, and the verdict and
-//! the actions for the last frame.
+//! `member_hello(store)` is from a member whose log records that store for member 1, so any number
+//! but 1 names a wrong store. `removal(from, store)` tells member 1 that it was removed. A *probe*
+//! carries its sender's lineage: `probing(from, ..)` has a `request(lineage)` or the response
+//! `probe(lineage)`, both of a cluster with a leader. A row of `check` has a name, the frames, and
+//! the verdict and the actions for the last frame.
 
 use super::*;
 use crate::{config::MEMBERS_MAX, wire::RaftMessage};
@@ -102,17 +102,19 @@ fn a_restored_sole_voter_yields_only_to_a_cluster_with_a_leader_that_it_has_reac
             fixture.dial(3);
             fixture.receive_all(&probes);
             let actions = fixture.receive_all(&[frame]);
+            // Neither frame names its lineage, so the member probes the servers that it dials.
             assert!(describe(&actions).starts_with("probe 2, probe 3"), "{name}: {actions:?}");
             assert_eq!(has_ended(&actions), yields, "{name}");
         }
     }
 }
 
-/// A server whose first id another cluster has removed was replaced there before, and has now
-/// founded a second cluster under that id. The mark in its local record keeps that store from being
-/// opened again.
+/// A server gets a new id when it replaces a lost store, and its cluster removes the first id. If
+/// it loses its store again and founds a cluster under the first id, that removal shows that this
+/// is a second cluster. The mark in its local record keeps the store from being opened again.
 #[test]
 fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster() {
+    // Member 2 rejects the first boot of member 1, for which it knows store 9.
     let wiped = frame(2, boot(2, 2), rejection(Refusal::Wiped, boot(1, 1), Some(boot(9, 1))));
     for (name, mut fixture, frame, is_marked) in [
         ("a removal", numbered(Fixture::sole_voter()), removal(2, 2), true),
@@ -122,6 +124,7 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
     ] {
         assert!(has_ended(&fixture.receive_all(&[frame])), "{name}");
         fixture.persist();
+        // This is the next boot of the same store, as the only founder and without a backup.
         let mut identity = Identity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
         let error = identity.restore(fixture.record.expect("a record was written")).err();
         assert_eq!(error, is_marked.then_some(LocalRecordError::SecondCluster), "{name}");
@@ -131,7 +134,7 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
 #[test]
 fn a_member_that_has_just_lost_its_leader_asks_its_peers_about_a_stranger() {
     // The sender knows this member's store, but so would a member of a copy of the cluster. The
-    // greetings ask the peers for their pins.
+    // member therefore does not take the sender's word, and greets its peers to get their pins.
     let claim = vec![greeting(8, 8, 1, member_hello(1))];
     check(
         || {
@@ -149,6 +152,7 @@ fn a_member_without_a_leader_follows_a_stranger_that_cannot_name_its_cluster() {
     check(
         || {
             let mut fixture = leaderless();
+            // Members answer probes only from release 0.3 on.
             fixture.node.rules = Release::V0_2;
             fixture
         },
@@ -235,14 +239,15 @@ fn a_member_keeps_the_probes_of_a_whole_cluster_but_not_of_every_caller() {
     assert_eq!(kept.count(), MEMBERS_MAX);
 }
 
-/// The frames for the id of a copy go to its original. A voter that accepts connections but never
-/// answers is thus the only symptom.
+/// A *copy* is a server that runs on a copy of another's store. Peers send the frames for its id to
+/// the original, so a voter that accepts connections but never answers is the only symptom.
 #[test]
 fn a_server_suspects_that_it_is_a_copy_only_if_a_connected_voter_has_never_answered() {
     for (name, heals, frames, suspects) in [
         ("no answer", true, vec![], true),
         ("a host that does not heal", false, vec![], false),
         ("an earlier frame", true, vec![plain(3, 3, 1)], false),
+        // Server 3 has lost its store, and has the new id 203. It then answers only with probes.
         ("a probe of its new id", true, vec![probing(203, empty_probe())], false),
     ] {
         let mut fixture = numbered(leaderless());

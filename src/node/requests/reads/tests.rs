@@ -44,6 +44,7 @@ fn page() -> ReadOp {
 fn reads(submitted: impl IntoIterator<Item = (Flow, ReadOp, Consistency)>) -> Reads {
     let id = NodeId::new(1).unwrap();
     let config = Config::founding(ClusterId::named("test"), id, [id]).build().unwrap();
+    // The 1 is the nonce of this boot, and is arbitrary.
     let mut reads = Reads::new(ReadRounds::new(&config, 1));
     for (ticket, (flow, op, consistency)) in (1..).zip(submitted) {
         push(&mut reads, ticket, flow, op, consistency);
@@ -125,7 +126,8 @@ fn unanswered_rounds_do_not_pile_up() {
     let mut reads = reads([]);
     let now = Now { mono: Duration::ZERO, wall_ms: 0 };
     // No round is ever confirmed. The member begins one every 20 ticks without reads, and forgets
-    // it after 200.
+    // it after 200, so about ten of the 50 remain. The `false` means that the member itself does
+    // not wait for a round.
     for tick in 1..=1_000 {
         reads.tick(tick, 200);
         reads.rounds.begin(&Clock { now, tick, last_index: 0, counted_until: now.mono }, false);
@@ -211,8 +213,9 @@ fn deferred_pages_take_turns_by_flow_and_no_new_page_passes_them() {
 
 #[test]
 fn a_flow_whose_deferred_pages_fill_the_member_leaves_the_reserve_to_others() {
-    // The *reserve* is room beyond the limit, for flows with few pending reads. It counts the
-    // sessionless reads of each flow separately only once they are deferred.
+    // The *reserve* is room beyond the limit, for flows with few pending reads. `check_room` counts
+    // the sessionless reads of each flow separately only once they are deferred. Until then, all
+    // reads count against every sessionless flow.
     let limits = Limits { pending_count_max: 4_096, ..Limits::default() };
     let mut reads = reads(vec![(PLAIN, page(), Local); 4_096]);
     assert!(reads.check_room(PLAIN, &limits).is_err());

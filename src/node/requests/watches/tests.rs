@@ -94,7 +94,8 @@ fn a_watch_that_has_missed_nothing_outlives_the_history_whatever_happens_to_it()
     for (case, (initial_credit, event, expected)) in cases.into_iter().enumerate() {
         let mut cluster = cluster();
         let id = register(&mut cluster, subtree("/quiet", initial_credit));
-        // The watch's first drain has no budget for catching up.
+        // The watch's first drain has no budget for catching up, so the watch cannot rely on that
+        // step to move its position before the ten writes overflow the history.
         cluster.node(AT).drain.budget.close(Stage::Events);
         write(&mut cluster, "/busy", 10);
         event(cluster.node(AT), id);
@@ -110,7 +111,8 @@ fn a_watch_without_credit_lags_only_for_an_event_that_it_would_deliver() {
     let mut cluster = cluster();
     write(&mut cluster, "/a", 1);
     let creations = Watch { kinds: vec![EventKind::Created], ..subtree("/", 1) };
-    // It uses up its credit while it catches up.
+    // The watch uses up its credit while it catches up. `first_without_credit` returns only a watch
+    // that both lags and has no credit.
     let id = register(&mut cluster, Watch { from: Some(Zxid::ZERO), ..creations });
     assert_eq!(cluster.node(AT).watches.first_without_credit(), None);
     cluster.settle();
@@ -157,6 +159,7 @@ fn progress_that_was_requested_without_credit_is_reported_with_the_next_credit()
 #[test]
 fn each_watch_reports_progress_one_interval_after_its_last_output_if_there_is_news() {
     let mut cluster = cluster();
+    // These ticks show that an interval counts from the registration, and not from tick 0.
     cluster.run(5);
     let frequent = register(&mut cluster, periodic(1));
     let id = register(&mut cluster, periodic(3));
@@ -217,8 +220,8 @@ fn each_watch_gets_one_output_for_a_transaction_that_alternates_between_filters(
 #[test]
 fn a_write_counts_as_work_if_many_watches_select_it() {
     let mut cluster = cluster();
-    // The events of up to `FEW_WATCHES` watches count as no work. Each of more watches is charged
-    // like one change.
+    // The events of up to `FEW_WATCHES` watches count as no work. If there are more, each watch is
+    // charged like one change.
     let many = 2 * FEW_WATCHES;
     for _ in 0..many {
         register(&mut cluster, Watch::of(Filter::Children(path("/a")), 1));

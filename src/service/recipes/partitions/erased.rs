@@ -2,8 +2,8 @@
 //! crate and not again for each call in the application.
 //!
 //! A *group* is the set of instances that share the partitions. A job's output is wrapped in a
-//! closure, its [`Output`]. The recipe *accepts* the one output that ends the call, which moves the
-//! value into the caller's [`ResultSlot`].
+//! closure, its [`Output`]. The call ends when a job returns although it was not asked to stop. The
+//! recipe *accepts* that one output, which moves the value into the caller's [`ResultSlot`].
 
 use std::{future::ready, sync::Arc, thread};
 
@@ -23,9 +23,9 @@ pub(super) fn run<'a>(
     partitioning: Partitioning,
     job: BoxedJob<'a>,
 ) -> BoxFuture<'a, Result<(), Error>> {
-    // The application's closure may own the `Member`, whose destructor waits for this call. If the
-    // call dropped the last clone of the closure, it would wait for itself, so this clone outlives
-    // it.
+    // The application's closure may own the `Member`, whose destructor waits for `GroupMember::run`
+    // to end. If that future dropped the last clone of the closure, it would wait for itself. This
+    // clone is therefore dropped only after that future has ended.
     let last_reference = job.clone();
     let accept = move |output: Output<'a>| {
         drop(last_reference);

@@ -10,7 +10,7 @@
 use super::*;
 use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};
 
-/// The interval at which a host checks its observers, and the time for their requests.
+/// The interval of 5 s at which a host checks its observers, plus 500 ms for their requests.
 const CHECK: Duration = Duration::from_millis(5_500);
 
 fn acl(rights: Rights) -> Acl {
@@ -33,8 +33,8 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
         |path: &Path, rights| Op::SetAcl { path: path.clone(), acl: acl(rights), version: None };
 
     // The hidden changes are the arrival of a first leader, a new proposal, the succession of the
-    // second candidate, and the same in an election that stays unreadable. All cases run side by
-    // side, so that they wait for the same check.
+    // second candidate, and that succession in an election that stays unreadable. All cases run
+    // side by side, so that they wait for the same check.
     let mut observations = Vec::new();
     for change in ["first-leader", "proposal", "successor", "successor-unreadable"] {
         let election = path(&format!("/{change}"));
@@ -57,6 +57,7 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
         let resign = Op::Delete { path: first.clone(), version: None };
         let ops = match change {
             "first-leader" => {
+                // The new candidate inherits the ACL of the election, so it starts out hidden.
                 vec![hide(&election), put(&first, "new"), show(&first), show(&election)]
             }
             "proposal" => vec![hide(&first), put(&first, "new"), show(&first)],

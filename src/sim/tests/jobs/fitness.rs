@@ -12,7 +12,8 @@
 //! `Fleet::lead` runs a job that logs its term and never returns. `expect` asserts that a condition
 //! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
 //! but not for a periodic check. `pretend_full_disk` takes a machine, and whether its member treats
-//! its disk as full.
+//! its disk as full. The upper ends of the ranges for a disk allow for the checks of the disk,
+//! which run every 500 ms.
 
 use testkit::log::LogCapture;
 

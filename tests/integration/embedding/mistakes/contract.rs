@@ -39,6 +39,8 @@ fn first_token(node: &mut Node) -> Token {
 #[test]
 fn a_tick_of_an_undrained_node_is_refused_and_reported() {
     let mut nodes = Nodes::ready(1);
+    // A refused tick is a mistake only if it is not repeated within half a tick interval, so the
+    // report needs more than one round.
     for _ in 0..3 {
         nodes.now += TICK;
         let now = Now { mono: nodes.now, wall_ms: 0 };
@@ -87,6 +89,7 @@ fn a_node_that_has_lost_a_confirmed_write_is_stopped() {
     let follower = (leader + 1) % 3;
     nodes.members[follower].skips_writes = true;
     nodes.ask(leader, write("/a"));
+    // The follower confirms the write without storing it, and so has lost it after the restart.
     nodes.run(5);
     nodes.restart(follower);
     nodes.run_until(|nodes| nodes.members[follower].node.ended().is_some());

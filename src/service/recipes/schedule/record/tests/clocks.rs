@@ -13,7 +13,7 @@
 
 use super::*;
 
-/// The minutes of the longest suspension of a machine.
+/// The minutes of a year, the longest jump that a record attributes to a suspended machine.
 const YEAR: u64 = 366 * 1_440;
 
 impl Job {
@@ -145,7 +145,7 @@ fn an_at_least_once_schedule_does_not_claim_that_its_skipped_early_runs_have_not
         if skipped == Paused {
             job.resume(630);
         } else {
-            // At 631, the times up to 630 count as too late to run.
+            // The arguments are the newest time that is too late to run, and the current time.
             job.record.next_due(&job.schedule, ms(630), ms(631)).unwrap();
         }
         assert_eq!(job.entries(), [(601, 610, Done), (611, 625, Unknown), (626, 630, skipped)]);
@@ -185,6 +185,8 @@ fn skips_without_a_run_between_them_are_one_gap_and_a_short_one_does_not_replace
     }
 }
 
+/// A *change* replaces the due times with those of another schedule, from the time of its
+/// deployment on. After the rewind, the new schedule applies from 610 instead of 627.
 #[test]
 fn a_rewind_ends_a_change_that_the_wrong_clock_has_dated() {
     let mut job = Job::after_leap(every(1), 625);
@@ -302,7 +304,8 @@ fn a_schedule_skips_to_the_creation_of_its_record_only_with_evidence() {
         (every(1_440), 900, 905, STEADY, true, 600),
     ] {
         let mut job = Job::created_at(schedule, created);
-        // The first leader has no notes to read.
+        // The *notes* are the part of the record that is stored beside its last time. The first
+        // leader has none to read, whereas `job.correct` acts as a later leader, which has.
         let mut first = job.record.clone();
         first.correct(&job.schedule, ms(now), step, is_confirmed);
         job.correct(now, step, is_confirmed);
