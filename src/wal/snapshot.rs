@@ -218,12 +218,12 @@ fn read_from(
     let end = expected.length.min(at.saturating_add(bytes_max));
     while *at < end {
         let mut piece = vec![0; (end - *at).min(piece_bytes) as usize];
-        let count = file
-            .read_at(&mut piece, HEADER_BYTES as u64 + *at)
-            .map_err(|error| WalError::io("read", path, error))?;
+        let offset = HEADER_BYTES as u64 + *at;
+        let count =
+            file.read_at(&mut piece, offset).map_err(|error| WalError::io("read", path, error))?;
         if count < piece.len() {
             let reason = "the file was truncated while it was being read";
-            return Err(WalError::corrupt(path, *at, reason));
+            return Err(WalError::corrupt(path, offset, reason));
         }
         *crc = crc32c::crc32c_append(*crc, &piece);
         *at += count as u64;

@@ -115,7 +115,8 @@ fn a_snapshot_that_is_truncated_while_it_is_read_is_corrupt() {
         std::fs::write(staging.path(), b"").expect("it is truncated");
     };
     let read = snapshot::read(&OsFs, home.path(), STORE, &file, truncate);
-    assert!(matches!(read, Err(WalError::Corrupt { .. })), "{read:?}");
+    let Err(WalError::Corrupt { offset, .. }) = read else { panic!("{read:?}") };
+    assert_eq!(offset, 512 + (256 << 10), "the header and the first piece were read");
 }
 
 /// The new file must not get the name of the old one, which was never installed, and which
