@@ -45,10 +45,10 @@ fn an_outage_of_300_s_costs_as_much_as_one_of_30_s() {
     {
         let [short, long] = [30, 300].map(|seconds| measure(outage, seconds));
         println!("{outage:?}: {short:?} after 30 s, and {long:?} after 300 s");
-        // For each round per second, the longer outage has at least 270 more calls of each kind. If
-        // one kind left a task or a write behind, it would exceed the margin of 100 KiB per round
-        // or that of 100 writes. The first margin grows with the rate, because a hash table of
-        // pending calls may double once as its entries turn over.
+        // The longer outage lasts 270 s more, so it has at least `270 * rounds_per_second()` more
+        // calls of each kind. If one kind left a task or a write behind, it would exceed `margin`
+        // or the margin of 100 writes. The margin for the heap grows with the rate, because a hash
+        // table of pending calls may double once as its entries turn over.
         let margin = rounds_per_second() * (100 << 10);
         assert!(long.retained_bytes <= short.retained_bytes + margin, "{outage:?}");
         assert!(long.writes <= short.writes + 100, "{outage:?}");

@@ -83,7 +83,8 @@ pub(super) fn outgoing(
         context: codec::take_context(&mut message),
         priority: message.priority,
         request_snapshot: message.request_snapshot,
-        // raft does not have these two fields. `output` sets them in a leader's messages.
+        // raft does not have these two fields. `output.rs` sets them in a leader's messages: the
+        // index up to which its log is durable, and the one after which some member lacks entries.
         durable: 0,
         needed_after: 0,
     };

@@ -568,5 +568,6 @@ const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
 const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The time between two further warnings.
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The time between the keep-alives that acknowledge the replies to writes that have timed out.
+/// The longest time between keep-alives while `timed_out_writes` is above zero. Without it, a late
+/// reply could keep the session's window full until the next regular keep-alive.
 const LATE_REPLY_INTERVAL: Duration = Duration::from_millis(500);

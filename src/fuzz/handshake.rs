@@ -28,7 +28,8 @@ pub(super) fn greeting(data: &[u8]) {
     // This panics if the bytes pass as a proof of the cluster's secret.
     crate::tcp::read_handshake(data);
     let subject = crate::tls::subject(&CertificateDer::from(data));
-    // Escapes and the names of attributes make the text longer than its encoding.
+    // Escapes and the names of attributes make the text longer than its encoding. The factor is a
+    // loose bound on that growth.
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
 }
 

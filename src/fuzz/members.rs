@@ -49,7 +49,7 @@ pub(super) struct Member {
 }
 
 /// The initial disk of a node and its inputs since, except requests. Replaying them reproduces the
-/// node.
+/// node, unless a request that was submitted to it has changed its state.
 #[derive(Clone, Debug)]
 pub(super) struct Recording {
     member: NodeId,
@@ -338,6 +338,7 @@ pub(super) fn drained(node: &mut Node, disk: &mut Disk) -> Vec<(NodeId, Bytes)> 
         messages.extend(ready.messages);
         if let Some((write, token)) = ready.write {
             disk.persist(&write);
+            // This reports the write as durable, and returns the frames that have waited for it.
             match node.confirm_and_take(token) {
                 Ok(acknowledged) => messages.extend(acknowledged),
                 Err(misuse) => panic!("its own token: {misuse}"),

@@ -51,8 +51,8 @@ pub(super) enum Verdict {
 impl CopyCheck {
     /// Begins the check of the store of member `id`. Returns `None` if no check is needed: no other
     /// process can have the addresses that are recorded for `id`, and the instance has no anchor.
-    /// With an anchor, the node must also wait until the record shows that its cluster still
-    /// exists.
+    /// With an anchor, the node must also wait until the anchor's record shows that its cluster
+    /// still exists.
     pub(super) fn new(
         id: NodeId,
         lineage: Lineage,
@@ -63,6 +63,7 @@ impl CopyCheck {
         let mut addresses = BTreeSet::new();
         if let Some(location) = directory.get(id) {
             addresses.insert(location.address.clone());
+            // This is the entry in the list of founders that leads to the member, if any does.
             addresses.extend(location.founder.clone());
         }
         // An address on which this instance listens itself cannot be the original's, so a restart

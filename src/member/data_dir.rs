@@ -128,8 +128,9 @@ impl DataDir {
         self.set_aside_as_latest(REPLACED)
     }
 
-    /// Makes sure that no node runs on the store again, which no cluster needs any longer. The
-    /// store is set aside as that of a removed member, or deleted if the disk is too full for that.
+    /// Disposes of a store that no cluster needs any longer, because a restart on it could revive a
+    /// cluster that has ended. The store is set aside as that of a removed member, or deleted if
+    /// the disk is too full for that.
     pub(super) fn give_up_store(&self) -> Result<(), WalError> {
         if self.store_files()?.is_empty() {
             return Ok(());
@@ -144,6 +145,7 @@ impl DataDir {
                 for name in self.store_files()? {
                     self.remove(&name)?;
                 }
+                // The failed attempt to set the store aside may have left this marker.
                 self.remove(MOVING)
             }
             Err(error) => Err(error),
@@ -332,15 +334,18 @@ pub(super) const MEMBERS: &str = "MEMBERS";
 /// Exists once the instance has met a cluster without having its data, or has set a store aside.
 /// The instance then never bootstraps one.
 pub(super) const JOINS: &str = "JOINS";
-/// Has one line for each recent replacement of a damaged store.
+/// Has one line for each recent replacement of a damaged store, so that the instance gives up on a
+/// disk that keeps failing.
 pub(super) const REPAIRS: &str = "REPAIRS";
 /// The state from which a rescued cluster starts.
 pub(super) const RESCUED: &str = "RESCUED";
-/// Exists if the instance has an anchor, so that `quorate rescue` needs no addresses.
+/// Exists if the instance has an anchor, which tells `quorate rescue` not to require the addresses
+/// of the lost members.
 pub(super) const ANCHORED: &str = "ANCHORED";
 /// Holds the lineage of the cluster that the instance has tried to found through its anchor.
 pub(super) const FOUNDING: &str = "FOUNDING";
-/// The state of a cluster that the anchor no longer names, until the instance is a member again.
+/// Holds the state of a cluster that the anchor no longer names, so that a later cluster can
+/// continue from it. The file is deleted once the instance is a member again.
 pub(super) const SURVIVOR: &str = "SURVIVOR";
 /// Holds the number of the subdirectory with the last store of a removed member. An empty file of
 /// this name marks that subdirectory.

@@ -43,7 +43,7 @@ pub(super) struct ProbeResult {
     pub(super) responder: Responder,
     /// The time at which this result arrived.
     pub(super) received_at: Duration,
-    /// The time at which the latest probe before this result was sent.
+    /// The time at which the address had last been probed when this result arrived.
     pub(super) sent_at: Duration,
     /// The time of the first of the consecutive probes that had this responder.
     pub(super) unchanged_since: Duration,
@@ -356,7 +356,8 @@ impl Peers {
 
 /// The time for which an introduction is kept. It is longer than the slowest probe interval.
 const CONTACT_RETENTION: Duration = Duration::from_secs(15);
-/// The number of introductions that are kept, which bounds the memory that callers can take.
+/// The number of introductions that are kept, which bounds the memory that other processes can
+/// occupy by probing this instance.
 const CONTACTS_MAX: usize = 512;
 /// The time after which a probe counts as lost. The transport reports every result sooner, unless
 /// it had to drop the probe.

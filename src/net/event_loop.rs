@@ -5,7 +5,8 @@
 //!
 //! Each service has a *slot*, a number below [`SERVICES_MAX`], and numbers its own sockets. The
 //! token of a socket combines both: `number * SERVICES_MAX + slot`. The *owner* is the code that
-//! runs the loop, usually a driver, which has work of its own between the services' turns.
+//! runs the loop, usually the thread of a member's host, which has work of its own between the
+//! services' turns.
 #![expect(clippy::disallowed_methods, reason = "this module polls sockets with real deadlines")]
 
 use std::{

@@ -182,7 +182,9 @@ pub(super) fn text(
 ///
 /// A listener is authoritative for its own member's address. Other existing entries are kept,
 /// because listeners with different options would otherwise keep overwriting each other. With
-/// `replaces_wildcards`, an entry with a wildcard host is replaced if `known` has a real one.
+/// `replaces_wildcards`, an entry with a wildcard host is replaced if `known` has a real one. The
+/// caller sets that flag once no member of release 0.2 is left, which would write its wildcard
+/// again.
 pub(super) fn rewritten(
     current: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),

@@ -4,9 +4,9 @@
 //!
 //! The owners of requests and watches are described in `routes`. A *gap* is a write of a session
 //! that the member has refused, together with the later writes that the link has withdrawn so that
-//! they do not overtake it. A *runner* drives a contender or an observer. A *group* is a set of
-//! followers that share one watch. A *connection* is a client in another process, which identifies
-//! each of its requests by a number.
+//! they do not overtake it. A *runner* drives a contender, or the observer of an election's leader.
+//! A *group* is a set of followers that share one watch. A *connection* is a client in another
+//! process, which identifies each of its requests by a number.
 
 use crate::{
     client::{Error, completion::Failure, state::gate::UnreadRefusal},
@@ -44,7 +44,8 @@ impl Dispatcher {
         // Look before removing the entry, because a watch with any other owner must keep it.
         if let Some(WatchOwner::Arming(..)) = self.routes.watch_owner(watch) {
             if let Some(WatchOwner::Arming(promise, buffer)) = self.routes.take_watch_owner(watch) {
-                // A remote client has no tree, so its view has only a position.
+                // A remote client has no tree, so its view has only the lineage and the zxid from
+                // which the watch starts.
                 self.complete_watch_call(watch, View::absent(lineage, zxid), promise, buffer);
             }
         }
@@ -95,8 +96,9 @@ impl Dispatcher {
         }
     }
 
-    /// Reports that the member has no room for a watch for now, if the watch is that of a follower.
-    /// The owners of other watches learn of the cause from their calls, which fail meanwhile.
+    /// Reports that a member has no room to resume an established watch, if the watch is that of a
+    /// follower. The link goes on looking for a member that has room. The owners of other watches
+    /// learn of the cause from their other calls, which fail during that search.
     pub(crate) fn lacks_room(&mut self, watch: WatchId, error: SubmitError) {
         if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
             self.follows.report_lack_of_room(group, error.into(), self.now);

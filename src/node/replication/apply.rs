@@ -35,7 +35,8 @@ impl Node {
         let election_ticks = u64::from(self.config.election_ticks);
 
         let resend = self.resend_timing();
-        // The shortest TTL limits the time for which commands may queue ahead of a keep-alive.
+        // Commands in flight may delay a keep-alive only for `queue_time`, a fraction of the
+        // shortest TTL of any session, so that a backlog cannot make that session expire.
         self.pending.set_queue_time(self.namespace.queue_time());
         self.pending.tick(&self.clock, resend, timeout_ticks, zxid, &mut self.drain.outputs);
         self.time_out_reads(timeout_ticks, zxid);

@@ -33,7 +33,8 @@ pub(super) struct Gate {
     /// The number of requests for a permit in this term. Only the latest one can be granted.
     #[cfg(feature = "tcp")]
     pub(super) requests: u64,
-    /// The time at which the last confirmed read round began.
+    /// The time at which the last confirmed read round began. A quorum has answered that round, so
+    /// this leader had not been deposed by then.
     pub(super) confirmed_at: Option<Duration>,
     /// The time since which the gate has been closed.
     closed_since: Option<Duration>,
@@ -74,6 +75,7 @@ impl Node {
     /// Opens or closes the gate of this leader, and returns whether it is open.
     pub(super) fn update_gate(&mut self) -> bool {
         self.extend_permit();
+        // This member can then inherit the permit if it also leads the next term.
         self.remember_own_permit();
         let is_open = self.may_serve();
         let Some(leadership) = &mut self.leadership else { return false };
@@ -119,7 +121,8 @@ impl Node {
         self.gate_closed_for().is_some_and(|time| time < USUAL_RENEWAL_MAX)
     }
 
-    /// Returns [`Waiting::Anchor`] if the gate of this member's leader stays closed.
+    /// Returns [`Waiting::Anchor`] if the gate of the leader, which may be this member, has been
+    /// closed for longer than a renewal usually takes.
     pub(in crate::node) fn waits_for_anchor(&self) -> Option<Waiting> {
         if self.namespace.recovery().is_none() && !self.is_suspended() {
             return None;

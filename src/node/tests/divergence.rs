@@ -193,7 +193,8 @@ fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
     let (mut cluster, bad) = cluster(3);
     let sender = followers(&cluster, bad)[0];
     let term = cluster.node(bad).consensus.term();
-    // The leader records frame number 1,000, which it must still know after the replacement.
+    // Followers number the frames that they forward, so that the leader can reject duplicates. The
+    // leader records the number 1,000, which it must still know after the replacement.
     assert!(cluster.node(bad).accept_forwarded_frame(sender, term, 1_000));
     cluster.node(bad).namespace.corrupt_clock();
     for _ in 0..4 * FEW {
@@ -225,7 +226,8 @@ fn nothing_is_acknowledged_in_quarantine() {
     let node = cluster.node(bad);
     let (write, token) = node.ready().and_then(|ready| ready.write).expect("an entry");
     assert!(!write.entries.is_empty());
-    // Quarantine the member while the write of the entry is in flight.
+    // Quarantine the member while the write of the entry is in flight. `reopened` builds a
+    // quarantine as a restart does, which needs no comparison.
     node.integrity.quarantine = Some(Quarantine::reopened(node.log.applied));
     assert_eq!(node.confirm_and_take(token), Ok(Vec::new()));
 }
@@ -459,7 +461,7 @@ fn a_restart_does_not_end_a_quarantine() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     hold_states(&mut cluster);
-    // The snapshot on its disk contains the corrupt state.
+    // `demand` makes the member write a snapshot, so that its disk has the corrupt state too.
     flip(&mut cluster, bad, b"y");
     cluster.write(leader, set("/a")).expect("written");
     cluster.node(bad).log.schedule.demand();
@@ -483,7 +485,8 @@ fn a_restart_does_not_end_a_quarantine() {
     cluster.assert_agreement();
 }
 
-/// Its disk lists three members, but the replacement state needs the agreement of three of four.
+/// The quarantined member's disk lists three members, but the replacement state needs the agreement
+/// of three of four.
 #[test]
 fn a_quarantined_member_queries_peers_that_joined_later() {
     let (mut cluster, leader) = cluster(3);

@@ -151,7 +151,8 @@ fn a_write_that_times_out_reports_what_has_held_it_up() {
     queue.send();
     assert_eq!(retried.try_take(), Some(Err(OVERLOADED.into())));
 
-    // After a success, that refusal is no longer the cause.
+    // After a success, that refusal is no longer the cause. An unsent write without a known cause
+    // reports `NoLeader`.
     let _applied = queue.put();
     assert_eq!(queue.send(), [4]);
     queue.succeed(4);
@@ -244,6 +245,7 @@ fn a_flush_waits_for_earlier_writes_of_both_kinds_and_ends_with_the_host() {
     assert!(!first_flush.is_done());
     queue.succeed(1);
     assert!(first_flush.is_done() && !second_flush.is_done());
+    // Dropping the host fails the fenced write. A flush waits only for results, so it succeeds.
     queue.testbed.hosts[0] = None;
     assert_eq!(second_flush.try_take(), Some(Ok(())));
 }
@@ -280,7 +282,8 @@ fn the_write_of_a_term_fails_when_its_lease_runs_out() {
     let shared = queue.service.client().shared();
     let mut put = queue.lock.term().put("/value", "");
     assert_eq!(queue.send(), [1]);
-    // No further call wakes the queue, so the end of the lease has to.
+    // This discards the wake-up from the `put`. No further call wakes the queue, so the end of the
+    // lease has to.
     drop(shared.writes.accept());
     queue.pass(TTL);
     shared.timers.fire();

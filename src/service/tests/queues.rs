@@ -105,6 +105,7 @@ fn a_burst_of_readers_and_writers_lists_the_queue_only_a_few_times() {
         });
     }
     world.until("all calls", |_| (completed.load(Ordering::Relaxed) == 200).then_some(()));
+    // The bound is not exact. Without the shared queue, each of the 200 calls would list.
     assert!(listings(&world) < 10, "{} listings", listings(&world));
 }
 
@@ -152,7 +153,8 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
     let _guard = world.until("the hidden deletion is noticed", |_| last.try_take()).unwrap();
 }
 
-/// The shared queue gets no event for the new contender's own znode, and stalls.
+/// Without the right to read, the shared queue gets no event for the new contender's own znode, and
+/// stalls. The contender must then list the queue itself, which reveals the refusal.
 #[test]
 fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
     let mut world = RemoteClient::new();

@@ -87,8 +87,9 @@ impl Outside {
         matches!(self, Self::Remote(remote) if remote.is_balanced())
     }
 
-    /// Returns whether the client was given the address of the machine at `position`. It dials such
-    /// an address as readily as that of a voter, even if the machine has gone.
+    /// Returns whether the client was given the address of the machine at `position` in
+    /// `Cluster::machines`. The client dials such an address as readily as that of a voter, even if
+    /// the machine has gone.
     pub(super) fn was_given(&self, position: usize) -> bool {
         matches!(self, Self::Remote(remote) if remote.was_given(position))
     }
@@ -112,6 +113,8 @@ impl Cluster {
             ClientKind::Local => None,
             ClientKind::Remote => {
                 let rng = Rng::new(rng.next());
+                // `lives` counts the starts of the process. Each start uses its own range of
+                // connection numbers, because members may still know the earlier ones.
                 let remote =
                     RemoteClient::new(machine.clock.handle(), rng, self.now, machine.lives);
                 Some(Outside::Remote(Box::new(remote)))
@@ -148,7 +151,8 @@ impl Cluster {
         result.map(drop).map_err(describe)
     }
 
-    /// Returns the machines that a new client is told about.
+    /// Returns the machines that a new client is told about. These are the members that stay, which
+    /// excludes the temporary learners that the simulator adds and removes.
     fn servers(&self) -> Vec<NodeId> {
         let mut servers = self.present();
         servers.retain(|&id| {

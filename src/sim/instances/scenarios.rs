@@ -171,6 +171,7 @@ impl Run {
         }
         self.shut_down(at);
         self.world.cluster.machines[at].empty_disk();
+        // The remaining voters must still form a quorum.
         self.write(leader, "/without-the-replacement")
     }
 
@@ -269,8 +270,8 @@ impl Run {
         self.world.waiting(at).map(drop).ok_or("a member that cannot dial is ready".into())
     }
 
-    /// A disk is replaced, and then comes back: after 1 s, or after the 60 s for which the members
-    /// still dial a former member.
+    /// A disk is replaced, and then comes back: after 1 s or after 75 s. These times are within and
+    /// beyond the 60 s for which the members still dial a former member.
     fn return_with_a_replaced_disk(&mut self) -> Result<(), String> {
         let at = self.any();
         self.crash(at);

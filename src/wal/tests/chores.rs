@@ -72,7 +72,7 @@ fn a_snapshot_that_is_dropped_while_it_is_read_back_is_no_error() {
 #[test]
 fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     let fs = MemoryFs::new();
-    // This is never reached. It makes the disk report its free space.
+    // The test never fills this capacity. Setting one makes the disk report its free space.
     fs.set_capacity(1 << 30);
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=1, 1)).expect("there is space");
@@ -81,6 +81,7 @@ fn a_refused_spare_segment_is_retried_after_a_removal_and_then_forgotten() {
     snapshot.push(SnapshotWrite::Discard);
     wal.persist(&Write { snapshot, ..Write::default() }).expect("there is space");
 
+    // The log has no unused spare at this point, so the next chore prepares one.
     let preparation = wal.chore().expect("the spare is in use");
     fs.arm(&[Fault::NoSpace(1)]);
     wal.chore_done(preparation.run()).expect("the error is transient");

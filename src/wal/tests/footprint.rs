@@ -36,7 +36,8 @@ fn a_streamed_log_has_the_same_entries_and_loads_only_its_end() {
     assert_eq!(streamed.entries[0].index, 501, "uncommitted entries are always loaded");
     let mut all = Vec::new();
     let mut take = |piece: Vec<LogEntry>| {
-        // The pieces are small, so the backlog is never in memory as a whole.
+        // The pieces are small, so the backlog is never in memory as a whole. A piece ends at a
+        // quarter of the segment size, 2,048 bytes, and each entry counts as 292.
         assert!((1..=8).contains(&piece.len()));
         all.extend(piece);
     };
@@ -81,6 +82,7 @@ fn a_small_state_keeps_few_small_segments_after_a_long_log() {
     run_chores(&mut wal);
     let length = |name: String| fs.open_read(&dir().join(name)).unwrap().len().unwrap();
     let bytes: u64 = fs.list(dir()).unwrap().into_iter().map(length).sum();
-    // The snapshot covers all entries, so most of the 40 MiB must have been freed.
+    // The snapshot covers all entries, so only the active segment and two spares of 4 MiB each may
+    // remain. The last MiB allows for the small files.
     assert!(bytes < 13 << 20, "{bytes} bytes");
 }

@@ -66,7 +66,7 @@ impl Policy {
         for to in self.map_acl.iter().skip(1).step_by(2).filter(|to| *to != REMOVE) {
             match to.split_once(':') {
                 None => return Err(format!("--map-acl: `{to}` must be SCHEME:ID or `{REMOVE}`")),
-                // The id is not quoted, because it may contain a password.
+                // The message omits the id, which may contain a password.
                 Some(("digest", id)) if !is_digest_id(id) => return Err(NOT_A_HASH.to_owned()),
                 Some(_) => {}
             }

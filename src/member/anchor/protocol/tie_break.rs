@@ -1,14 +1,14 @@
 //! The record's part in a tie-break: the leader's offer, and the claim of a voter that has lost its
 //! partner (docs/design/tie-break.md, "The rules").
 //!
-//! Every write is a compare-and-set, so an offer that is copied from the record that it replaces
-//! cannot lose its winner. No other write may contain an earlier offer.
+//! The *record* is the content of the external anchor. A quorum of two voters needs both, so a
+//! voter that has lost its *partner* is in a *tie*. The leader keeps an open *offer* in the record.
+//! A voter in a tie *claims* it by writing its boot nonce there, and the one whose write succeeds
+//! goes on alone. A *mark* in the record begins the replacement of the whole cluster.
 //!
-//! The *record* is the content of the external anchor. Two voters are no quorum without either of
-//! them, and a voter that has lost its *partner* is in a *tie*. The leader keeps an open *offer* in
-//! the record. A voter in a tie *claims* it by writing its boot nonce there, and the one whose
-//! write succeeds goes on alone. A *mark* in the record begins the replacement of the whole
-//! cluster.
+//! Each offer has at most one winner. A write may contain an existing offer only by copying it from
+//! the record that the write replaces. Every write is a compare-and-set, so such a copy cannot
+//! erase a claim that was made in between.
 //!
 //! In a node's `Status`, `tie` is the offer that the node wants to claim, `synced` has the peers
 //! that keep up with a leader, and `release` is the release to which the whole cluster has
@@ -66,8 +66,8 @@ impl Protocol {
     /// the other rules apply.
     pub(super) fn decide_in_tie(&mut self, status: &Status, facts: &Facts<'_>) -> Option<Decision> {
         self.track_tie(status, facts.now);
-        // Once the record is marked, a successor may be founded without regard to a winner's
-        // leases.
+        // A marked record allows no claim, because the next cluster may be founded without waiting
+        // for the leases that a winner would grant.
         let record = self.record_of_running_cluster(status.lineage)?.clone();
         let offer = record.offer?;
         let boot_nonce = status.incarnation.boot.nonce;
@@ -75,8 +75,9 @@ impl Protocol {
             return None;
         }
 
-        // Only its own write shows this member that no mark has followed the claim. It uses the win
-        // even if the partner is back, because the partner can no longer use the offer.
+        // This member accepts a win only from its own write, because a read could be stale and hide
+        // a mark that has followed the claim. The member uses the win even if the partner is back,
+        // because the partner can no longer use the offer.
         let is_just_written =
             self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
         if offer.winner == Some(boot_nonce) && is_just_written {
@@ -122,9 +123,9 @@ impl Protocol {
         Some(Decision { warning, ..Decision::wait(CLAIMING) })
     }
 
-    /// Returns the record with which this instance ends its cluster in place of the `closed` one,
-    /// if the loser of a tie may still have the tree. A closed record would make the loser delete
-    /// that tree.
+    /// Returns a mark for a rescue, which this stopping instance writes instead of `closed` if the
+    /// loser of a tie may still have the tree. `closed` declares that the cluster has ended, which
+    /// would make the loser delete that tree.
     pub(super) fn mark_for_loser(&self, closed: &Record) -> Option<Record> {
         if self.claims.won_in_term.is_none() || Mutant::ClosesBesideLoser.active() {
             return None;
@@ -177,8 +178,8 @@ impl Protocol {
         // A write that replaces a won offer must carry a commit of the winner's term. The loser's
         // log ends before that commit, which keeps the loser from leading.
         let has_committed = status.commit_term == status.term;
-        // The record must exist: a write in place of a missing one can take effect again after the
-        // next deletion, and would reopen its offer.
+        // The record must exist: a delayed copy of a write that creates the record could take
+        // effect again after the next deletion, and would reopen an offer that has been claimed.
         let lacks_offer = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
                 && record.offer.is_none_or(|offer| offer.winner.is_some())
@@ -219,6 +220,7 @@ impl Protocol {
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to
 /// its partner, in addition to two calls. That partner may notice the tie a heartbeat later. A
-/// longer time would keep a leaving survivor from going on within 3 s.
+/// longer time would keep a leaving survivor from going on within 3 s, which the tests of
+/// tie-breaks require.
 const HEAD_START: Duration = Duration::from_millis(500);
 const CLAIMING: &str = "asking the anchor for permission to go on without the other voter";

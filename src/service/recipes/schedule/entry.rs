@@ -31,8 +31,8 @@ pub enum ScheduleOutcome {
     /// The job has returned.
     Done,
     /// The time has had an attempt, and gets no more. Its attempts were used up, its only one was
-    /// interrupted, or it was skipped while it waited for the next. An attempt counts once its
-    /// start is recorded, so an outage at that moment can end it before the job has begun.
+    /// interrupted, or it was skipped while it waited for the next attempt. An attempt counts once
+    /// its start is recorded, so an outage at that moment can end it before the job has begun.
     GivenUp,
     /// The job was never started, because of [`max_delay`](super::Schedule::max_delay), a wrong
     /// clock or a change of the times.
@@ -45,7 +45,7 @@ pub enum ScheduleOutcome {
 }
 
 impl ScheduleOutcome {
-    /// All outcomes. The position of each is its code in the record.
+    /// All outcomes. The position of each is the code under which a schedule stores it.
     pub(super) const ALL: [Self; 5] =
         [Self::Done, Self::GivenUp, Self::Missed, Self::Paused, Self::Unknown];
 }

@@ -1,9 +1,10 @@
 //! The warning of a candidate whose times are not those of the leader (docs/design/schedules.md,
 //! "Changed times").
 //!
-//! The leader lists its next due times in the *notes* of the schedule's record. It hands over only
-//! to a candidate whose next due time is the same as its own. Of two different jobs at the same
-//! path, one would therefore never run, or each only part of the time.
+//! The leader lists its next due times in the *notes*, one of the znodes in which the schedule
+//! keeps its state. The leader hands over only to a candidate whose next due time is the same as
+//! its own. Of two different jobs at the same path, one would therefore never run, or each only
+//! part of the time.
 
 use std::{future::pending, time::Duration};
 
@@ -36,8 +37,9 @@ impl Scheduler {
         pending().await
     }
 
-    /// Notes that this call, as a new leader, replaces the due times of the last one. Warns if the
-    /// call's first such replacement, or its last warning, is at least [`CHECK_INTERVAL`] old.
+    /// Records that this call, as a new leader, replaces the due times of the previous leader.
+    /// Warns if the call's first such replacement, or its last warning, is at least
+    /// [`CHECK_INTERVAL`] old.
     ///
     /// Instances that take turns may never wait for long enough to notice their difference as
     /// candidates.

@@ -1,10 +1,12 @@
-//! The ordinary events. Each begins with a healthy cluster of any size, and checks the time in
-//! which work resumes. The caller checks that no write is lost, unless the event allows that.
+//! The ordinary events in the life of a deployment with automatic recovery. Each begins with a
+//! healthy cluster of any size, and checks the time in which work resumes. The caller checks that
+//! no write is lost, unless the event allows that.
 //!
 //! A *pod* is one simulated instance, whose application keeps taking a lock. `replace` kills pods
 //! with their disks and starts as many, and `crash` restarts a process after the given time. The
 //! *option* is `recover_after`: 20 s (`short_wait`) unless an event sets 70 s (`long_wait`).
-//! `BOUND`, 30 s, is the time in which a recovery completes. `VOTERS` is 3.
+//! `BOUND`, 30 s, is the time in which a recovery completes. `VOTERS` is 3. `PRODUCTION` and
+//! `STAGING` are two environments, each with its own anchor.
 //!
 //! `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the latter
 //! by a new cluster. `without_recovery` checks that the same cluster goes on, and `with_lock_kept`
@@ -112,7 +114,8 @@ impl Deployment {
         })
     }
 
-    /// An outage that is shorter than the permit of 10 s interrupts nothing.
+    /// An outage that is shorter than the permit interrupts nothing. The permit lasts 10 s: the
+    /// wait of 20 s less the longest TTL, which is half of that wait.
     pub(super) fn have_a_short_outage(&mut self) -> Result<(), String> {
         // A call that hangs can delay the next renewal by 5 s, which a shorter TTL would notice.
         for at in self.pods_of(PRODUCTION) {
@@ -157,7 +160,8 @@ impl Deployment {
             self.recover_after = option;
             self.without_recovery(Self::update_with_surge)?;
             let wait = option.and_then(RecoveryWait::finite);
-            // The *setting* is the value that the cluster has replicated.
+            // The *setting* is the value that the cluster has replicated. The record's wait may be
+            // longer, because it must also cover extended permits and the TTLs of older sessions.
             self.wait_until("the setting and the record follow the option", |world| {
                 let status = world.leader(PRODUCTION).and_then(|leader| world.status(leader));
                 let recorded = world.anchor().record().and_then(|record| record.wait);
@@ -207,8 +211,8 @@ impl Deployment {
         Ok(())
     }
 
-    /// Staging gets a copy of the record. It waits while it hears production, and otherwise starts
-    /// with an empty tree. Production notices neither.
+    /// Staging gets a copy of the record. Staging waits while it hears production, and otherwise
+    /// starts with an empty tree. Production is undisturbed in both cases.
     pub(super) fn clone_the_environment(&mut self) -> Result<(), String> {
         let is_kept = self.with_lock_kept(|world| {
             let copy = world.anchor().text();

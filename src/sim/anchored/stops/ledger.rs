@@ -1,7 +1,8 @@
 //! Two schedules that every pod runs, and the check that each due time gets one true outcome.
 //!
-//! The ledger hears only from the jobs and from `on_loss`, so it outlives every tree. Times are
-//! milliseconds since the Unix epoch.
+//! The ledger hears only from the jobs and from `on_loss`, a schedule's callback for due times that
+//! were not completed. It reads no znode, so it outlives every tree. Times are milliseconds since
+//! the Unix epoch.
 //!
 //! An *event* is one stop or kill of a scenario. It may permit outcomes that are otherwise wrong,
 //! until `end_event`. The *positions* in the anchor's record tell a new cluster how far each
@@ -35,8 +36,9 @@ pub(in super::super) struct Ledger {
     /// The operator's pending command: `true` to pause the schedules, and `false` to resume them.
     /// It is `None` once an application has stored it.
     pub(super) order: Option<bool>,
-    /// Whether an earlier release has dropped the positions in the present event. It then hides the
-    /// times that were overdue.
+    /// Whether an instance of an earlier release has rewritten the record without the positions in
+    /// the present event. The next cluster then cannot know which times were overdue, and reports
+    /// no outcome for them.
     pub(super) may_lack_positions: bool,
 }
 
@@ -62,7 +64,8 @@ struct Times {
 }
 
 impl Ledger {
-    /// Permits the repeats and the unknown outcomes that a restore causes.
+    /// Permits the repeats and the unknown outcomes that follow a kill, after which the next
+    /// cluster may lack the results of recent runs.
     pub(super) fn expect_doubt(&mut self) {
         for times in &self.times {
             times.lock().is_in_doubt = true;
@@ -146,7 +149,8 @@ impl Times {
     fn note_loss(&mut self, due: u64, outcome: ScheduleOutcome) {
         self.losses.insert(due, outcome);
         let has_started = self.started.contains(&due);
-        // A shutdown can end the only attempt, even between its record and its start.
+        // A shutdown can end the only attempt of an at-most-once time, even after the schedule has
+        // stored that attempt and before the job has started.
         let is_cut_off = self.is_at_most_once && !self.returned.contains(&due);
         let is_in_pause = self.pause_ordered_at.is_some_and(|at| due >= at);
         let is_true = match outcome {

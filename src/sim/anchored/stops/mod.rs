@@ -1,9 +1,9 @@
 //! Stops and recoveries that must lose neither the tree nor a scheduled run
 //! (docs/design/stopping.md, "Tests").
 //!
-//! `scripts.rs` and `handovers.rs` have a sequence for each rule, and `phases.rs` ends a survivor
-//! in each phase of a recovery and of a tie-break. This file has the random runs. `ledger.rs`
-//! checks the schedules in all of them.
+//! `scripts.rs` and `handovers.rs` have a *script*, a fixed sequence of steps, for each rule.
+//! `phases.rs` ends the process of the only survivor in each phase of a recovery and of a
+//! tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
 //!
 //! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
 //! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has
@@ -12,6 +12,7 @@
 //! A *pod* is one simulated instance, and runs two schedules. Their *positions* in the record tell
 //! a new cluster how far they had got. `play` runs a named script, ends its faults, and checks that
 //! the cluster is healthy and has every acknowledged write since the last `forget_writes`.
+//! `PRODUCTION` selects the only cluster that these runs use.
 
 macro_rules! scripts {
     ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };
@@ -30,8 +31,8 @@ use crate::sim::{Faults, runner::Runner as _};
 
 /// Simulates instances with an anchor that are stopped or killed while they run schedules.
 ///
-/// The first seeds each play one script, and the next ones one ending in one phase. The others mix
-/// the events, on any network.
+/// The first seeds each play one script, and each of the next ones ends a survivor's process in one
+/// phase of a recovery or a tie-break. The others mix the events, on any network.
 ///
 /// # Errors
 ///
@@ -45,6 +46,7 @@ pub fn run_stops(seed: u64) -> Result<(), String> {
         return case.run(seed);
     }
     let mut world = Deployment::with_schedules(Conditions::draw(seed), seed);
+    // `scale` starts between one and five pods.
     world.play(("the first start", Deployment::scale))?;
     world.play(("random stops", Deployment::stop_at_random))
 }
@@ -85,6 +87,8 @@ impl Deployment {
                     self.ledger().borrow_mut().may_lack_positions = true;
                 }
             }
+            // These runs check the schedules. Any of the events may lose the tree, and with it all
+            // writes that are acknowledged before the cluster is healthy again.
             self.forget_writes(PRODUCTION);
             self.run_for_up_to(seconds(25))?;
             while self.pods.len() < replicas {
@@ -101,7 +105,7 @@ impl Deployment {
         Ok(())
     }
 
-    /// Kills all pods except so many survivors.
+    /// Kills all pods except the first `survivors`.
     fn lose_pods(&mut self, survivors: usize) {
         // A kill may lose the record of a run, which may then be repeated or reported as unknown.
         self.ledger().borrow_mut().expect_doubt();
@@ -193,6 +197,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
+        // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
         assert_eq!([scripts::cases().len(), phases::cases().len()], [58, 96]);
     }
 }

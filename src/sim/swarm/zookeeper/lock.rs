@@ -81,7 +81,8 @@ impl Lock {
         self.is_pending = true;
     }
 
-    /// Handles an event, or the loss of the watches with their connection.
+    /// Handles a watch event for `path`. The client also calls this with `PATH` when a connection
+    /// ends, because the listing's watch ends with that connection.
     pub(super) fn notice(&mut self, path: &str) {
         if path == PATH && self.stage == Stage::Waiting {
             self.stage = Stage::Listing;
@@ -143,7 +144,7 @@ impl Lock {
     }
 }
 
-/// The lock of the workers.
+/// The lock for which the swarm's native clients contend too.
 pub(super) const PATH: &str = "/lock";
 /// The znode that its holders write.
 const WRITTEN: &str = "/by-holder";

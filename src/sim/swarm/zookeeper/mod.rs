@@ -174,7 +174,8 @@ impl ZooKeeperClient {
         self.dials_at = at.now + DIAL_INTERVAL;
         let socket = self.sockets.dial(self.node, self.choice);
         let timeout = (2 * records.ttl()).max(TIMEOUT_MIN);
-        // The handshake may take two calls, and the round trips that set up the connection.
+        // The handshake gets the time of two writes or linearizable reads (`bounds.call`), and the
+        // round trips that set up the connection.
         let gives_up_at = at.now + 2 * records.bounds.call() + records.bounds.sum(300, 3, 0);
         self.link = Some(Link::new(socket, self.session.as_ref(), self.zxid, timeout, gives_up_at));
         // Like ZooKeeper's own client, it does not wait for the response to the handshake.
@@ -190,6 +191,8 @@ impl ZooKeeperClient {
         for _ in 0..=at.rng.below(BURST_MAX) {
             self.appends += 1;
             if !link.is_open() {
+                // The handshake is not answered yet. The flag excuses this append if the server
+                // resumes the session only after the client has abandoned the connection.
                 records.appends.sent_early(&name, self.appends, link.was_resumed_late());
             }
             let path = format!("{APPENDED}/n-");
@@ -258,6 +261,7 @@ impl Application for ZooKeeperClient {
         if let Err(why) = self.work(records, at) {
             records.broken("zookeeper", format!("for the client on {}, {why}", self.node));
         }
+        // The set has the machines whose clients have not closed their sessions for good.
         if records.over && self.session.is_none() && self.link.is_none() {
             records.zookeeper_clients.remove(&self.node);
         } else {

@@ -42,7 +42,8 @@ pub(in crate::sim::swarm::services) struct Model {
     next_due: Option<SystemTime>,
     /// Whether an operator has tried an eviction, after which any call may lose its lock.
     pub(super) has_evicted: bool,
-    /// The number of requests for a run that no run has followed.
+    /// The number of requests for a run of `RequestedSchedule`, less the requested runs that have
+    /// started.
     pub(super) open_requests: u64,
 }
 
@@ -68,7 +69,8 @@ pub(super) struct Holder {
     /// The part of the resource's capacity that the job takes.
     weight: u32,
     client: Client,
-    /// The deadline that the term reported at the start, on the clock of `client`.
+    /// The end of the term's lease as reported when the job started, on the clock of `client`. The
+    /// job may rely on that time even if the term ends earlier.
     deadline: Duration,
 }
 
@@ -173,9 +175,9 @@ impl Model {
 
     /// Checks that a run of the at-least-once schedule does not overtake an unfinished due time.
     pub(super) fn begin_run(&mut self, due: SystemTime) {
-        // The first run sets the time that is expected. So does a run after times from before the
-        // simulation's start: a schedule that began on a wrong clock skips those, because they were
-        // never due.
+        // The first run sets the expected time. So does any run while the expected time is before
+        // `WALL_MS`, the wall-clock time at the simulation's start: a schedule that began on a
+        // wrong clock skips such times, because they were never due.
         let start = SystemTime::UNIX_EPOCH + Duration::from_millis(WALL_MS.unsigned_abs());
         let next =
             *self.next_due.insert(self.next_due.filter(|next| *next >= start).unwrap_or(due));
