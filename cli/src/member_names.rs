@@ -15,7 +15,8 @@ pub(crate) struct MemberNames {
 }
 
 impl MemberNames {
-    /// Collects the addresses at which these members reach their peers. None reports its own.
+    /// Collects the addresses at which these members reach their peers. A member's status does not
+    /// have its own address.
     pub(crate) fn of_peers<'a>(statuses: impl IntoIterator<Item = &'a Status>) -> Self {
         let mut names = Self::default();
         for (id, peer) in statuses.into_iter().flat_map(|status| &status.peers) {
@@ -35,7 +36,8 @@ impl MemberNames {
         self.addresses.get(&member).map(String::as_str)
     }
 
-    /// Returns the id, which commands take, with the address. It is safe on a terminal.
+    /// Returns the id, which the operator needs as an argument of commands, followed by the
+    /// address. The text is escaped for a terminal.
     pub(crate) fn label(&self, member: NodeId) -> String {
         match self.address(member) {
             Some(address) => format!("{member} ({})", format::text(address, ADDRESS_CHARS)),

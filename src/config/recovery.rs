@@ -37,7 +37,8 @@ impl RecoveryWait {
     pub(crate) const MIN: Duration = Duration::from_secs(20);
     pub(crate) const MAX: Duration = Duration::from_secs(3_600);
     /// The wait of a cluster that is turning recovery off. Its leader still needs permits, until it
-    /// has written this wait to the record.
+    /// has written this wait to the record, because the record's earlier wait still allows a
+    /// recovery.
     pub(crate) const ENDLESS: Self = Self { seconds: u32::MAX };
 
     /// Rounds `wait` up to whole seconds. Returns `None` if it is out of range.
@@ -67,7 +68,7 @@ impl RecoveryWait {
     }
 
     /// Returns the longest TTL of a new session or lease. It leaves at least half of the wait for
-    /// the permit.
+    /// the permit, and obeys the limit that applies to every cluster with an anchor.
     pub(crate) fn ttl_max(self) -> Duration {
         (self.duration() / 2).min(ANCHORED_TTL_MAX)
     }

@@ -2,8 +2,8 @@
 //!
 //! A change is checked before it is proposed, and again when it is applied, against the membership
 //! that results from the log. Only the second check is authoritative. Each change affects one
-//! member. Joint consensus is not used, because the cluster may never leave a joint configuration
-//! if the leader steps down during it.
+//! member. Joint consensus is not used, because raft-rs may never leave a joint configuration if
+//! the leader steps down during the change.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -118,7 +118,8 @@ impl MembershipChange {
         }
     }
 
-    /// Encodes the change and its context, for a request or a membership entry.
+    /// Encodes the change and its context, for a request or a membership entry. The context is an
+    /// id by which the proposer recognizes the outcome of its change.
     pub(crate) fn encode(self, context: Bytes) -> Bytes {
         proto::ChangeMember { context, ..self.to_record() }.encode_to_vec().into()
     }

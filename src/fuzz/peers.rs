@@ -61,7 +61,8 @@ fn comes_back(role_fixture: &RoleFixture, target: Member) {
     members.all.insert(role_fixture.member, target);
     members.run(1);
     members.campaign(role_fixture.peers[0].0);
-    // Member 4 is the learner, which the check does not require to catch up.
+    // Member 4 is the learner, or has not been added yet. The check requires only the founders 1 to
+    // 3 to catch up, within a generous 400 ticks.
     let there =
         |it: &Members| it.exists(role_fixture.member, "/after") || role_fixture.member.as_u64() > 3;
     members.run_until(400, "after refusals alone it is as before", there);
@@ -70,7 +71,7 @@ fn comes_back(role_fixture: &RoleFixture, target: Member) {
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     // For each role: a repeated short pattern, and one that varies all choices. The first byte of
-    // each group is 1, which selects a message and not a tick.
+    // each group is 1, which selects a message and not a tick. The other bytes are arbitrary.
     let plain = |role: u8| [vec![role], [1, 0, 0, 0, 1, 0, 9].repeat(12)].concat();
     let changed = |role: u8| {
         let messages = (0..24_u8).flat_map(|nth| {
@@ -98,6 +99,7 @@ fn message(role_fixture: &RoleFixture, status: &Status, input: &mut Input) -> No
     let (head, body) = bytes.split_at(samples::HEADER_BYTES);
     // The body gets up to three mutations, and one frame in 16 also gets an arbitrary kind.
     // `sealed` then corrects the length and the checksum, so that the frame reaches its decoder.
+    // `near` has numbers that a mutation may use, because they mean something to the receiver.
     let near = [status.term, status.last_index, status.commit];
     let mut body = body.to_vec();
     for _ in 0..input.below(4) {
@@ -148,7 +150,7 @@ fn recorded() -> Vec<Frame> {
         members.create(leader, &format!("/n{n}"));
         members.run(1);
     }
-    // It has missed so much that it needs a snapshot.
+    // The follower has missed so much that it needs a snapshot.
     members.cut_off = None;
     members.run(60);
     members.create(follower, "/by-a-follower");
@@ -157,6 +159,7 @@ fn recorded() -> Vec<Frame> {
     members.add(4);
     members.leader().map(|leader| members.submit(leader, Request::AddLearner(id(4))));
     members.run(20);
+    // Cutting off the leader makes the others hold an election.
     members.cut_off = members.leader();
     members.run(60);
     let sent = members.sent.take().unwrap_or_default();

@@ -50,9 +50,9 @@ pub(super) struct SessionSlot {
     was_used: AtomicBool,
     /// Whether the current session must not be closed for being unused.
     stays_open: AtomicBool,
-    /// Whether the last session was closed for being unused, and no other has been opened since.
-    /// The member then admits the next one even if its disk is full, because the service would
-    /// otherwise still have had a session.
+    /// Whether the last session was closed for being unused, and no other has been opened since. A
+    /// member with a full disk refuses new sessions, but admits the next one of this service:
+    /// closing an idle session must not leave the service worse off than keeping it.
     was_closed_unused: AtomicBool,
     /// The task that closes unused sessions.
     idle_check: OnceLock<Task>,
@@ -65,8 +65,9 @@ pub(super) struct SessionSlot {
 
 #[cfg(feature = "tcp")]
 impl super::Service {
-    /// Calls `observer` with each session that is opened from now on, before it is used. It is
-    /// dropped after the last job and clone of the service. Only the first call has an effect.
+    /// Calls `observer` with each session that is opened from now on, before it is used. The
+    /// observer is dropped after the last job and clone of the service. Only the first call has an
+    /// effect.
     pub(crate) fn on_session(&self, observer: impl Fn(SessionKey) + Send + Sync + 'static) {
         let _ = self.inner.session.observer.set(Box::new(observer));
     }
@@ -216,8 +217,8 @@ impl SessionSlot {
         }
     }
 
-    /// Returns the session if it is live, and the longest TTL that it has had. This never opens a
-    /// session, and does not count as a use.
+    /// Returns the session if it is live, and the TTL that it was first granted, before any
+    /// shortening. This never opens a session, and does not count as a use.
     pub(super) fn current(&self) -> Option<(Session, Duration)> {
         match &*self.state.lock() {
             SlotState::Open(session, ttl) if session.over().is_none() => {
@@ -233,8 +234,9 @@ impl SessionSlot {
         matches!(&*state, SlotState::Open(session, _) if session.state() == LeaseState::Suspended)
     }
 
-    /// Stops the keep-alives of the current session, so that it expires. Closing it could move a
-    /// lock while a job still relies on the lease. The next call opens another.
+    /// Stops the keep-alives of the current session, so that it expires. Closing the session
+    /// instead would release its locks at once, while a job may still rely on the lease. The next
+    /// call opens another session.
     pub(super) fn abandon(&self) {
         let mut state = self.state.lock();
         let SlotState::Open(session, _) = &*state else { return };

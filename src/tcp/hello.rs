@@ -28,7 +28,8 @@ pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
-    /// Whether the initiator accepts frames on this connection. Release 0.1 does not.
+    /// Whether the responder may send frames back on this connection, as it does if it has no
+    /// address for the initiator. An initiator of release 0.1 accepts none.
     pub(crate) accepts_frames: bool,
     /// Whether the initiator has a secret, and so can answer a challenge. See the module `secret`.
     pub(crate) has_secret: bool,
@@ -82,8 +83,8 @@ impl Hello {
         flags
     }
 
-    /// Checks that member `id` of `cluster` accepts this hello. Discovery requests are accepted
-    /// if they are addressed to `discovery`.
+    /// Checks that member `id` of `cluster` accepts this hello. `discovery` is the placeholder id
+    /// to which discovery requests are addressed, or `None` if such requests are not accepted.
     pub(super) fn check(
         &self,
         cluster: ClusterId,
@@ -194,8 +195,8 @@ pub enum TcpRefusal {
     #[doc(alias = "plaintext")]
     #[error("the connection is unencrypted, but only TLS is taken on this port")]
     Clear,
-    /// The TLS handshake failed, or the peer's certificate is not that of a member. Check that it
-    /// has not expired, is from a trusted CA, and has the name `member.CLUSTER`.
+    /// The TLS handshake failed, or the peer's certificate is not that of a member. Check that the
+    /// certificate has not expired, is from a trusted CA, and has the name `member.CLUSTER`.
     #[error("no valid member certificate for this cluster was presented")]
     Untrusted,
 }
@@ -275,7 +276,7 @@ pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a 
     if head[..4] != magic[..] {
         return Err(TcpRefusal::Garbage);
     }
-    // The version comes before the checksum, whose position may differ in another version.
+    // The version is checked before the checksum, whose position may differ in another version.
     if head[4..6] != STREAM_VERSION.to_le_bytes() {
         return Err(TcpRefusal::Version);
     }
@@ -287,7 +288,8 @@ pub(super) fn verified_body<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a 
 
 pub(super) const HELLO_BYTES: usize = 44;
 pub(super) const WELCOME_BYTES: usize = 20;
-/// The version of the stream protocol: hello, welcome, prefixes, probes.
+/// The version of the stream protocol: the handshake, the length prefixes of frames, and the empty
+/// frames that test whether a connection is alive.
 pub(super) const STREAM_VERSION: u16 = 1;
 const FLAG_ACCEPTS_FRAMES: u16 = 1;
 const FLAG_HAS_SECRET: u16 = 2;

@@ -55,7 +55,8 @@ const CAUSES: [(&str, &str); 5] = [
     ("KeyMismatch", "the private key belongs to another certificate"),
 ];
 
-/// The DER encodings of the object identifiers of curves that `ring` lacks.
+/// The DER encodings of the object identifiers of curves that the crypto provider `ring` lacks. The
+/// entry for Brainpool is only the prefix that the curves of that family share.
 const UNSUPPORTED_CURVES: [(&[u8], &str); 5] = [
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23], "P-521"),
     (&[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x21], "P-224"),

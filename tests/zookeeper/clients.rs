@@ -1,8 +1,9 @@
 //! Tests with an independent ZooKeeper client, the crate `zookeeper-client`, alone and beside this
 //! crate's own clients, which these tests call *handles*.
 //!
-//! Most connect over loopback to the `zookeeper::Listener`s of three members in this process.
-//! `options` starts `tools/zookeeper_server` instead. `tests/interop` has tests with other clients.
+//! Most connect over loopback to the `zookeeper::Listener`s of three members in this process. The
+//! module `options` starts `tools/zookeeper_server` instead. `tests/interop` has tests with other
+//! clients.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 mod cluster;

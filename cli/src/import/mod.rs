@@ -59,6 +59,7 @@ impl Import {
         let mut options =
             server::Options { id, data, cluster_name, jute_maxbuffer, ..Default::default() };
         if let Some(file) = &cluster.config {
+            // No key of the file is ignored, and the options above take precedence over it.
             options = ZooCfg::read(file, &[], options)?.options;
             importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
         }
@@ -70,6 +71,7 @@ impl Import {
         if options.is_observer(id) {
             return Err(Failure::usage("this server is an observer: import on a participant"));
         }
+        // The owner of ZooKeeper's `dataDir`, if there is one, shows which user runs the server.
         warn_of_other_owner(options.zoo_cfg.data_dir.as_deref().unwrap_or(data));
         // Without `--from` or `--from-data`, the source is the ZooKeeper that the zoo.cfg
         // describes.

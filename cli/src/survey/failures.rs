@@ -2,7 +2,7 @@
 //!
 //! A failure leaves up to two traces. The instance writes a znode with a TTL, which has the error.
 //! It also adds a line to its session's *record*, the znode in which it describes itself. That line
-//! has no error, and only the checksum of the job's path.
+//! omits the error, and identifies the job only by the checksum of its path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,8 @@ pub(super) struct Failing {
     pub(super) age: Duration,
     pub(super) partition: Option<u32>,
     pub(super) instance: String,
-    /// The best name for the instance. It is safe on a terminal.
+    /// The name to display for the instance, with its host and process id if its record is the
+    /// source. It is escaped for a terminal.
     pub(super) label: String,
     /// The number of consecutive failures.
     pub(super) count: u32,
@@ -95,13 +96,14 @@ pub(super) fn read(
         let Some((data, stat)) = stored else { continue };
         let Some(failure) = LastFailure::parse(&data) else { continue };
         // The znode has the error, so it replaces what the records say. Only their failed
-        // partitions are kept, because a partition may lack a znode.
+        // partitions are kept, because a partition's failure may have left no znode (see
+        // `from_records`).
         let mut partitions = found.remove(recipe).map(|known| known.partitions).unwrap_or_default();
         partitions.extend(znodes.iter().filter_map(|znode| znode.job.partition()));
         let failing = Failing {
             age: since(stat.mtime_ms, now_ms),
             partition: latest(znodes).job.partition(),
-            // The name is escaped, and cut after 48 characters.
+            // The name is escaped, and cut after 48 characters like the names in `instances`.
             label: format::text(&failure.instance, 48),
             instance: failure.instance,
             count: failure.count,

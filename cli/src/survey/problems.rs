@@ -10,7 +10,7 @@ use crate::format;
 
 pub(crate) struct Problem {
     pub(crate) kind: ProblemKind,
-    /// It is safe on a terminal.
+    /// The description that follows the name of the kind. It is escaped for a terminal.
     pub(crate) detail: String,
     /// The partition that `detail` is about, or the first of several.
     pub(crate) partition: Option<u32>,
@@ -35,7 +35,7 @@ pub(crate) enum ProblemKind {
     Lost,
     /// The job, or the last run of a schedule, has failed.
     Failed,
-    /// A candidate may run a schedule that is paused.
+    /// A schedule is paused, but has a candidate of a release that would ignore the pause.
     Unpausable,
     Paused,
 }
@@ -89,8 +89,9 @@ pub(super) fn find(
     problems
 }
 
-/// Finds a job or partitions without a holder. One that has failed and waits for its restart has no
-/// holder either, but is reported as failed instead, because it needs another remedy.
+/// Finds a job or partitions without a holder. A job or a partition that has failed and waits for
+/// its restart has no holder either, but is reported as failed instead, because it needs another
+/// remedy.
 fn vacancy(job: &Job, failing: Option<&Failing>) -> Option<Problem> {
     match job.kind {
         Kind::Election if failing.is_some() => None,
@@ -147,8 +148,8 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
 /// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor the
 /// records that name instances, so a missing record is the evidence.
 fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
-    // A missing record proves nothing if an ACL hides it, if the claim is the placeholder of an
-    // eviction, or if the claim is so new that the record may still come.
+    // A missing record proves nothing if an ACL hides it, if the claim only stands in for one that
+    // is being evicted, or if the claim is so new that the record may still come.
     let is_nameless = |claim: &&Claim| {
         instances.record_of(claim).is_none()
             && claim.session.is_some_and(|session| !instances.is_hidden(session))

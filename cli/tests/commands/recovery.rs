@@ -122,8 +122,8 @@ fn run(member: &Member, arguments: &[&str]) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-/// Waits until `status` and `health` each report a trouble that contains `expected`, without the
-/// misleading advice to check certificates.
+/// Waits until `status` and `health` each report a trouble that contains `expected`, without advice
+/// to check certificates, which would mislead because they are not the cause.
 fn wait_for_trouble(member: &Member, expected: &str) {
     for command in [&["status"][..], &["health", "--timeout", "2s"]] {
         wait::until_ok(expected, || {
@@ -173,8 +173,8 @@ fn a_cluster_that_has_started_empty_is_not_called_restored() {
     let [first] = deployment.start_voters(["1"]);
     let lineage = first.client().status().wait().unwrap().lineage;
     // The last member that leaves *closes* the cluster in the record, so that the next instance
-    // starts with an empty tree. If the time does not suffice on a busy machine, the restart
-    // completes the closing.
+    // starts with an empty tree. The timeout of 6 s is not critical: if it passes on a busy
+    // machine, the restart completes the closing.
     let _ = first.leave(Duration::from_secs(6));
     drop(first);
 

@@ -58,7 +58,8 @@ fn v_ten_types_pass_and_no_other_number_does() {
 fn v_each_type_has_its_own_fields_only() {
     type Set = fn(&mut RaftMessage);
     // Each row sets one field, and lists the types that may have it. A heartbeat's context names a
-    // read, and has 16 bytes. raft's context for the vote of a transfer happens to have 16 too.
+    // read, and has 16 bytes. raft's context for the vote of a transfer, `CampaignTransfer`,
+    // happens to have 16 too, so heartbeats may also carry it.
     let fields: [(Set, &[u32]); 7] = [
         (|m| m.entries = entries(6, 6, 2), &[APPEND]),
         (|m| m.snapshot = Some(meta(9, 2, &[1], &[])), &[SNAPSHOT]),
@@ -172,7 +173,9 @@ fn v_an_earlier_term_changes_nothing() {
 #[test]
 fn v_only_the_leader_of_its_term_checks_an_acknowledgement_against_its_log() {
     let ack = |term| RaftMessage { index: 9, commit: 9, ..message(APPEND_RESPONSE, term) };
-    // A leader sends entries before they are durable, so after a restart it may lack them.
+    // A leader sends entries before they are durable, so after a restart it may lack them. An
+    // acknowledgement of index 9, beyond the end of the log, is therefore no error for a follower,
+    // or for the leader of another term.
     follower().step(id(3), ack(2)).unwrap();
     let mut node = leader();
     node.step(id(3), ack(4)).unwrap();
@@ -203,7 +206,7 @@ fn applied_entries_come_once_and_in_order() {
     assert_eq!(node.apply_membership_entry(&entry(4)), expected);
     node.apply_membership_entry(&entry(5)).unwrap();
     assert!(node.apply_membership_entry(&entry(5)).is_err());
-    // The applied index never decreases, and never exceeds the durable commit index.
+    // The applied index never decreases, and never exceeds the durable commit index, which is 4.
     node.applied(2);
     node.applied(99);
     assert_eq!(node.applied_index(), 4);

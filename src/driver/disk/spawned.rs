@@ -65,6 +65,7 @@ pub(in crate::driver) struct Spawned {
 struct SharedLog {
     state: Mutex<State>,
     signal: Arc<HostSignal>,
+    /// Set when the host is dropped, which is before the storage closes.
     is_closed: ClosedFlag,
     /// Declared last, so that it is dropped after the log.
     _closed: FillOnDrop,
@@ -78,7 +79,8 @@ struct State {
     is_writer_spawned: bool,
     /// Whether a closure was dropped or has panicked, so that no further result is certain to come.
     is_broken: bool,
-    /// Bounded by the node's writes in flight and the log's outstanding chores.
+    /// Bounded by the node's writes in flight and the log's outstanding *chores*, slow file work
+    /// that runs elsewhere and whose results come back as jobs.
     jobs: Vec<Job>,
     results: VecDeque<JobResult>,
     disk_use: DiskUse,

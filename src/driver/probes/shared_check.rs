@@ -1,7 +1,8 @@
 //! A check whose result all concurrent callers share.
 //!
-//! The pre-stop probes use it, so that overlapping calls make only one request for the permission
-//! to stop.
+//! An orchestrator calls a *pre-stop probe* before it stops an instance, and the probe asks for the
+//! permission to stop, which voters take one at a time. With a shared check, overlapping calls make
+//! only one such request.
 
 use std::sync::{Arc, OnceLock};
 

@@ -33,7 +33,8 @@ use crate::{
 pub(crate) struct Links {
     /// The members to which this instance has a working outgoing connection.
     pub(crate) connected: BTreeSet<NodeId>,
-    /// The source of a connection since the last turn that was meant for another member.
+    /// The source of a connection that was meant for another member, if one has arrived since the
+    /// last turn. Such a connection suggests that a cluster exists, and so delays a bootstrap.
     pub(crate) misdirected_from: Option<IpAddr>,
 }
 
@@ -87,8 +88,8 @@ impl Controller {
         if !due.is_empty() {
             let mut request = self.introduction();
             for address in due {
-                // This tells an empty instance at a founder address that the cluster calls it as a
-                // founder.
+                // If `address` is a founder address that no running member holds, this invites an
+                // empty instance there to join as that founder. Otherwise the string is empty.
                 request.vacancy = Some(self.vacancy(&address));
                 actions.push(Action::Transport(TransportAction::Probe(address, request.encode())));
             }
@@ -130,8 +131,8 @@ impl Controller {
             }
 
             // A former member that a probe has found down, at any time since `Duration::ZERO`, is
-            // no longer dialed. With an anchor, every update leaves such members, and the transport
-            // would warn that each of them is unreachable.
+            // no longer dialed. With an anchor, every rolling update leaves such members behind,
+            // and the transport would warn that each of them is unreachable.
             let is_former = self.is_former_anchored_member(id);
             if is_former && self.is_down(id, Duration::ZERO) {
                 if self.dialed.remove(&id).is_some() {
@@ -201,8 +202,8 @@ impl Controller {
             let mut addresses = check.addresses.clone();
             if self.anchor.is_some() {
                 // Besides its own former addresses, at which it looks for an original of its store,
-                // the member probes all peers. One with a leader lets it resume while the anchor is
-                // down.
+                // the member probes all peers. A peer that has a leader shows that the cluster
+                // still runs, so the member can start its node even if the anchor is down.
                 addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
             }
             return addresses
@@ -250,10 +251,10 @@ impl Controller {
             _ => return if is_founder { FOUNDER_SEARCH_INTERVAL } else { SEARCH_INTERVAL },
         };
 
-        // A connection outlives a change of its name, so an empty founder that has taken the name
-        // over hears of this cluster only through a probe. The leader, or every member while there
-        // is none, must send that within the time for which an empty founder listens before it
-        // bootstraps. With `found_at_once`, there is no such period.
+        // A connection stays open when its host name moves to another process, so an empty founder
+        // that has taken the name over hears of this cluster only through a probe. The leader, or
+        // every member while there is none, must send a probe within the time for which an empty
+        // founder listens before it bootstraps. With `found_at_once`, there is no such period.
         let watches_founder = is_founder && !self.settings.found_at_once;
         let healthy_interval =
             if watches_founder && status.leader.is_none_or(|leader| leader == status.id) {

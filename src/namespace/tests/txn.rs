@@ -151,7 +151,8 @@ fn operations_before_a_failure_are_rolled_back() {
         .txn(id, Seq::new(3).acked(2), create("/leased", "", CreateMode::Leased(lease)))
         .result
         .unwrap();
-    // Both clocks advance, so that a time that was not rolled back would differ.
+    // The replicated clock advances by 100 microseconds, and the wall clock goes to 5 ms, so that a
+    // time that was not rolled back would differ.
     fixture.ns.begin_entry(100, 5);
     fixture.ns.drain_changes();
     // `execute` is called directly, because a session would cache each refusal and so change the
@@ -168,7 +169,8 @@ fn operations_before_a_failure_are_rolled_back() {
         check_indexes(&fixture.ns);
     }
     // Without the failure, all operations succeed. `keep_changes` moves their changes to the
-    // history, as `apply` would, so that the state can go through a snapshot.
+    // history, as `apply` would, so that the state can go through a snapshot, which `restored`
+    // reads in chunks of 1,000 bytes.
     fixture.ns.execute(&Txn::all(done(lease)), &actor).unwrap();
     fixture.ns.keep_changes();
     check_indexes(&restored(&fixture.ns, 1000));
@@ -346,6 +348,7 @@ fn a_tree_is_deleted_at_once_within_its_bound() {
     let refused = OpError::Limit { limit: LimitName::SubtreeNodes, value: 7, max: 6 };
     assert_eq!(fixture.plain(delete_tree()).result, Err(refused));
     assert!(snapshot(&fixture.ns) == bytes);
+    // `descendants` counts up to a maximum, and also returns whether there are more.
     assert_eq!(fixture.ns.view().descendants(&path("/t"), 9), Ok((6, false)));
     assert_eq!(fixture.ns.view().descendants(&path("/t"), 5), Ok((5, true)));
     let no_node = OpError::NoNode { path: path("/none") };
@@ -443,7 +446,8 @@ fn results_may_fill_half_of_the_window() {
         fixture.plain(put("/a", &"x".repeat(bytes_max + 1))).result.unwrap();
         assert_eq!(fixture.plain(txn).result, Err(too_large.clone()));
     }
-    // The window has room of its own for the path in the result of a single write.
+    // The result of a single write has its path, here of over 1,000 bytes. That path does not count
+    // against the limit, because the window has separate room for it.
     fixture.plain(put(&format!("/{}", "x".repeat(1_500)), "")).result.unwrap();
 }
 

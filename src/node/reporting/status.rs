@@ -123,8 +123,8 @@ pub struct Status {
     /// The replicated state behind `recover_after`. It also exists, with an endless wait, while
     /// automatic recovery is being turned off.
     pub(crate) recovery: Option<ClusterWait>,
-    /// The leader's permit to serve and this member's promises, or `None` without automatic
-    /// recovery.
+    /// The leader's permit to serve and this member's promises not to begin a recovery yet, or
+    /// `None` without automatic recovery.
     pub(crate) permit: Option<PermitStatus>,
     /// Whether the member has seen no commit for some time, although there should have been one.
     pub(crate) is_stalled: bool,
@@ -140,13 +140,15 @@ pub struct Status {
     pub elections: Vec<Election>,
     /// The subset of `warnings` that concerns certificates.
     pub(crate) certificate_warnings: Vec<String>,
-    /// Set if the member has not shown that its tree is recent, which makes it not ready.
+    /// The reason why this member's tree does not count as recent. The member is not ready while
+    /// there is one.
     pub(crate) lag: Option<Lag>,
     /// The learners that the supervisor of numbered servers promotes without being asked.
     pub(crate) promotable: BTreeSet<NodeId>,
     /// The members whose servers have been added as observers, whatever a configuration lists.
     pub(crate) added_as_observers: BTreeSet<NodeId>,
-    /// Whether this member replaces a voter, and the quorum does not reflect that yet.
+    /// Whether this member replaces a voter, and has yet to be promoted, or the old id of its
+    /// server still votes.
     pub(crate) awaits_promotion: bool,
     /// The `applicants` whose servers have been removed from the cluster.
     pub(crate) removed_applicants: BTreeSet<NodeId>,
@@ -643,8 +645,8 @@ impl Node {
         if !is_leaderless || !lacks_quorum || self.ended.is_some() {
             return None;
         }
-        // Voters that are running may send to another process with this member's id, if this one
-        // runs on a copy of its store.
+        // The voters may be running and only seem silent: if this process runs on a copy of a
+        // store, they send the frames for its id to the original.
         self.waits_as_ignored(&silent)
             .or_else(|| Some(Waiting::Voters(silent.into_iter().collect())))
     }
@@ -684,7 +686,8 @@ impl Node {
     }
 
     /// Returns `true` if there is no leader to catch up with, and possibly none can be elected. A
-    /// member with a truncated log does not vote, so a sole voter can never elect itself.
+    /// member that has cut a damaged tail from its log does not vote until it has caught up, so a
+    /// sole voter can never elect itself.
     fn has_no_leader_to_catch_up_with(&self) -> bool {
         let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         let is_only_voter = voters.all(|(&id, _)| id == self.config.id);

@@ -7,7 +7,8 @@
 //!
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. A `plain` request has no session.
+//! election timeout. A `plain` request has no session. `confirm_and_take` returns a token to the
+//! node, and `found_at_once` skips a founder's wait for an existing cluster.
 
 use super::*;
 use crate::wire::Body;
@@ -115,6 +116,7 @@ fn with_plain_entries_pending_the_node_continues_and_answers_in_order() {
             out.extend(ready.write);
         }
     }
+    // A leader proposes only while fewer than two writes are out.
     assert_eq!(out.len(), 2, "the third waits for room, to share an entry with what comes");
     node.tick(Now { mono: TICK * 100, wall_ms: 0 }).expect("drained");
     let mut replies = 0;
@@ -132,7 +134,7 @@ fn with_plain_entries_pending_the_node_continues_and_answers_in_order() {
     assert_eq!(restored as u64, node.status().applied - 1, "all that was answered is on the disk");
 }
 
-/// Nothing waits for a local snapshot until the step that installs it.
+/// Neither requests nor ticks wait while a node writes a snapshot of its own state.
 #[test]
 fn bytes_of_its_own_snapshot_delay_nothing() {
     // The chunks of 512 bytes make a snapshot take several ticks.
@@ -189,7 +191,8 @@ fn bytes_of_its_own_snapshot_delay_nothing() {
     assert!(disk.snapshot.is_some());
 }
 
-/// The member never runs long enough to write a snapshot at the usual rate.
+/// The member never runs long enough to write a snapshot at the usual rate. It can compact its log
+/// only because snapshots are written faster shortly after a start.
 #[test]
 fn a_member_that_is_restarted_again_and_again_shortens_its_log() {
     let mut disk = Disk::new(1);
@@ -259,7 +262,8 @@ fn a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     cluster.disks.get_mut(&leader).expect("a disk").persist(&hung.0);
     cluster.node(leader).confirm_and_take(hung.1).expect("its own token");
     assert!(!cluster.nodes[&leader].is_blocked());
-    // The first append was never sent, so the followers hold the next one for a whole tick.
+    // The loop above has discarded the first append. The followers hold the next one for a whole
+    // tick, in case the first was only overtaken, so the repair takes several ticks.
     cluster.now += TICK * 10;
     cluster.run(3);
     assert!(cluster.exists(leader, "/a"));
@@ -371,8 +375,8 @@ fn a_new_term_releases_nothing_before_it_is_durable() {
     assert_eq!(elections, 1);
 }
 
-/// `Write::takes` decides whether two writes can be merged. The index after `u64::MAX` must not
-/// wrap around to 0.
+/// `Write::takes` decides whether a later write can be merged into this one, which needs
+/// consecutive indexes. The index after `u64::MAX` must not wrap around to 0.
 #[test]
 fn a_write_that_is_not_handed_out_is_not_joined_to_another() {
     let write = |index| {

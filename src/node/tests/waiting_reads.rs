@@ -84,8 +84,9 @@ fn a_session_is_closed_as_soon_as_its_earlier_reads_are_answered() {
 }
 
 /// A write waits for its session's earlier pages if reading them at once would take too long. The
-/// 30 pages may take 120 ms. Requests may queue for an eighth of the TTL, and pages may take a
-/// third of that time, which is less than 120 ms only with the TTL of 2 s.
+/// 30 pages may take 120 ms, at `PAGE_TIME_MAX` (4 ms) each. Requests may queue for an eighth of
+/// the TTL, and pages may take a third of that time, which is less than 120 ms only with the TTL of
+/// 2 s.
 #[test]
 fn a_write_waits_for_fewer_pages_of_its_session_if_a_ttl_is_short() {
     for (ttl, waits) in [(TTL, false), (Duration::from_secs(2), true)] {

@@ -27,7 +27,8 @@ pub(crate) fn descriptors_open() -> Option<u64> {
     if cfg!(target_vendor = "apple") {
         return listed();
     }
-    // Since Linux 6.2 the size is the number of descriptors. Older kernels report 0.
+    // Since Linux 6.2, the size of the directory is the number of descriptors. Older kernels report
+    // 0.
     match fs::metadata(DESCRIPTORS).map_or(0, |metadata| metadata.len()) {
         0 => listed(),
         reported => Some(reported),
@@ -67,7 +68,8 @@ pub(crate) fn user_home() -> String {
 
 /// Whether the kernel has an id that changes with every start of the machine.
 pub(crate) const HAS_BOOT_ID: bool = cfg!(any(target_os = "linux", target_os = "android"));
-/// Whether other threads still run during the thread-local destructors of the main thread.
+/// Whether other threads still run during the thread-local destructors of the main thread. Only
+/// then can the exit hook of remote clients, which is such a destructor, wait for their threads.
 pub(crate) const THREADS_RUN_AT_EXIT: bool = true;
 
 /// The directory that has an entry for each open file of this process.

@@ -147,10 +147,11 @@ async fn work_under_lock(
     let lock = service.lock("/lock").acquire().await?;
     let term = lock.term();
     application.borrow_mut().term = Some(term.clone());
-    // After a pause, the grant may be long out of date.
+    // If the process was paused, the grant may have expired. `claim` then returns `None`.
     if let Some(claim) = application.borrow().claim() {
         let mut observed = observed.borrow_mut();
-        // Only the scenario knows which pods run, so it looks for rivals after each step.
+        // The list of rival holders is empty here. Only the scenario knows which pods run, so it
+        // looks for rivals itself after each step.
         if let Err(why) = observed.holders.acquire(&claim, &[]) {
             observed.failure = Some(why);
         }
@@ -184,6 +185,7 @@ pub(super) async fn check_answers(client: Client, observed: Rc<RefCell<Observed>
         let replaceable_since = observed.borrow().replaceable_since;
         let mut read = client.get(&founded, Consistency::Linearizable);
         let mut write = client.txn(Op::Put { path: scratch.clone(), data: "".into() }.into());
+        // Only the requests that have succeeded after this time are checked.
         sleep(&client, 3 * PAUSE).await;
 
         let founding = read.try_take().and_then(Result::ok).map(|(_, stat)| stat.mzxid);

@@ -29,8 +29,9 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
         session_pending_bytes_max: SESSION_BYTES_MAX,
         ..Limits::default()
     };
-    // `Retention` has the size of the log in memory while no member lags, and the growth of the log
-    // on disk that triggers a snapshot, at most once in `snapshot_gap`.
+    // `tail_bytes` is the size of the log in memory while no member lags. `snapshot_bytes` is the
+    // growth of the log on disk that triggers a snapshot, and `snapshot_gap` the least time between
+    // two such snapshots.
     let retention = Retention {
         tail_bytes: limits.log_tail_bytes_max / 8,
         snapshot_bytes: 2 * limits.snapshot_log_bytes,
@@ -39,8 +40,8 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
     config.limits(limits).retention(retention)
 }
 
-/// Returns the lifetime of an empty container. A recipe must be able to create one, and then a
-/// child in it.
+/// Returns the lifetime of an empty container. It must be long enough for a recipe to create a
+/// container, and then a child in it, before the cluster deletes the container.
 pub(super) fn container_grace(bounds: Bounds) -> Duration {
     // 700 ms, eight round trips and eight syncs.
     bounds.sum(700, 8, 8)

@@ -36,9 +36,8 @@ impl Direct {
     /// Writes `bytes` at `offset`. Fails with `InvalidInput` if this write cannot use direct I/O.
     pub(super) fn write_at(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
-        // If the padding would extend the file, it would be longer than after a buffered write.
-        // Opening the store checks the length of each log file, and would report that as
-        // corruption.
+        // The padding must not make the file longer than a buffered write would. Opening the store
+        // checks the length of each log file, and would report the extra bytes as corruption.
         if end.next_multiple_of(BLOCK as u64) > self.length.max(end) {
             return Err(io::ErrorKind::InvalidInput.into());
         }

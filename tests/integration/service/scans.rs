@@ -156,7 +156,8 @@ fn a_range_above_the_limit_is_refused_whole_or_deleted_in_steps() {
         assert_eq!((small.nodes, small.steps), (3, 1));
         let large = sim.wait(client.delete_in_steps(range)).unwrap();
         assert_eq!((large.nodes, large.steps), (7, 2));
-        // Ten numbered znodes are left, with `x`, `x/y`, `x/y/z` and `/kv` itself.
+        // Ten numbered znodes are left, with `x`, `x/y`, `x/y/z` and `/kv` itself. The 13
+        // descendants take four steps, and `/kv` a fifth.
         let tree = sim.wait(service.delete_tree("/kv")).unwrap();
         assert_eq!((tree.nodes, tree.steps), (14, 5));
         assert_eq!(sim.wait(service.delete_tree("/kv")).unwrap().nodes, 0);
@@ -285,6 +286,8 @@ fn a_remote_scan_keeps_its_snapshot_while_every_member_restarts() {
     client.txn(put_all(numbered(20), "old")).wait().unwrap();
     let scan = client.scan(subtree(), Consistency::Linearizable).wait().unwrap();
     client.txn(put_all(numbered(30), "new")).wait().unwrap();
+    // A restart drops the snapshots that a member keeps. It must then derive that of the scan from
+    // its history.
     for index in 0..3 {
         cluster.restart(index).wait().unwrap().ready().wait().unwrap();
     }
@@ -311,7 +314,8 @@ fn a_move_does_not_undo_a_revoked_permission_for_a_scan() {
     let scan = sim.wait(service.scan(subtree())).unwrap();
     sim.wait(client.set_acl(&path("/kv/c"), acl_without(Rights::READ), None)).unwrap();
     let lease = Some(session.id().lease());
-    // The put moves the znode to a lease. The scan must still hide its old data.
+    // The put moves the znode to a lease, which deletes it and creates it again. The znode in the
+    // scan's snapshot is thus gone, but the scan must still hide its old data.
     let moved = Op::PutLeased { path: path("/kv/c"), data: "secret".into(), lease };
     sim.wait(session.txn(moved.into())).unwrap();
     assert_eq!(finish(&mut sim, scan).unwrap()[2], ("c".to_owned(), None));
@@ -319,7 +323,8 @@ fn a_move_does_not_undo_a_revoked_permission_for_a_scan() {
 
 #[test]
 fn a_scan_fails_rather_than_return_part_of_a_directory() {
-    // The first page ends within the children of `a`, or just before them.
+    // The first page ends within the children of `a`, or just before them. The caller then loses
+    // the right to read `a`, and omitting the remaining children would give it a false listing.
     for names in [["a/x", "a/y", "b"], ["0", "a/x", "b"]] {
         let mut sim = Sim::new(Access::Member);
         let service = sim.service(sim.local);

@@ -272,7 +272,8 @@ impl Lead {
         if let Some(error) = error {
             failures.count = failures.count.saturating_add(1);
             let failure = LastFailure::new(client, failures.count, &error);
-            // This stores the failure for `quorate jobs`, until well after the restart.
+            // This stores the failure for `quorate jobs`, in a znode whose TTL outlasts
+            // `RETRY_DELAY`.
             failure.publish(service, &self.path, FailedJob::Leader, RETRY_DELAY);
             failures.service = Some(service.clone());
         }
@@ -498,8 +499,8 @@ impl Wake for Unpark {
     }
 }
 
-/// Starts the client and the handling of signals. Output no longer blocks afterwards, because a
-/// stalled reader must not keep this process from ending its job.
+/// Starts the client and the handling of signals. From then on, writing output never blocks,
+/// because a stalled reader of it must not keep this process from ending its job.
 fn start(cluster: &Cluster) -> Result<(Client, Signals), Failure> {
     let (signals, client) = Signals::install(|| cluster.client()).map_err(Failure::failed)?;
     let client = client?;
@@ -527,8 +528,8 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 
 const LOST_EARLY: &str = "lost the lock before the command was started";
 /// The shortest TTL. A keep-alive is sent after a third of the TTL, and the job is terminated after
-/// three quarters. A healthy cluster needs up to 0.65 s of the time between them
-/// (docs/design/sessions.md, "The margin for an election").
+/// three quarters. A healthy cluster needs up to 0.65 s of the time between them to acknowledge the
+/// keep-alive (docs/design/sessions.md, "The margin for an election").
 const TTL_MIN: Duration = Duration::from_secs(2);
 /// The time to wait for the release of the claim and the close of the session, at round trips and
 /// commits of 300 ms.
@@ -536,8 +537,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for the first step. It covers a connection with TLS and a secret and then a read, at
 /// round trips of 300 ms.
 const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
-/// The time for each step after the first. It can consist of several writes, each of three round
-/// trips and two commits.
+/// The time for each step after the first. A step can consist of several writes, each of three
+/// round trips and two commits.
 const RESPONSE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -50,7 +50,8 @@ fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_of
     let unchanged: fn(&mut Status) = |_| {};
     for offer in [None, Some(OPEN), Some(LOST)] {
         // Only the first case may offer. In the others, the voter follows, cannot commit, is in a
-        // tie, has not committed in its term yet, or is under older rules.
+        // tie, has not committed in its term yet (its last commit is of term 0), or is under older
+        // rules.
         for (change, may_offer) in [
             (unchanged, true),
             (|status| status.leader = NodeId::new(2), false),
@@ -100,12 +101,14 @@ fn a_claim_needs_the_confirmed_offer_in_a_running_record_without_another_winner(
     ] {
         let mut voter = Instance::in_tie(offer);
         voter.record().state = state;
-        // The endless wait keeps the voter from founding a cluster in place of a marked record.
+        // `None` is the endless wait, which keeps the voter from founding a cluster in place of a
+        // marked record.
         voter.record().wait = None;
         assert_eq!(voter.run(3), step, "{offer:?} in {state:?}");
         assert_eq!(voter.record().offer, if step.is_some() { Some(WON) } else { offer });
         assert_eq!(voter.record().renewal != 0, step.is_some(), "a claim is a renewal");
-        // A winner that cannot use its win must not hold off a recovery.
+        // The node never acts on its win here. The voter must not write again, because each renewal
+        // would hold off a recovery.
         assert_eq!((voter.run(20), voter.writes), (None, usize::from(step.is_some())));
     }
 }
@@ -214,7 +217,8 @@ fn a_win_is_passed_on_again_if_the_tie_returns() {
 }
 
 /// A closed record would make the loser delete its tree, which may be the only other copy. The
-/// winner therefore ends its cluster with a mark instead, unless another member has the tree.
+/// winner therefore ends its cluster with a mark instead, which lets any survivor found the next
+/// one from its tree, unless another member has the tree.
 #[test]
 fn a_winner_closes_the_record_only_if_another_member_has_caught_up_since() {
     let partner = NodeId::new(2).unwrap();
@@ -230,7 +234,8 @@ fn a_winner_closes_the_record_only_if_another_member_has_caught_up_since() {
         status.synced.retain(|_| has_caught_up);
         winner.run(1);
 
-        // It then stops its node as the last member, and has yet to record that in the anchor.
+        // It then stops its node as the last member, which `Closed` notes with its local data, and
+        // has yet to record that in the anchor.
         winner.position = Position::Outside { former: Some(OLD) };
         winner.keep_data(State::Closed);
         assert_eq!(winner.run(3), Some(Step::DiscardData));

@@ -82,7 +82,8 @@ fn a_store_can_be_repaired_only_if_another_voter_may_exist() {
 
     // Without a node, the configuration and the saved addresses decide.
     let sole = Settings { founders: ["a:1".to_owned()].into(), ..settings() };
-    // A founder's member id is derived from its address, so `a:1` is known to be this instance.
+    // A founder's member id is derived from its address, so `a:1` is known to be this instance,
+    // although the directory has another address for it.
     let own = sole.founder_id("a:1");
     let mut controller = Controller::new(sole.clone());
     controller.directory().set(own, Location::at("10.0.0.1:1"));
@@ -108,7 +109,8 @@ fn a_rescue_waits_for_the_longest_known_ttl_and_at_least_for_the_configured_one(
         cluster.controller.set_longest_ttl(at(known));
 
         // 6 s have passed since the request. The node is stopped for the rescue after the TTL and a
-        // margin of 2 % and 1 s.
+        // margin of 2 % and 1 s, counted from the request. The first run below ends 1 s after the
+        // TTL, just before that, and the second 2 s after the TTL.
         let stop = Action::StopNode(id(1));
         assert!(!cluster.run(expected - 5).contains(&stop), "{known}, {limit}");
         assert!(cluster.run(1).contains(&stop), "{known}, {limit}");
@@ -154,7 +156,8 @@ fn a_rescue_gets_an_outcome_when_the_instance_stops_or_has_stopped() {
 #[test]
 fn a_member_that_retires_no_longer_speaks_for_its_cluster() {
     let mut cluster = survivor();
-    // The survivor's cluster has replaced a third one earlier, which it announces in `succeeded`.
+    // The survivor's cluster has itself replaced an older cluster, which it announces in
+    // `succeeded`.
     cluster.controller.set_succeeded([Lineage::from_bytes([3; 16])].into());
     cluster.peers.insert("b:1", Introduction { succeeded: [OWN].into(), ..member(9, OTHER) });
     // After 10 s without a quorum, the survivor gives way to the successor at `b:1`.

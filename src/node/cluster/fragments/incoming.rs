@@ -9,9 +9,9 @@
 //! last piece arrives, or when it times out. The number of pieces per round, the *window*, grows
 //! until the transport's queue overflows.
 //!
-//! A `Split` identifies a frame by its id and its sizes. Times are in link ticks, of at least 50
-//! ms. `RETAINED_TICKS` is the time for which both sides keep an unused frame, and `MISSING_MAX`
-//! the number of pieces that one request can name.
+//! A `Split` identifies a frame by its id and its sizes. Times are in *link ticks*: the node's tick
+//! or 50 ms, whichever is longer. `RETAINED_TICKS` is the time for which both sides keep an unused
+//! frame, and `MISSING_MAX` the number of pieces that one request can name.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -127,8 +127,9 @@ impl Incoming {
         }
 
         // A sender that waits for requests sends only the last piece. The last piece of a burst can
-        // also arrive first, so the sender must also have flagged the id as that of an announced
-        // frame. A frame of at most `WINDOW_FIRST` pieces is always sent in a burst.
+        // also arrive first, so an announced frame must also have an odd id, which
+        // `is_marked_pulled` checks. A frame of at most `WINDOW_FIRST` pieces is always sent in a
+        // burst.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
@@ -167,9 +168,9 @@ impl Incoming {
             // only have been overtaken. Only the window limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
-            // A sender of release 0.3 can have that flag in the id of any frame, so this may be its
-            // reordered burst. The round is therefore limited to the pieces of one request, which
-            // do not slow such a burst down.
+            // A sender of release 0.3 can give any frame an odd id, so this may be a reordered
+            // burst, whose other pieces are on their way. The round is therefore limited to one
+            // request, so that few of them are sent twice.
             self.request(from, &BTreeSet::new(), MISSING_MAX, out);
         }
     }

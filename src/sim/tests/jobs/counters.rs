@@ -82,8 +82,8 @@ fn a_restart_of_a_partition_counts_as_a_failure_and_not_as_a_move() {
         let mut scene = Scene::single();
         let service = scene.service(0).with_failure_policy(Log::new().policy());
         let _call = scene.fleet.spawn(service.partitions("/group", 1, async |_, _| {}));
-        // The job returns at once, which is a failure. It restarts after 100 ms, and next after
-        // 300 ms.
+        // The job returns at once, which is a failure. It restarts at 100 ms, and next at 300 ms,
+        // so it fails twice in this time. The one move is the first assignment of the partition.
         scene.fleet.run_for(250 * MS);
     });
     assert_eq!(counters.show("quorate_partition_moves_total"), "=1");
@@ -122,7 +122,7 @@ fn a_schedule_that_began_on_a_slow_clock_counts_its_skip() {
         let _call = scene.fleet.spawn(scene.service(0).schedule("/job", schedule, async |_, _| {}));
         scene.run_to(4);
         // The clock of machine 0 jumps ahead by 1,000 s, as if it were corrected. The schedule
-        // waits 4 s, and then skips the times in between.
+        // waits 4 s (`GLITCH_MAX`) in case the jump is undone, and then skips the times in between.
         scene.fleet.set_skew(0, 1_000);
         scene.run_to(10);
     });

@@ -177,7 +177,8 @@ fn followers_with_different_identities_share_neither_events_nor_snapshots() {
     // With this ACL, only the superuser may read `HOT`.
     let admin = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).unwrap();
     fleet.wait(writer.client().set_acl(&Path::new(HOT).unwrap(), admin, None)).unwrap();
-    // Both followers see this change of an ACL, and so are reloaded at the same time.
+    // A follower of a subtree reloads it after each change of an ACL that it sees. Both followers
+    // may read `/a/other`, so this change reloads them at the same time.
     let other = Path::new("/a/other").unwrap();
     fleet.wait(writer.client().set_acl(&other, Acl::open(), None)).unwrap();
     for secret in ["before the reload", "after the reload"] {
@@ -223,7 +224,7 @@ fn a_new_follower_does_not_inherit_an_unreadable_value_from_a_shared_watch() {
 const CLIENTS: [ClientKind; 3] = [ClientKind::Local, ClientKind::Remote, ClientKind::Worker];
 /// The znode that is written all the time.
 const HOT: &str = "/a/b/c/d/e/f/g/h/hot";
-/// The number of followers. A simulated machine has a whole core, so this stands for 500 handles on
-/// a quarter of one.
+/// The number of followers. A simulated machine has a whole core, so this is the load of 500
+/// handles in a process that is limited to a quarter of a core.
 const HANDLES: usize = 2_000;
 const WRITES_PER_10_MS: usize = 30;

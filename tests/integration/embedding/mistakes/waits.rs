@@ -37,7 +37,8 @@ fn turn_until(host: &mut Host, is_done: impl Fn(&Host) -> bool) {
 /// Mistake: blocks on a call
 #[test]
 fn a_blocking_call_on_the_thread_of_the_loop_panics_with_the_cause() {
-    // The client is created only after the host's last turn.
+    // The client is created only after the host's last turn. A thread that has only taken a client
+    // gets a log record instead of a panic, so taking one must not hide the earlier turn.
     let after_another_client = || {
         let mut host = open();
         host.turn(host.now());
@@ -67,6 +68,7 @@ fn a_blocking_call_on_the_thread_of_the_loop_panics_with_the_cause() {
         watch.wait().unwrap().next();
     };
     let worker = || {
+        // `usize::MAX` means that the transport has no limit on the size of a message.
         let mut worker = ClientHost::new(ClusterId::named(CLUSTER), [id(0)], usize::MAX).unwrap();
         let service = Service::new(worker.client());
         worker.turn(worker.now());
@@ -94,6 +96,7 @@ fn a_thread_that_has_handed_the_host_over_may_block_for_any_time() {
     let (start, started) = mpsc::channel();
     thread::scope(|scope| {
         scope.spawn(|| {
+            // A `Receiver` is not `Sync`, so the closure must own it instead of borrowing it.
             let started = started;
             started.recv().unwrap();
             turn_until(&mut host, |_| is_done.load(Relaxed));

@@ -74,7 +74,7 @@ fn concurrent_updates_rarely_repeat_their_change() {
         assert_eq!(values.len(), 150);
         let attempts = attempts.entries().len();
         // The updates of one service wait for each other, so only those of different services can
-        // conflict. Each further service may cause 20 repetitions.
+        // conflict. The test tolerates 20 repetitions for each further service.
         assert!(attempts <= 150 + 20 * (instances - 1), "{attempts} attempts on {instances}");
     });
 }
@@ -88,7 +88,8 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
         Program::new(move |client| async move {
             let service = Service::new(client);
             service.ready().await.unwrap();
-            // The lock can serve about two jobs a second, and is offered 18.
+            // At round trips of 250 ms, the lock can serve about two jobs a second. It is offered
+            // 18.
             let call = async |index: u64| {
                 // Each machine calls six times a second, and the three are staggered.
                 let arrival = Duration::from_millis(index * 167 + node.as_u64() * 55);
@@ -101,7 +102,8 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
     };
     let builder = Cluster::builder().round_trips(|_, _| SECOND / 4);
     builder.application(application).build().unwrap().run_for(20 * SECOND).unwrap();
-    // Calls arrive every 167 ms on each machine, so these 30 indexes span 5 s.
+    // Calls arrive every 167 ms on each machine, so these 30 indexes span 5 s. The lock must serve
+    // half of the ten jobs that it could in that time.
     let served = jobs.entries().into_iter().filter(|index| (20..50).contains(index)).count();
     assert!(served >= 5, "{served} of the calls that arrived in 5 s of overload");
 }
@@ -225,7 +227,8 @@ fn a_burst_of_callers_reserves_its_ids_in_few_writes() {
         let taken: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
         assert!(taken.into_iter().eq(1..=200));
         let stat = sim.wait(service.client().exists(&path("/ids"), Consistency::Linearizable));
-        // The version counts the writes after the creation.
+        // The version counts the writes after the creation, so at most two writes have reserved all
+        // ids.
         assert!(stat.unwrap().unwrap().version <= 1);
     });
 }

@@ -97,7 +97,8 @@ impl World {
             if let Some(count) = line.strip_prefix("counted ") {
                 let count: u64 = count.parse().expect("a number");
                 // Two concurrent leaders would report the same count. A killed instance may have
-                // counted once more than it reported.
+                // counted once more than it reported, so the upper bound tolerates two unreported
+                // counts.
                 assert!(count > self.count, "{who} counts {count} after {}", self.count);
                 assert!(count <= self.count + 3, "{who} counts {count} after {}", self.count);
                 (self.count, last) = (count, who);

@@ -33,7 +33,7 @@ use super::{
 use crate::service::operating::RunOutcome;
 
 const MINUTE_MS: u64 = 60_000;
-/// The step of a clock that has not moved.
+/// The `ClockStep`, or change between two checks of the time, of a clock that has not jumped.
 const STEADY: ClockStep = ClockStep { ms: 0, is_refutation: false, has_begun_record: false };
 
 /// A schedule and its record.
@@ -56,7 +56,7 @@ impl Job {
         // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
         let mut record = Record::new(ms(600), &stat, &[], None);
         record.adopt(&schedule, ms(600));
-        // Later leaders tell from the version that the record has been written.
+        // `Record::new` takes version 0 for a new record, which later leaders must not see.
         Self { schedule, record, stat: Stat { version: 1, ..stat } }
     }
 
@@ -222,7 +222,8 @@ fn a_change_keeps_the_old_times_up_to_its_moment_through_a_failover() {
 
 #[test]
 fn a_change_misses_a_period_only_if_all_listed_times_are_overdue() {
-    // The 16 listed times end at 760.
+    // The 16 listed times end at 760. The record cannot tell whether the old schedule had further
+    // times up to a later change, so it enters that period as missed.
     for (now, expected) in [
         (759, vec![(610, 750, Done)]),
         (760, vec![(610, 760, Done)]),
@@ -236,7 +237,8 @@ fn a_change_misses_a_period_only_if_all_listed_times_are_overdue() {
         assert!(!job.record.outcomes.has_unlisted_times);
     }
 
-    // The 16th time counts as overdue from its own moment on.
+    // The 16th time counts as overdue from its own moment on. `has_unlisted_times` says that the
+    // old schedule may have more overdue times than the record lists.
     let mut job = Job::new(every(10));
     job.deploy(every(7), 760);
     assert!(job.record.outcomes.has_unlisted_times);
@@ -324,6 +326,7 @@ fn an_open_run_gets_only_the_result_of_its_own_listed_run() {
 #[test]
 fn a_skipped_time_is_given_up_if_an_earlier_leader_has_attempted_it() {
     // The earlier leader has `started` attempts at `due`. The record has already passed 601.
+    // `is_pending` is whether there are attempts at a time that remains to be run.
     for (due, started, is_pending) in [(602, 2, true), (602, 0, false), (601, 2, false)] {
         let mut job = Job::new(every(1));
         job.run_at(601);
@@ -363,7 +366,9 @@ fn the_skipped_times_up_to_a_restore_are_unknown() {
 #[test]
 fn a_run_of_a_listed_time_gets_its_outcome_although_a_rewind_covers_it() {
     let mut job = Job::new(every(1));
-    // These notes have one rewind, which omits the times after 600 up to 605. The next time is 601.
+    // The notes consist of `last`, the start and the end of the gap, the time of a change, the
+    // number of rewinds, two times for each rewind, and the upcoming times. Here, one rewind omits
+    // the times after 600 up to 605, and the next time is 601.
     let notes = format!("{MARKER}{0} 0 0 0 1 {0} {1} {2}", ms(600), ms(605), ms(601));
     job.record = Record::new(ms(600), &job.stat, notes.as_bytes(), None);
     assert_eq!(job.run_at(601), [601]);
@@ -381,6 +386,9 @@ fn notes_are_ignored_unless_their_times_ascend_from_the_last_run() {
 
 #[test]
 fn a_next_run_counts_as_omitting_times_only_if_it_is_over_a_minute_late() {
+    // The time is 600, and `next` is the first run that the record allows. The first minute is
+    // excused, because the clocks of two leaders may differ, so 602 is the first time that must
+    // run.
     for (next, omits) in [(Some(601), false), (Some(602), false), (Some(603), true), (None, true)] {
         assert_eq!(Record::omits_coming_times(&every(1), next.map(ms), ms(600)), omits, "{next:?}");
     }

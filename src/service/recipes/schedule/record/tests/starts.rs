@@ -8,8 +8,9 @@
 //! `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times and
 //! returns them. `entries` has the first time, the last time and the outcome of each past period.
 //! `correct(schedule, now, STEADY, true)` compares the record with a clock that has not jumped, and
-//! that a second machine confirms. It sets the record back if that is ahead and may go back, and
-//! returns whether it has skipped any time.
+//! that a second machine confirms. If the record is over a minute ahead of `now`, the call sets it
+//! back, unless an at-most-once time could then run twice. The call returns `true` only if it has
+//! instead moved the record forward, past overdue times.
 
 use super::*;
 
@@ -34,7 +35,9 @@ fn a_new_record_runs_the_times_that_it_looks_back_on_and_reports_the_rest_of_a_d
     let limited = looking.clone().max_delay(minutes(10));
     let once = looking.clone().at_most_once();
     // The times end in 5, so none is lost in a downtime that follows 595. A downtime from 9,000 on
-    // comes from a clock that was ahead.
+    // comes from a clock that was ahead. A time before the start that is not run is `Unknown`,
+    // because a lost cluster may have run it. For the same reason, an at-most-once schedule runs no
+    // such time.
     for (schedule, lost_since, expected) in [
         (&plain, None, vec![]),
         (&plain, Some(595), vec![]),
@@ -60,6 +63,7 @@ fn an_at_most_once_schedule_allows_for_a_minute_between_the_clocks_of_two_cluste
     // is given up, however far ahead it was.
     for lost_since in [601, 9_000] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(lost_since));
+        // A clock at 590 must not set the record back into the times of the lost cluster.
         job.record.correct(&job.schedule, ms(590), STEADY, true);
         assert_eq!(job.run_at(602), [602]);
         assert_eq!(job.entries(), [(601, 601, Unknown), (602, 602, Done)]);
@@ -80,8 +84,9 @@ fn a_call_that_has_waited_since_the_previous_cluster_does_not_repeat_its_runs() 
 
 #[test]
 fn an_at_most_once_schedule_is_set_back_only_into_the_downtime() {
-    // The downtime begins at 560, but the lost cluster may have run the minute after that too.
-    // `expected` is the record's last time.
+    // The downtime begins at 560, but the lost cluster may have run the minute after that too. The
+    // record can therefore go back to 570, but stays at 600 for a clock at 560. `expected` is the
+    // record's last time.
     for (now, expected) in [(570, 570), (560, 600)] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(560));
         job.record.correct(&job.schedule, ms(now), STEADY, true);
