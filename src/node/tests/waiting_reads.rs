@@ -91,6 +91,7 @@ fn a_session_is_closed_as_soon_as_its_earlier_reads_are_answered() {
 fn a_write_waits_for_fewer_pages_of_its_session_if_a_ttl_is_short() {
     for (ttl, waits) in [(TTL, false), (Duration::from_secs(2), true)] {
         let (mut cluster, session) = with_session(Limits::default(), ttl);
+        // The node derives the time for which requests may queue from the TTL at each tick.
         cluster.run(1);
         read_later(&mut cluster, session, 1);
         for _ in 0..30 {
