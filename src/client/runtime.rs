@@ -107,9 +107,11 @@ impl Client {
     /// Blocks for the time that jobs get to end, and then until the sessions are closed or no write
     /// has completed for [`close_wait`](super::Shared::close_wait).
     pub(crate) fn close_services(&self) {
+        // A concurrent stop waits here until the services are closed.
         let _stop_guard = self.shared.services.stop_lock.lock();
-        // This records that a shutdown is in progress, and since when. No `end_shutdown` follows,
-        // because the host is about to stop.
+        // This records that a shutdown is in progress, and since when, from which an anchor learns
+        // when the schedules have stopped. No `end_shutdown` follows, because the host is about to
+        // stop.
         self.shared.services.begin_shutdown(self.shared.clock.wall());
         let services = std::mem::take(&mut *self.shared.services.open.lock());
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
@@ -142,8 +144,8 @@ impl Client {
     /// longest of their timeouts.
     ///
     /// This does not wait for jobs that only the blocked thread could poll, as in a runtime with
-    /// one thread. Such jobs could make no progress during the wait, and their session expires in
-    /// either case.
+    /// one thread. Such jobs could make no progress during the wait, and their session expires
+    /// whether or not this waits.
     fn wait_for_jobs(&self, services: &[Arc<dyn Shutdown>], closing: &mut [Closing]) {
         let mut remaining =
             closing.iter().map(|service| service.jobs_timeout).max().unwrap_or_default();

@@ -44,6 +44,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     // A short run takes only the first kind alone, and a run at full length takes every kind.
     let stride = length::pick(usize::from(kinds), 1);
     let mut seeds: Vec<Vec<u8>> = (0..kinds).step_by(stride).map(one).collect();
+    // The factor 10 staggers the starts. The other numbers and the seed 7 are arbitrary, and the 0
+    // after the seed selects three members.
     let all = (0..kinds).flat_map(|kind| [kind, kind * 10, 80, kind, 3]);
     seeds.push([7, 0].into_iter().chain(all).collect());
     seeds

@@ -40,8 +40,9 @@ impl Namespace {
         let origin = if has_survivor { "survivor" } else { "empty" };
         state.lineage = start.lineage;
         let predecessors = start.predecessors.iter().take(Lineage::PREDECESSORS_MAX);
-        // The new cluster awaits no voters before it serves. `inherited` is the number of
-        // predecessors whose tree it continues, which only automatic recovery needs.
+        // The new cluster is in service at once, without waiting for a number of voters.
+        // `inherited` is the number of predecessors whose tree it continues, and is recorded only
+        // with automatic recovery. Any other predecessor is known only from the anchor's record.
         state.ancestry = Ancestry {
             predecessors: predecessors.copied().collect(),
             awaited_voters: None,
@@ -68,8 +69,8 @@ impl Namespace {
         self.state.store_recovery(start.recovery);
         let data = format!("{} {origin}", start.lineage).into();
         self.change_initial_state(Op::Put { path: founded(), data })?;
-        // The downtime is only needed if a schedule may lack its records. Those that remain in a
-        // survivor's tree show where their schedules have stopped.
+        // The downtime is only needed if a schedule may lack its records. The records that remain
+        // in a survivor's tree show where their schedules have stopped.
         let lacks_records = self.delete_superseded_records(&start.positions) || !has_survivor;
         if let (true, Some(period)) = (lacks_records, start.downtime) {
             let put = Op::Put { path: downtime(), data: period.encode().into() };
@@ -163,7 +164,8 @@ impl Namespace {
     }
 
     /// Lowers the limits on TTLs in a cluster with an anchor. A cluster that replaces this one
-    /// waits only that long for the leases to expire.
+    /// assumes that no lease has a TTL above `ANCHORED_TTL_MAX` when it waits for the leases to
+    /// expire.
     pub(super) fn limit_ttls(&mut self) {
         if !self.state.ancestry.is_anchored || Mutant::LeaseOutlastsWait.active() {
             return;

@@ -17,8 +17,9 @@ pub(crate) trait Endpoint {
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
     /// Like [`submit`](Self::submit), for the opening of a session that a full disk must not
-    /// prevent, because a service needs that session for its deletes. For a remote client, the
-    /// member decides whether this exemption applies.
+    /// prevent, because it replaces one that a service has closed for being unused. The service
+    /// needs a session even to delete znodes. For a remote client, the member decides whether this
+    /// exemption applies.
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.submit(request)
     }
@@ -59,11 +60,11 @@ pub(crate) trait Endpoint {
     /// two is missed.
     ///
     /// A node returns a view of the tree. A link has none: a later event confirms the registration
-    /// and, if `content` is set, has the watched znodes.
+    /// and, if `content` is set, carries the current state of the watched znodes.
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
-    /// Requests the watched znodes of an [armed](Self::arm) watch again. Returns `false` if the
-    /// caller must arm a new watch instead.
+    /// Requests the watched znodes of an [armed](Self::arm) watch again. Only a link can do that. A
+    /// node returns `false`, and the caller must arm a new watch instead.
     fn reload(&mut self, watch: WatchId) -> bool;
 
     /// Allows a watch to deliver `events` more events.
@@ -111,7 +112,8 @@ pub(crate) trait Endpoint {
     /// takes effect without a leader.
     fn has_leader(&self) -> bool;
 
-    /// Returns the earliest expiry of a lease that was requested at `asked`, on the clients' clock.
+    /// Returns the earliest expiry of a lease that was requested at `asked`, on the same clock as
+    /// `asked`, which is that of the handles.
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
 }
 

@@ -42,7 +42,8 @@ impl Store for MemoryStore {
     }
 
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
-        // Collected first, so that an interrupted commit changes nothing.
+        // The conformance check imitates a crash by unwinding from the batch's iterator. The
+        // changes are collected first, so that such a commit changes nothing.
         let changes: Vec<Change> = batch.collect();
         let mut records = self.records();
         for change in changes {

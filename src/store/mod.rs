@@ -39,7 +39,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// [limit](Self::record_bytes_max).
 ///
 /// Only one process may use a store at a time, and the implementation must enforce that, for
-/// example with a file lock. Never restore a store from a copy.
+/// example with a file lock. Never restore a store from a copy, because the member would forget the
+/// votes and writes that it has acknowledged since.
 ///
 /// The [manual](crate::manual::embedding#the-store) has an example.
 #[doc(alias("Storage", "RaftLogStorage"))]
@@ -67,7 +68,8 @@ pub trait Store: Send + 'static {
     /// It must exceed [`Limits::pending_bytes_max`], [`Limits::entry_bytes_max`] and
     /// [`Limits::message_bytes_max`] by 1 KiB, or the member does not start. Lower those limits on
     /// **all** members, because each stores the transactions that the others accept. With the
-    /// default size of a znode, the lowest `pending_bytes_max` is 1,114,111.
+    /// default size of a znode, the lowest `pending_bytes_max` is 1,114,111, which is that size
+    /// plus 64 KiB.
     ///
     /// [`Limits::pending_bytes_max`]: crate::Limits::pending_bytes_max
     /// [`Limits::entry_bytes_max`]: crate::Limits::entry_bytes_max

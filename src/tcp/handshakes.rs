@@ -232,7 +232,8 @@ impl Handshakes {
             // The send buffer of a new socket has room for the welcome, so this fails only if the
             // socket is closed.
             let _ = stream.write(&welcome.encode());
-            // If the connection must be closed early, an unread hello would reset it.
+            // Closing a socket with unread input resets the connection, and the initiator could
+            // then lose the welcome. A hello that has arrived is therefore read and discarded.
             let _ = stream.read(&mut [0; HELLO_BYTES]);
             // A descriptor from the reserve is freed at once, even if the initiator then misses the
             // reason.
@@ -275,6 +276,7 @@ impl Handshakes {
     /// Returns the limit that is shared by all handshakes not known to be from members. It is lower
     /// than the configured one if the process has too few file descriptors.
     fn shared_max(&self, options: &TcpOptions) -> usize {
+        // A connection that the application accepts and relays takes more than one descriptor.
         let descriptors = self.listener.descriptors_per_connection();
         options.handshakes_max.min(self.budget.handshakes_max().div_ceil(descriptors))
     }
@@ -452,7 +454,8 @@ impl Pending {
     }
 }
 
-/// The socket number of the first connection. Lower ones belong to the listener and to peers.
+/// The socket number of the first connection. Lower ones belong to the listener and to the
+/// connections that this member dials.
 const FIRST_NUMBER: usize = 1 << 20;
 /// The bounds of the kernel's queue of connections. The upper one limits the time that a connection
 /// waits while TLS handshakes use all of the processor.

@@ -11,8 +11,8 @@ use std::{
 /// Builds an example once per process, and returns the path of its executable.
 ///
 /// Cargo builds no examples when a single test is selected, so an existing file may be stale.
-/// A test for another target cannot know Cargo's options, so `.ci/platforms.sh` builds the examples
-/// and names their directory in `BUILT_EXAMPLES`.
+/// A test that is cross-compiled cannot know the options with which Cargo has built it, so
+/// `.ci/platforms.sh` builds the examples and names their directory in `BUILT_EXAMPLES`.
 pub fn executable(example: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("BUILT_EXAMPLES") {
         return Path::new(&directory).join(example).with_extension(EXE_EXTENSION);
@@ -45,7 +45,7 @@ fn build(example: &str) -> PathBuf {
     build.args(["build", "--example", example, "--profile", profile]);
     // The example must be built with the same packages and features as the running test, or Cargo
     // compiles the dependencies and the library again. The feature `all-examples` tells that the
-    // test was built with these two options.
+    // test was built with `--workspace --all-features`.
     if cfg!(feature = "all-examples") {
         build.args(["--workspace", "--all-features"]);
     }

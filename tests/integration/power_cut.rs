@@ -26,8 +26,9 @@ use quorate::{
 };
 use testkit::{length, random::XorShift};
 
-/// The number of ticks after its start during which a member writes a snapshot all at once. Later,
-/// it spreads a snapshot over several ticks.
+/// The number of ticks after its start during which a member writes snapshots at a higher rate
+/// (`STARTUP_ELECTIONS` in `src/node/snapshot`). Later, a snapshot of this test takes several
+/// ticks.
 const OPENING_TICKS: u64 = 100;
 
 struct Member {
@@ -105,6 +106,7 @@ impl Cluster {
             let (wal, restored) =
                 Wal::open_with(fs, FsPath::new("/data"), cluster, id, options).expect("opens");
             let mut limits = Limits::default();
+            // About twenty of the test's writes then make a snapshot due.
             limits.snapshot_log_bytes = 20 << 10;
             // A snapshot then takes several ticks, during which the state changes.
             limits.snapshot_chunk_bytes = 512;
@@ -264,7 +266,8 @@ fn write_until_power_loss(
     while cluster.steps_left > 0 {
         for _ in 0..cluster.draw.below(6) {
             seq += 1;
-            // No two writes have the same value, so `check` can see one that was applied twice.
+            // No two writes have the same value, so `check` can see one that was applied twice. The
+            // padding to 1,000 bytes makes the tree, and thus its snapshots, large.
             let value = format!("{:1000}", format!("{}{seq}", prefix.as_str()));
             let create = Op::Create {
                 path: prefix.clone(),
@@ -272,7 +275,8 @@ fn write_until_power_loss(
                 mode: CreateMode::PersistentSequential,
                 acl: None,
             };
-            // The session's first attachment has epoch 1. No response is ever acknowledged.
+            // The session's first attachment has epoch 1. With `acked: 0`, this client never tells
+            // the cluster that it has received a response.
             let place = Seq { session, epoch: 1, seq, acked: 0 };
             let request = Request::SessionTxn { seq: place, txn: Txn::new(create) };
             let ticket = cluster.node(at).submit(request).expect("taken");
@@ -349,6 +353,7 @@ fn check(
     acknowledged: &BTreeSet<String>,
     submitted: u64,
 ) -> Result<(), String> {
+    // These ticks let every member catch up and apply the committed log.
     cluster.run(5);
     let mut names = Vec::new();
     for id in ids() {

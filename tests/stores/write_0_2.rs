@@ -237,6 +237,7 @@ fn write_expected_backup(dir: &Dir) -> Result<()> {
     let config = config.found_at_once(true).build()?;
     let mut cluster = Cluster::open(data.path(), "restored", vec![config])?;
     let client = owner(&cluster.hosts[0].client())?;
+    // The linearizable read waits until the restored cluster serves.
     cluster.wait(client.get(&Path::root(), Consistency::Linearizable))?;
     let view = cluster.wait(client.view())?;
     Ok(fs::write(dir.join("backup.expected"), listing(&view, &Path::root())?)?)

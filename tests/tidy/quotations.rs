@@ -27,6 +27,7 @@ pub(super) fn untrue(page: &Source, read: impl Fn(&str) -> Option<String>) -> Ve
             }
             None => continue,
         };
+        // The finding names the second line of `pair`, and lines count from 1.
         found.push(Finding { file: page.path.clone(), line: at + 2, what });
     }
     found

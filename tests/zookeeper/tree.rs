@@ -53,6 +53,7 @@ fn what_one_makes_all_see() {
         assert_eq!(again.expect_err("there is one"), Error::NodeExists);
         let container = CreateMode::Container.with_acls(Acls::anyone_all());
         let (stat, _) = two.create("/c", b"", &container).await.expect("created");
+        // Clients take any other owner to mean that the znode is ephemeral.
         assert_eq!(stat.ephemeral_owner, 0, "it is nobody's");
     });
 }

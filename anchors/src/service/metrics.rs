@@ -10,9 +10,10 @@ use super::error::SetupError;
 
 /// Installs a Prometheus exporter as the process's recorder, and returns the route `GET /metrics`.
 ///
-/// **Call this before the member starts**, and serve the route on a private port. It also exports
-/// the metrics that the application records with version 0.25 of the crate `metrics`. All
-/// histograms have buckets from 1 ms to 5 s. For other settings, install an exporter yourself.
+/// **Call this before the member starts**, because a member reports the units and descriptions of
+/// its metrics only at its start. Serve the route on a private port. It also exports the metrics
+/// that the application records with version 0.25 of the crate `metrics`. All histograms have
+/// buckets from 1 ms to 5 s. For other settings, install an exporter yourself.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -43,7 +43,8 @@ impl Runner {
         if !contention.contender.is_own(filter) {
             return None;
         }
-        // The znode was created at or before `from`, which tells it from a later one at its path.
+        // The contender's znode was created at or before `from`. A znode that was created later at
+        // the same path is therefore not this claim.
         Some(Claim { session: contention.session.id(), path: filter.path().clone(), as_of: from })
     }
 
@@ -86,9 +87,9 @@ impl Runner {
         }
         if let Some(contention) = self.contention() {
             contention.contender.own_znode_deleted();
-            // A renewal may be the very next output. Other threads must not see its deadline
-            // while the claim still looks held, so this cannot wait for the next `pump`, which
-            // publishes all other changes.
+            // The very next output may be a renewal of the session. Other threads must not see the
+            // extended lease while the claim still looks held, so this cannot wait for the next
+            // `pump`, which publishes all other changes.
             contention.ownership.publish(Standing::Lost);
         }
     }

@@ -36,7 +36,8 @@ impl Dispatcher {
     /// Asks for a new session, with the caller's `secret` or a random one.
     ///
     /// `is_reopening` is set if a service replaces a session that it has closed for being unused. A
-    /// full disk does not prevent that.
+    /// member with a full disk refuses other new sessions but admits this one, because the service
+    /// would otherwise still have had its old session.
     pub(super) fn open_session(
         &mut self,
         secret: Option<Secret>,
@@ -66,8 +67,9 @@ impl Dispatcher {
         });
 
         // The cluster recognizes a repeated request to open a session by its secret. If the secret
-        // was generated here, the endpoint may use a new one for a retry. It must keep a secret
-        // that the caller has chosen.
+        // was generated here, the endpoint may use a new one for a retry, so that a delayed copy of
+        // the first attempt cannot move the session to another member. It must keep a secret that
+        // the caller has chosen.
         if is_generated {
             if let Some(ticket) = ticket {
                 endpoint.allow_new_secret(ticket);
@@ -112,7 +114,7 @@ impl Dispatcher {
     /// Stops serving the session of a handle without closing it. The session then expires, unless
     /// it is attached again.
     pub(super) fn leave_session(&mut self, cell: &Arc<SessionCell>, endpoint: &mut dyn Endpoint) {
-        // `Moved` also stands for a session that was detached in order to move.
+        // The handle reports `Moved`, although no other owner may have attached the session yet.
         cell.end(Detach::Moved);
         // If another owner has attached the session since, that attachment must stay.
         if self.routes.sessions.is_owned_by(cell) {
@@ -191,6 +193,8 @@ impl Dispatcher {
         match self.routes.sessions.owner(session, epoch) {
             Some(Owner::Handle(handle)) => {
                 // The renewal may also have granted the shorter TTL of `fast_takeover`.
+                // `check_shortening` adopts that TTL, or warns if the cluster keeps ignoring the
+                // request for it.
                 handle.cell.expiry.renew(until, &self.shared.clock);
                 self.routes
                     .sessions
@@ -201,8 +205,8 @@ impl Dispatcher {
                 let Some(ttl) = endpoint.session_ttl(session) else { return };
                 // `until` is the time of the keep-alive plus `reliable_ttl`, the part of the TTL
                 // that a holder may rely on. A remote client has another clock and cannot use
-                // `until`. The server therefore gets `asked`, the time of the keep-alive, to tell
-                // the client which of its keep-alives is confirmed.
+                // `until`. This member's server for remote clients therefore gets `asked`, the time
+                // of the keep-alive, to tell the client which of its keep-alives is confirmed.
                 let reliable_ttl = endpoint.earliest_end(Duration::ZERO, ttl);
                 let asked = until.saturating_sub(reliable_ttl);
                 self.routes.route(client, Routed::Renewed { session, until, asked, ttl });

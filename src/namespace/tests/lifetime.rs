@@ -128,7 +128,8 @@ fn a_new_grace_period_applies_to_a_container_that_is_already_empty() {
     assert_eq!(fixture.due().len(), 1);
 }
 
-/// Members of earlier releases record no such time, and would have another digest.
+/// Members of earlier releases record the time of a deletion only if it leaves the container empty.
+/// A member that recorded other deletions too would have another digest.
 #[test]
 fn a_container_that_keeps_a_child_does_not_record_when_it_lost_another() {
     // The child is deleted at time 0 or at time 7, and both states end at time 7.
@@ -190,7 +191,8 @@ fn due_nodes_come_in_pages() {
     let all = [(path("/c"), Zxid::new(1)), (path("/a"), Zxid::new(2)), (path("/b"), Zxid::new(3))];
     assert_eq!(fixture.due(), all);
     assert_eq!(fixture.ns.due_nodes(fixture.ns.clock_us(), 2), all[..2]);
-    // At time 1,000, only the first znode was due. No test reaches the limit of 9 results.
+    // At time 1,000, only the first znode was due. The 9, here and in `Fixture::due`, is an
+    // arbitrary limit on the results that no test reaches.
     assert_eq!(fixture.ns.due_nodes(1_000, 9), all[..1]);
     check_indexes(&restored(&fixture.ns, 64));
 }
@@ -233,8 +235,8 @@ fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_
     for (release, expected) in [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2)] {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
         fixture.ns.state.release = release;
-        // The start time 0 marks a transient container, so a grace period must start later than
-        // that.
+        // A transient container is marked by a grace period that starts at time 0. The clock must
+        // leave 0, by any amount, so that a real grace period differs from that mark.
         fixture.advance(7);
         let holders = ["/a/b/c/x", "/d/e/f/x"];
         for at in holders {

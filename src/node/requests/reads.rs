@@ -184,7 +184,8 @@ impl Node {
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         // Even without reads, a member needs rounds to show that its tree is recent, and to carry
-        // its promises, which extend the leader's permit under automatic recovery.
+        // its promises to the leader. Under automatic recovery, those extend the leader's permit to
+        // serve (docs/design/outage.md).
         let needs_confirmation =
             self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)
@@ -244,7 +245,8 @@ impl Reads {
                 Flow::Session(session) => self.of_session(session),
                 // Sessionless reads are counted by flow only while they are deferred. The others
                 // leave within a round trip. If none is deferred, all reads count against this
-                // flow.
+                // flow, which therefore cannot use the reserve that small flows have beyond the
+                // limit.
                 _ if self.has_deferred() => self.deferred.len_of(flow),
                 _ => self.count,
             };
@@ -453,7 +455,8 @@ impl Reads {
         all
     }
 
-    /// Returns whether the tree at `zxid` satisfies a read that is not linearizable.
+    /// Returns whether a read is ready, or waits only for a zxid up to `zxid`. Linearizable reads
+    /// that still wait for their log index are not considered.
     pub(crate) fn has_ready(&self, zxid: Zxid) -> bool {
         !self.ready.is_empty() || self.at_zxid.range(..=zxid.as_u64()).next().is_some()
     }
@@ -505,8 +508,8 @@ impl Reads {
     fn start(&mut self, pending: PendingRead) {
         match pending.read.consistency {
             Consistency::Local => self.ready.push_back(pending),
-            // The deliberate bug exempts `Barrier`, a read that only waits, or a watch that waits
-            // on one would retry in a busy loop.
+            // The deliberate bug exempts `Barrier`, a read that only waits. Otherwise a watch that
+            // waits on a barrier would retry in a busy loop.
             Consistency::AtLeast(_)
                 if Mutant::SeenIgnored.active() && pending.read.op != ReadOp::Barrier =>
             {

@@ -40,8 +40,8 @@ pub(crate) struct Incoming {
     pub(crate) decoded: Option<Box<(Namespace, Membership)>>,
     /// Whether the complete snapshot is durable.
     pub(crate) durable: bool,
-    /// The tick at which the last chunk arrived, or at which the current leader was first notified
-    /// of the durable snapshot.
+    /// The tick at which `offset` last advanced, or at which the current leader was first notified
+    /// of the durable snapshot. An offer of another snapshot is ignored while this tick is recent.
     pub(crate) progress_tick: u64,
     /// The tick at which a chunk was last requested or received. The timeout of a pull counts from
     /// it.
@@ -51,7 +51,8 @@ pub(crate) struct Incoming {
     /// The most ticks that the link has taken for one chunk, or 0 if that has not been measured.
     slowest_chunk_ticks: u64,
     /// The leader (and its term) that has offered a different snapshot, and has been told that this
-    /// one is already durable. Each leader gets time to use it only once.
+    /// one is already durable. Only the first such offer of a leader resets `progress_tick`, so
+    /// that a leader which cannot use this snapshot gets its own accepted in the end.
     pub(crate) notified_leader: Option<(NodeId, u64)>,
 }
 

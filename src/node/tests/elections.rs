@@ -1,9 +1,9 @@
 //! Tests of early elections (docs/design/elections.md, "A closed connection").
 //!
 //! A *hint* is a call of `Node::disconnected`, by which a transport reports that the connection
-//! from a peer has closed. The followers of that peer, its *successors*, then campaign in the order
-//! of their ids without waiting for an election timeout. A hint is *false* if the leader is still
-//! alive.
+//! from a peer has closed. If that peer is the leader, the other voters, its *successors*, then
+//! campaign in the order of their ids without waiting for an election timeout. A hint is *false* if
+//! the leader is still alive.
 //!
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
@@ -143,7 +143,8 @@ fn a_leader_that_restarts_is_replaced_without_a_hint() {
     assert!(cluster.leader().is_some());
 }
 
-/// Reads do not rely on followers refusing to vote within the election timeout.
+/// Hints let followers elect another leader within the election timeout. The old leader must
+/// therefore confirm a read with a quorum, however recently it has heard from its followers.
 #[test]
 fn a_leader_that_false_hints_have_deposed_serves_no_stale_read() {
     let (mut cluster, leader, others) = elected(3);

@@ -25,9 +25,9 @@ impl Service {
 /// A signed 64-bit counter, stored as decimal text as kazoo's `Counter` is.
 ///
 /// Each addition is a read and a conditional write, which are repeated after a conflict. Concurrent
-/// additions take turns, within an instance and between instances. Across regions, a counter thus
-/// serves about one addition a second, and further calls queue. Add in batches, or use
-/// [`Ids`](super::Ids) to number things.
+/// additions take turns, within an instance and between instances. Each turn takes several round
+/// trips, so across regions a counter serves about one addition a second, and further calls queue.
+/// Add in batches, or use [`Ids`](super::Ids) to number things.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -74,6 +74,7 @@ impl Counter {
         let Self { writer, path } = self.clone();
         Operation::new(self.writer.client(), async move {
             let path = path?;
+            // `service` fails if the counter comes from a term that has ended.
             parse(&path, writer.service()?.read(path.clone()).await?.map(|(data, _)| data))
         })
     }

@@ -1,11 +1,11 @@
 //! The rule for a request of a recipe that fails (docs/design/recipes.md, "Failed requests").
 //!
-//! **A job that is due, and has no other holder, runs unless it is paused or drained. Otherwise
-//! its call ends with an error, or a warning names its path and the cause.**
+//! **A job that is due, and has no other holder, runs unless it is paused or drained. If it cannot
+//! run, its call ends with an error, or a warning names its path and the cause.**
 //!
 //! A recipe therefore passes each error that it cannot resolve to [`Retrier::retry`], and holds a
-//! [`Wait`] while it waits for a request that has no timeout. A registration that has to be created
-//! again follows the same rule.
+//! [`Wait`] while it waits for a request that has no timeout. A registration (`Service::register`)
+//! whose znode has to be created again follows the same rule.
 
 mod waits;
 mod wakeups;
@@ -46,13 +46,13 @@ struct Job {
     is_registration: bool,
     /// The recent errors of the job's requests.
     streak: Mutex<Option<ErrorStreak>>,
-    /// The number of warnings that have named the job. If there are too many jobs to name, those
-    /// with the fewest go first.
+    /// The number of warnings that have named the job. If there are too many jobs to name them all,
+    /// those with the fewest warnings are named first.
     warnings: AtomicU32,
 }
 
-/// A series of errors with no long gap between them. Its length decides when a warning is due, and
-/// its refusals decide the delay.
+/// A series of errors with no long gap between them. Its duration decides when a warning is due,
+/// and its refusals decide the delay.
 #[derive(Clone)]
 struct ErrorStreak {
     began_at: Duration,
@@ -87,6 +87,8 @@ impl Retrier {
         let has_policy = service.failure_policy.is_some() && !is_lock;
         Self {
             service: Arc::clone(&service.inner),
+            // The claim of a schedule or a partition lies below the application's path, which
+            // `root` returns.
             job: Arc::new(Job { is_lock, ..Job::new(role.root(path)) }),
             worst_retried: if has_policy { Cause::Shortage } else { Cause::Transient },
         }

@@ -156,8 +156,9 @@ impl Connection {
         op: OpCode,
         result: Result<Outcome, Error>,
     ) {
-        // Remember what the client learns about the path. That decides whether a later create below
-        // it restores parents that the release of a lock has removed (see `seen_paths`).
+        // Remember what the client learns about the path. The release of a lock can remove a parent
+        // that the client has just found to exist. `seen_paths` decides whether the client's next
+        // create below that parent then creates the parent again, instead of failing.
         match &result {
             Ok(Outcome::Created { path, .. }) => self.seen_paths.forget(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
@@ -317,8 +318,8 @@ impl Connection {
             return self.abort();
         }
         // With the option `skips_acls`, the view is a superuser's. ACLs still apply to quorate's
-        // own znodes, below `/quorate`, so restrict the view to the identities that the client has
-        // proven.
+        // own znodes, below `/quorate`, so a request for one of those gets the view of the
+        // identities that the client has proven.
         let needs_own_acl_check = self.needs_own_acl_check(&request);
         let tree = &if needs_own_acl_check { tree.seen_by(self.identities.clone()) } else { tree };
         let watcher = self.id_and_watch_limit();

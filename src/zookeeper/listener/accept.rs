@@ -33,7 +33,8 @@ impl Server {
                     io::ErrorKind::ConnectionAborted
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::Interrupted => {}
-                    // Out of descriptors or memory. No readiness event signals recovery.
+                    // Out of descriptors or memory. No readiness event signals recovery, so the
+                    // next tick tries again.
                     _ => return self.retries_accept = true,
                 },
             }
@@ -98,7 +99,7 @@ impl Server {
         connection.set_numbering(self.numbering);
         // Clients must not see an incomplete `/zookeeper/config`, so their requests wait until the
         // listener has written it, and is *established*. `await_system_znodes` releases the
-        // requests.
+        // requests. The flag is in `scrapes` because the threads that ask for metrics read it too.
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }

@@ -257,8 +257,8 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     let mut first = [dial(at), dial(at)];
     first.iter_mut().for_each(|socket| assert_ne!(connect(socket), 0));
     let mut third = dial(at);
-    // This has the length of a handshake, so it is not taken for a word, which would be answered
-    // even beyond the limit.
+    // This packet has the 44 bytes of a handshake, so it is not taken for a word, which would be
+    // answered even beyond the limit.
     send(&mut third, &[0; 44]);
     assert!(is_closed(&mut third), "a third one");
     // macOS has only one loopback address.
@@ -388,7 +388,8 @@ fn clients_that_take_their_time_are_closed_and_hold_little_until_then() {
     let mut early = dial(listener.local_addr());
     let mut late = open_session(listener.local_addr(), Duration::from_millis(600));
     let mut open = [true, true];
-    // They begin a packet of a megabyte, which cannot be complete by the deadline.
+    // These bytes and the first 1 are a length of about a megabyte, so the packet cannot be
+    // complete by the deadline.
     let mut bytes = [0, 15, 255].into_iter();
     wait::until("both are closed", || {
         let byte = bytes.next().unwrap_or(1);
@@ -419,8 +420,9 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
     let mut packet = Vec::new();
     Request::GetData(WatchedRequest { path: "/large", watch: false }).encode(5, &mut packet);
     let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
-    // The timeout starts only when the server has buffered 1 MiB of requests. One write for each
-    // request would take too long where system calls are slow.
+    // The client looks silent, and its timeout starts, only once the server's input buffer of 1 MiB
+    // is full. Filling it with one write for each request would take too long where system calls
+    // are slow.
     let requests = [&length[..], &packet].concat().repeat(1_000);
     let ask = |word: &[u8]| {
         let mut other = dial(listener.local_addr());
@@ -437,7 +439,8 @@ fn a_client_that_never_reads_is_left_waiting_and_harms_nobody() {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => return true,
             }
-            // A few megabytes wait here and in the system's buffers; requests wait in the socket.
+            // The server and the system buffer only a few megabytes. A server that read on without
+            // a limit would exceed this generous bound.
             assert!(taken < 64 << 20, "it takes what it cannot answer");
         }
         assert_eq!(ask(b"ruok"), "imok");
@@ -592,6 +595,7 @@ fn many_clients_are_served_by_one_thread() {
         let packet = receive(socket);
         assert!(matches!(Response::decode(None, &packet), Ok((_, Response::Event(_)))));
     }
+    // After all these clients have hung up, the listener must still serve a new one.
     let half = sockets.split_off(200);
     drop(sockets);
     drop(half);

@@ -207,7 +207,8 @@ fn few_at_a_time<C: Copy + Debug + Send>(cases: &[C], test: impl Fn(C) + Sync) {
 
 #[test]
 fn a_lock_is_handed_over_only_after_its_job_has_returned() {
-    // One cluster per case, because a second job would keep the session open for the first.
+    // One cluster per case, because a second job would keep the session open, and so hide a
+    // shutdown that closes it without waiting for the first.
     for kind in JobKind::ALL {
         few_at_a_time(&Shutdown::ALL.map(|shutdown| (shutdown, kind)), |(shutdown, kind)| {
             let scenario = shutdown.scenario();
@@ -330,6 +331,7 @@ fn a_stop_during_a_leave_waits_for_the_job_too() {
     let job = RunningJob::start(JobKind::LockBlocking, member.service(), "/lock");
     thread::scope(|scope| {
         scope.spawn(|| member.leave(2 * SECOND));
+        // The job ignores its notice, so its term ends. The leave still waits for it to return.
         wait_until(|| !job.term.is_held());
         let stopping = scope.spawn(|| member.stop());
         // Gives a stop that does not wait time to return.
@@ -363,6 +365,7 @@ fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {
             leader.map(|id| usize::try_from(id.as_u64()).unwrap() - 1)
         };
         let standby = members[0].client().open_session(LONG_TTL).wait().unwrap();
+        // The standby's member stays, so it must not be the Raft leader that one case drops.
         let leader = testkit::wait::until_some("another member leads", || {
             let _ = members[0].client().transfer_leader(NodeId::new(2).unwrap()).wait();
             leader().filter(|at| *at != 0)

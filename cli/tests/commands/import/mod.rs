@@ -71,6 +71,7 @@ impl Migration {
     /// Starts a member on the store, which is new unless an import has created it.
     fn start(&self) -> Member {
         let id = NodeId::new(1).unwrap();
+        // An import gives its store this cluster name by default.
         let config = Config::founding(ClusterId::named("zookeeper"), id, [id]).found_at_once(true);
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());

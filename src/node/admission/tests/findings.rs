@@ -53,6 +53,8 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
         ("an answer with data", answer(1, 8, probe(OTHER_LINEAGE)), [true, true]),
         ("a call with data", call(8, probe(OTHER_LINEAGE)), [true, true]),
         ("a pending name", Findings { pending: ids(&[4]), ..Findings::default() }, [true, true]),
+        // Only a cluster would know the id 201 of this server. That does not prove that the caller
+        // has data, so it only delays the bootstrap.
         ("a connection for another id of the server", misdirected(201), [true, false]),
         ("a connection for another server", misdirected(202), [false, false]),
         (
@@ -60,6 +62,7 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
             call(8, PeerProbe { is_joining: true, ..forbidden }),
             [true, false],
         ),
+        // The transport also probes this process, which must not object to its own bootstrap.
         ("its own late presence", answer(1, 1, forbidden), [false, false]),
     ] {
         let mut fixture = numbered(Fixture::open(founding(&[1]), None));
@@ -74,6 +77,7 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
 fn a_founder_that_answers_probes_but_does_not_greet_is_named_as_missing() {
     let mut fixture = Fixture::open(founding(&[1, 2]), None);
     fixture.find(answer(2, 2, empty_probe()));
+    // The bootstrap check gives no reason of its own, so that `waiting` names the missing founder.
     assert_eq!(fixture.admission.waits_for_permit(), None);
     assert_eq!(fixture.admission.waiting(), Some(Waiting::Founders(vec![id(2)])));
 }

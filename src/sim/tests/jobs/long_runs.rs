@@ -142,6 +142,7 @@ fn the_guards_of_a_run_last_for_its_notice_and_other_guards_do_not() {
         }
     });
     scene.await_starts(1);
+    // This guard is taken outside the run, so it gets only the usual notice of 5 s.
     let other = scene.fleet.wait(service.lock("/other").acquire()).unwrap();
     let closed = service.close();
     scene.fleet.expect(about(5 * SECOND), || !other.term().is_held());
@@ -158,12 +159,14 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     let others = Log::new();
     let log = others.clone();
     let job = move |term: Term| {
-        // A leader gets its 5 s at a shutdown only if its job has looked at its notice.
+        // A shutdown ends a leader's term at once, unless its job has ever asked whether it has
+        // notice. This call asks, and so gets the leader its 5 s.
         assert!(!term.is_stopping());
         log.push(term);
         pending::<()>()
     };
     let [lead, lock, own] = [(); 3].map(|()| job.clone());
+    // At a shutdown, a partition's job gets at most 5 s, whatever its notice.
     let partitioning = crate::service::Partitioning::new(1).notice(60 * SECOND);
     let calls = [
         scene.fleet.spawn(service.lead_with("/leader", "", lead)),
@@ -184,8 +187,8 @@ fn other_jobs_end_after_their_own_time_and_a_run_after_its_notice() {
     assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
 }
 
-/// The runs outlast the minute after which a member's permission to stop expires, unless it is
-/// renewed.
+/// `may_stop` permits one voter at a time to stop. That permission expires after a minute, so a
+/// shutdown must renew it while it waits for these longer runs.
 #[test]
 #[ignore = "slow"]
 fn three_voters_that_are_told_to_stop_during_long_runs_stop_in_turn() {

@@ -47,7 +47,7 @@ impl End {
     }
 }
 
-/// Returns a cluster in which a read overtakes a release.
+/// Returns a cluster in which a read overtakes a release, because only writes wait for the disk.
 fn slow_writes() -> Builder {
     Cluster::builder().disk_thread(true).commit_latency(2 * MS)
 }

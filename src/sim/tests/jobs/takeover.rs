@@ -71,6 +71,8 @@ fn the_job_of_a_killed_member_or_a_silent_follower_moves_within_five_quarters_of
     for ttl in TTLS {
         let times = [takeover(ttl, 0, kill), takeover(ttl, 2, kill), takeover(ttl, 0, silence)];
         println!("{ttl:?}: {times:?}");
+        // The session expires after a TTL. The further quarter allows for committing that expiry
+        // and starting the next job.
         assert!(times.iter().all(|time| *time <= ttl * 5 / 4), "{ttl:?}: {times:?}");
     }
 }

@@ -97,7 +97,8 @@ impl Fault {
         }
     }
 
-    /// Returns whether the cause is an ACL, which may end even a call with a failure policy.
+    /// Returns whether the cause is an ACL, whose refusal may end a call with an error even if the
+    /// call has a failure policy.
     pub(super) fn is_permanent(self) -> bool {
         self.granted() != Rights::ALL
     }
@@ -118,8 +119,8 @@ impl Fault {
         match self {
             Self::RequestLost | Self::ResponseLost => REQUEST_TIMEOUT * 3 / 2,
             Self::LostSession => TTL + 2 * SECOND,
-            // A job may stop for `SILENCE_MAX` without naming the cause, so the fault must last
-            // longer for that check to apply.
+            // The test requires an error or a warning only once a job has been kept from running
+            // for `SILENCE_MAX`, so the fault must last longer than that.
             _ => life::SILENCE_MAX + 3 * SECOND,
         }
     }
