@@ -243,9 +243,9 @@ impl fmt::Debug for LeaseId {
 ///
 /// Zxids come from one cluster-wide counter that increases by 1 for each such transaction. Failed
 /// operations, keep-alives and clock advances do not increase it. A zxid is also the fencing token
-/// of anything that its transaction created. A restore or rescue advances the counter by about
-/// 2^51, the wall clock in microseconds, so store zxids as 64-bit integers, never as floating-point
-/// numbers.
+/// of anything that its transaction created. A restore or rescue adds the Unix time in
+/// microseconds to the counter, which is about 2^51. Store zxids as 64-bit integers, because
+/// floating-point numbers would lose their last digits after a few restores.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Zxid(u64);
 
@@ -322,8 +322,8 @@ impl Lineage {
         Some(Self(number.to_be_bytes()))
     }
 
-    /// Derives the lineage from the first store that the cluster's log pins. Its id was generated
-    /// at random for this cluster.
+    /// Derives the lineage from the first store that the cluster's log pins. That store's id is
+    /// random, so it can identify the cluster's history.
     pub(crate) const fn of(first: StoreId) -> Self {
         Self(first.0)
     }

@@ -1,8 +1,8 @@
 //! The handle of a session.
 //!
 //! All clones share one `SessionHandle`, whose drop closes the session. The `SessionCell` inside it
-//! is the state that the host updates. Locks and queued writes can refer to the cell without
-//! keeping the session open.
+//! is the state that the host updates. A reference to the cell alone, such as that of a queued
+//! write, does not keep the session open. A lock's guard does, because it has a `Session`.
 
 use std::{
     convert::identity,

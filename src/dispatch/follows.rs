@@ -4,9 +4,10 @@
 //! follower. Its *cell* is the state that the host shares with its handles. To *load* a follower is
 //! to give it a snapshot, and a watch whose events are then recorded in a *feed*.
 //!
-//! A follower is loaded only from a tree that has caught up with the leader, which a linearizable
-//! read, the *barrier*, ensures. When its watch ends, it is loaded again before any further
-//! response is delivered.
+//! A new follower is loaded after a linearizable read, the *barrier*, which ensures that the tree
+//! has caught up with the leader. `Freshness::Local` skips the barrier, and a member that has
+//! caught up before falls back on its own tree if the barrier fails or there is no leader. When a
+//! follower's watch ends, the follower is loaded again before any further response is delivered.
 //!
 //! Each follower starts as a *group* of one, with its own watch and snapshot. Groups that follow
 //! the same znodes are merged when their watches have delivered the same transaction, so that later

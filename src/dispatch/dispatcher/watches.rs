@@ -144,7 +144,8 @@ impl Dispatcher {
             }
             Some(&WatchOwner::Follower(group)) => {
                 // The first notification after a snapshot shows that the watch has caught up. The
-                // watch of a follower has unlimited credit, so none is returned.
+                // watch of a follower starts with `u32::MAX` credit, and `route_events` returns the
+                // credit for its events, so it can spare the one that a notification costs.
                 self.follows.set_in_sync(group, endpoint, &mut self.routes);
             }
             // The notification has cost one credit. If that were not returned, the watch of a

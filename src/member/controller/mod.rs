@@ -192,7 +192,8 @@ struct LocalNode {
     /// about to promote. From then on, its readiness does not wait for a promotion.
     has_had_lasting_role: bool,
     /// The number of voters before a stand-in was removed, until the cluster has that many again.
-    /// A stand-in is a voter without a founder address.
+    /// A stand-in is a voter without a founder address. While this is set, the leader may give the
+    /// vacant vote to any healthy learner, instead of keeping it for a founder.
     voters_with_stand_in: Option<usize>,
     leader: LeaderState,
     /// The requests of instances with damaged stores for proof of a quorum.
@@ -209,8 +210,8 @@ pub(super) struct Report {
     /// The warnings, and the other conclusions that the node needs.
     pub(super) for_node: OwnerReport,
     /// One of the warnings in `for_node`, which is logged only if it lasts, because an ordinary
-    /// update causes it too: the voters differ from the founders, or this instance's own wait for
-    /// recovery from that of the cluster.
+    /// update causes it too: the voters differ from the founders, or this instance's
+    /// `recover_after` differs from the cluster's.
     pub(super) transient_warning: Option<String>,
     /// Whether the instance cannot serve because of its anchor.
     pub(super) waits_for_anchor: bool,
@@ -588,8 +589,8 @@ impl Controller {
         self.report.waiting = self.add_lifecycle_actions(&mut actions, now);
         self.consult_anchor(&mut actions, now);
         if self.anchor.is_some() {
-            // The node gives this reason to remote clients, because its own knows nothing of the
-            // anchor.
+            // The node gives this reason to remote clients, because the reason that the node finds
+            // by itself takes no account of the anchor.
             self.report.for_node.explanation.clone_from(&self.report.waiting);
         }
         if let Some(node) = &mut self.node {
@@ -679,7 +680,8 @@ impl Controller {
             node.leaderless_since.get_or_insert(now);
         }
 
-        // The node has the state of a cluster, which the instance remembers even without its store.
+        // The node has the state of a cluster. The directory records that cluster's lineage, so
+        // that the instance knows the lineage even without its store.
         if status.belongs && status.lineage != Lineage::NONE {
             self.directory.set_lineage(status.lineage);
         }

@@ -7,8 +7,9 @@
 //!
 //! - `ANCHORED` is empty, and tells `quorate rescue` that the instance has an anchor.
 //! - `FOUNDING` has the *intent*: the lineage of a cluster that this instance has tried to found.
-//! - `SURVIVOR` has the *kept data*: the state of a cluster that has been replaced or has *closed*,
-//!   which means that its last instance has stopped in an orderly way.
+//! - `SURVIVOR` has the *kept data*: the record and the tree of a cluster that has been replaced.
+//!   A cluster has *closed* if its last instance has stopped in an orderly way. That instance keeps
+//!   the record without the tree, so that a restart can finish the closing.
 //!
 //! The *position* of a schedule says how far it has run. A *survey* collects the positions from the
 //! tree, so that the record can carry them to the next cluster.
@@ -78,7 +79,7 @@ impl Instance {
         drop(controller);
 
         self.stores.close();
-        // Only a cluster that was replaced needs its data kept. If this instance closes the
+        // Only a cluster that was replaced needs its tree kept. If this instance closes the
         // cluster, or another has, the next one starts with an empty tree.
         if is_closing {
             self.close_cluster()?;

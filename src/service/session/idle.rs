@@ -52,8 +52,9 @@ impl SessionSlot {
         self.stays_open.store(true, Ordering::Relaxed);
     }
 
-    /// Keeps the current session open if `txn` may give it a znode or a lease. No read could later
-    /// show that the session owns nothing, because an ACL can hide a znode from its owner.
+    /// Keeps the current session open if the application's `txn` may give it a znode or a lease.
+    /// The read in `check`, which finds the znodes that recipes have left, is not enough here,
+    /// because an ACL can hide a znode from its owner.
     pub(in crate::service) fn keep_open_for(&self, txn: &Txn) {
         if txn.ops().any(binds_to_session) {
             self.keep_open();
@@ -94,8 +95,8 @@ impl SessionSlot {
         // Calls take the session under this lock, so none gets it between the check and the close.
         let mut state = self.state.lock();
         if self.unused_session(&state) == Some(id) {
-            // This lets the next session be opened even on a full disk, because the service would
-            // otherwise still have had one.
+            // A member with a full disk refuses new sessions. This flag exempts the service's next
+            // one, so that closing the session leaves the service no worse off than keeping it.
             self.was_closed_unused.store(true, Ordering::Relaxed);
             let last_handle = mem::replace(&mut *state, SlotState::Empty);
             // Dropping a session calls wakers, which must not happen under the lock.
@@ -115,8 +116,8 @@ fn binds_to_session(op: &Op) -> bool {
 
 /// Checks for an unused session at each [`CHECK_INTERVAL`].
 async fn check_periodically(weak: Weak<Inner>, client: Client) {
-    // On a stopped host, and at the end of the clock, a sleep ends at once and this loop would
-    // spin.
+    // On a stopped host, or once the clock has reached `Duration::MAX`, a sleep ends at once and
+    // this loop would spin.
     while !client.is_stopped() && client.now() < Duration::MAX {
         client.sleep(CHECK_INTERVAL).await;
         // After an error the session stays open, and the next check tries again.

@@ -126,8 +126,8 @@ impl<'a> LimitUpdater<'a> {
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest session timeout that the cluster grants.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The highest value that `Limits::subtree_nodes_max` allows. ZooKeeper clients cannot delete a
-/// subtree, so this only limits the size of a subtree on which a quota is set.
+/// The highest value that `Limits::subtree_nodes_max` allows. ZooKeeper's protocol cannot delete a
+/// subtree, so for its clients this only limits the size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
 /// The ratio of a session's window, the bytes of its unacknowledged replies, to the packet size.
 /// The results of one transaction may fill half of the window, and so the size of 16 packets. That

@@ -102,7 +102,8 @@ impl Protocol {
         // read before it can write.
         let head_start = HEAD_START + 2 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
-            // The claim is a renewal, so that a mark or a rescue begins its wait anew.
+            // The claim counts as a renewal, so an instance that waits to mark the record, for a
+            // recovery or a rescue, sees that the cluster is alive.
             let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
             let mut claim = Record { offer, ..record };
             // The line `idle` says that the cluster serves nothing, because its last voter is
@@ -113,7 +114,8 @@ impl Protocol {
             }
             self.register.replace(claim);
         }
-        // All requests wait, so a write that loses a race is repeated without the usual delay.
+        // The requests of all clients wait until the tie is broken, so a write that loses a race is
+        // repeated without the usual delay.
         if !self.is_anchor_failing() {
             self.register.read_soon();
         }
@@ -171,7 +173,8 @@ impl Protocol {
 
     /// Returns whether this member leads, and the record of its cluster lacks an open offer.
     ///
-    /// Every cluster keeps one, so that two voters need not wait for the anchor to confirm it.
+    /// A cluster keeps an open offer whatever its number of voters. If it shrinks to two, they can
+    /// then confirm the offer in their log without waiting for a write to the anchor.
     pub(super) fn must_make_offer(&self, status: &Status) -> bool {
         // In a tie, a new offer could erase the partner's win before the partner has learned of it.
         let leads = status.working_leader() == Some(status.id) && status.tie.is_none();
@@ -179,7 +182,7 @@ impl Protocol {
         // log ends before that commit, which keeps the loser from leading.
         let has_committed = status.commit_term == status.term;
         // The record must exist: a delayed copy of a write that creates the record could take
-        // effect again after the next deletion, and would reopen an offer that has been claimed.
+        // effect again if the record is deleted later, and would reopen a claimed offer.
         let lacks_offer = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
                 && record.offer.is_none_or(|offer| offer.winner.is_some())
