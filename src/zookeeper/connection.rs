@@ -70,9 +70,9 @@ pub struct Connection {
     member_requests: Vec<GatewayRequest>,
     /// The bytes for the client that have not been sent.
     outbox: Outbox,
-    /// The parents of locks that the client has seen. The release of a lock can remove such a
-    /// parent just before the client creates a child in it. That request then creates the parent
-    /// again, instead of failing.
+    /// The parents of locks that the client has seen. A parent that a `Service` has created for a
+    /// lock is removed with its last child, possibly just before the client creates a child in it.
+    /// That request then creates the parent again, instead of failing.
     seen_paths: SeenPaths,
     /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,

@@ -192,9 +192,9 @@ impl Dispatcher {
     ) {
         match self.routes.sessions.owner(session, epoch) {
             Some(Owner::Handle(handle)) => {
-                // The renewal may also have granted the shorter TTL of `fast_takeover`.
-                // `check_shortening` adopts that TTL, or warns if the cluster keeps ignoring the
-                // request for it.
+                // With the option `fast_takeover`, the session asks for a shorter TTL, which this
+                // renewal may have granted. `check_shortening` adopts that TTL, or warns if the
+                // cluster keeps ignoring the request for it.
                 handle.cell.expiry.renew(until, &self.shared.clock);
                 self.routes
                     .sessions

@@ -199,6 +199,7 @@ pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {
             Lifetime::Ttl(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
             Lifetime::Unlimited | Lifetime::Container => 0,
         },
+        // Only ZooKeeper clients distinguish null data from empty data.
         null: stat.null,
         transient: stat.is_transient,
     }

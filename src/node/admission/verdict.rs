@@ -157,8 +157,8 @@ impl Admission {
         out: &mut Vec<Action>,
     ) {
         // These three calls record the sender's cluster and report it to the bootstrap check. They
-        // come first, because they decide what the response says. `None` means that it is unknown
-        // at whose address the probe was an answer.
+        // come first, because they decide what the response says. `None` stands for the member that
+        // was asked. That may differ from the sender, and a frame does not name it.
         self.note_answer_or_call(cx, from, sender.store, probe, out);
         self.record_probe(cx, from, sender.store, probe);
         self.report_probe(cx, None, from, sender.store, probe);
@@ -194,14 +194,14 @@ impl Admission {
         let Some(ended) = self.identity.check_rejection(reason, known, promise) else { return };
         if self.verify_rejecter(cx, from, store, out) {
             self.note_existing_cluster(cx, from, store);
-            // A sole voter that another cluster has removed has founded a second cluster, and must
-            // not use its store again.
+            // If this sole voter is told that its id was removed, its server has lost a store and
+            // then founded a second cluster under an old id. The new store must not be used again.
             self.mark_if_second_cluster(cx, &ended);
             self.end(ended, out);
         }
     }
 
-    /// Rejects the frames of a new boot until it has answered a `Hello` of this member.
+    /// Refuses the frames of a new boot until it has answered a `Hello` of this member.
     ///
     /// A copy of a store also looks like a new boot. But the `Hello` goes where the transport
     /// reaches that member, so a copy cannot answer while its original is connected.
@@ -257,7 +257,8 @@ impl Admission {
     /// of a caller, which may be a copy. The time is limited, because the address may be in entries
     /// that only `peer` can send.
     fn is_about_to_dial(&self, cx: &Context<'_>, peer: NodeId) -> bool {
-        // Only `quorate serve` heals on a transport that names member ids.
+        // `is_numbered` means that the transport names peers by server number, and not by member
+        // id. Only `quorate serve` heals on a transport that names member ids.
         let dials_member_ids = cx.config.heals && !cx.addressing.is_numbered();
         let is_starting = cx.tick < cx.election_timeouts(DIAL_ELECTIONS);
         dials_member_ids && is_starting && self.has_state(cx) && !cx.peers.contains_key(&peer)
@@ -289,7 +290,7 @@ impl Admission {
         // every member would cost the leader its term. The pin is therefore written in the
         // background, and the sender's Raft messages are dropped until then. The node does block if
         // those messages are needed now, because there is no leader or the sender leads, or if
-        // another change blocks it anyway.
+        // another change of the local record blocks it anyway (`had_barrier`).
         let has_other_leader = cx.leader.is_some_and(|leader| leader != from);
         if has_restarted && has_other_leader && !had_barrier {
             self.identity.record_in_background(from);
@@ -336,8 +337,8 @@ impl Admission {
             // The store in the log takes precedence over the pin.
             let store = cx.membership.store(from).unwrap_or(store);
             known = Some(Pin { node: from, incarnation: Incarnation { store, boot } });
-            // Send the promise only to a new boot. A delayed frame proves nothing about the boot
-            // that receives the rejection.
+            // Send the promise only to a new boot. A frame of a known boot may be a delayed one,
+            // which proves nothing about the boot that receives the rejection.
             if sender.boot.counter > boot.counter {
                 promise = self.identity.promise(from);
             }

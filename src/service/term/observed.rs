@@ -1,8 +1,8 @@
 //! The facts about a term that the reporter needs: the loss of its claim, and the polls of its job.
 //!
-//! The reporter logs losses, and warns of a poll that blocks its thread. A shutdown also uses the
-//! thread of the last poll: if it blocks that thread itself, it does not wait for the job. A
-//! *claim* is the znode through which the lock or leadership is held.
+//! The reporter logs losses, and warns of a poll that blocks its thread. A shutdown that blocks the
+//! thread of a job's last poll does not wait for that job, which that thread cannot poll meanwhile.
+//! A *claim* is the znode through which the lock or leadership is held.
 //!
 //! A *poll* is one call of an async job's `Future::poll`. The session's `over` returns the reason
 //! why it has ended, or `None` while it is live.
@@ -103,9 +103,9 @@ impl Term {
     /// Counts an async job as polled by the calling thread, until its next poll. A blocking job, or
     /// one that is being polled now, is left as it is.
     ///
-    /// A shutdown does this to all jobs if it runs within the destructor of a call, as when a job
-    /// owns the `Member`. No other thread can poll that call's jobs, so waiting for them would be
-    /// in vain.
+    /// Dropping the future of a `Service` method starts a shutdown if its job owns the `Member`.
+    /// No other thread can poll the jobs of that future, so waiting for them would be in vain. The
+    /// shutdown cannot tell which jobs those are, so it calls this for all jobs.
     pub(in crate::service) fn assume_polling_thread(&self) {
         let mut polled_on = self.0.polled_on.lock();
         if polled_on.is_some() && self.poll_in_progress().is_none() {
