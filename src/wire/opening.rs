@@ -4,7 +4,8 @@
 //! - A *boot* is one opening of a member's store, and an [`Opening`] is the state with which it
 //!   starts.
 //! - A member *pins* the store and the latest boot of each peer, and rejects another store under
-//!   that id, or a boot that does not descend from the pinned one.
+//!   that id, or a boot that does not descend from the pinned one. These pins are on the member's
+//!   own disk, and are separate from the store ids that the leader records in the replicated log.
 //! - A [`Promise`] is state that a peer has reported as durable, which no later boot may lack.
 
 use bytes::{Buf, Bytes};
@@ -211,8 +212,8 @@ impl Openings {
         if self.earlier.len() > EARLIER_MAX {
             let evicted = self.earlier.remove(0);
             // `since` must not go back. It may already exceed the evicted counter: it is raised
-            // when recovery cuts a damaged tail off the log, because the record of a boot may be
-            // lost with that tail.
+            // when opening the store cuts a damaged tail off the log, because the record of a boot
+            // may be lost with that tail.
             self.since = self.since.max(evicted.counter.saturating_add(1));
         }
     }

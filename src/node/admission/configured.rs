@@ -246,7 +246,8 @@ impl Admission {
         // members. `reached_members` adds the probes of such servers.
         let configured = self.configured.probes.iter().map(|(id, probe)| (*id, *probe));
         for (id, probe) in configured.chain(self.reached_members(cx)) {
-            // `is_joinable`: the configuration leads to the peer's cluster.
+            // `is_joinable`: the peer's cluster has answered at a configured address, or this
+            // member does not heal, and so joins only where an operator adds it.
             // `is_superseded_by_restore`: this founder restores a backup too, and the peer's
             // cluster has no leader, so it may be the one that this restore replaces.
             if probe.is_restored

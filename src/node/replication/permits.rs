@@ -12,7 +12,7 @@
 //! Three waits appear here:
 //!
 //! - The *cluster wait* is replicated, and binds every member. It includes the zxid at which it was
-//!   set.
+//!   set, so that an old permit does not become valid again if the wait is changed back.
 //! - The *own wait* is the option `recover_after` of this instance. A leader changes the cluster
 //!   wait to its own.
 //! - The *record's wait* is at least the cluster wait. If it is longer, the record may *list* the
@@ -40,7 +40,7 @@ use crate::{
 pub(crate) struct PermitNeeds {
     /// The least length of the permit, which a slow anchor raises.
     pub(crate) permit_time: Duration,
-    /// The time up to which the voters should be able to extend the permit.
+    /// The total length to which the promises of the voters should be able to extend the permit.
     pub(crate) extended_time: Duration,
 }
 
@@ -80,7 +80,8 @@ pub(crate) struct PermitRequest {
 /// extended only while all of them promise not to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ListedVoters {
-    /// The wait that each of them counts from the renewal, and from its own last promise.
+    /// The shorter wait. Each voter counts it from the renewal or from its own last promise,
+    /// whichever is later.
     pub(crate) wait: Duration,
     pub(crate) ids: Vec<NodeId>,
 }
@@ -101,8 +102,8 @@ impl Node {
     /// A write can take effect without a reply, so from now on the node assumes that the record may
     /// have the waits of this request.
     pub(crate) fn request_permit(&mut self, needs: PermitNeeds) -> Option<PermitRequest> {
-        // The record gets this leader's last commit, from which a deposed leader learns of its
-        // successor. That works only if the commit is of this term.
+        // The record gets this leader's last commit, from which a deposed leader learns that there
+        // is a later term. That works only if the commit is of this term.
         if !self.leads_now() || !self.consensus.committed_in_term() {
             return None;
         }
@@ -184,8 +185,8 @@ impl Node {
         let usual_time =
             cluster_wait.map_or(Duration::ZERO, |cluster_wait| cluster_wait.wait.permit_time());
         let until = now.saturating_add(needs.permit_time.max(usual_time));
-        // The record must also cover the present permit, which stays in force here and on a
-        // successor that inherits it.
+        // The record must also cover the present permit, which stays in force here, and which the
+        // next leader may inherit.
         let mut covered_until = until;
         if let Some(permit) =
             gate.permit.as_ref().filter(|permit| Some(permit.cluster_wait) == cluster_wait)
@@ -233,12 +234,13 @@ impl Node {
     fn propose_cluster_wait(&mut self, wait: Option<RecoveryWait>) {
         // A member of 0.6 could not apply the entry, and would lead without a permit.
         let has_rules = self.namespace.release() >= Release::V0_7;
-        // Raft accepts no proposal while the node is blocked by its disk or holds back a write.
+        // Raft accepts no proposal while the node is blocked by its disk, or has a write to the log
+        // that the host has not drained yet.
         if !has_rules || self.check_no_write().is_err() {
             return;
         }
-        // The entry bypasses the leader's buffer, which waits at the gate, and advances the clock
-        // of the leases by 0.
+        // The entry bypasses the leader's buffer of commands, which waits at the gate. The first
+        // argument is the time by which the entry ages the leases.
         let entry =
             Entry::encode(0, self.clock.now.wall_ms, &[Command::SetRecovery(wait).encode()]);
         if self.consensus.propose(entry).is_err() {
@@ -295,8 +297,8 @@ fn next_wait(
     own_wait: Option<RecoveryWait>,
 ) -> Option<RecoveryWait> {
     // Turning recovery off takes two steps, because leaders need permits until the record has an
-    // endless wait. Otherwise a leader that loses the anchor in between would serve beside its
-    // successor.
+    // endless wait. Otherwise a leader that loses the anchor in between would serve beside the
+    // cluster that replaces its own.
     let has_finite_wait = cluster_wait.and_then(RecoveryWait::finite).is_some();
     if own_wait.is_none() && has_finite_wait && !Mutant::TurnsOffInOneStep.active() {
         return Some(RecoveryWait::ENDLESS);

@@ -141,8 +141,9 @@ impl Waiting {
                 "a damaged tail was truncated from the log: this member will vote again once it \
                  has caught up with the leader",
             ),
-            // The last clause is about a member that was allowed to stop while its disk hung. It
-            // stays blocked even if the write completes, so that no other voter counts on it.
+            // The last clause is about a voter that `may_stop` has allowed to stop while its disk
+            // hung. That voter stays blocked for a minute even if the write completes. Otherwise a
+            // second voter could count it towards the quorum, and be allowed to stop too.
             Self::Disk => f.write_str(
                 "a disk write has taken longer than an election timeout: check the disk and the \
                  limit of open files; this member resumes automatically when the write completes, \

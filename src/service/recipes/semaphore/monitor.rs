@@ -90,8 +90,8 @@ struct Milestone {
     listed_at: Zxid,
     /// The zxid at which the limit was read. A later change of the limit also ends the wait.
     stored_zxid: Zxid,
-    /// The milestone is also reached at this count of deleted places, because the owner of `place`
-    /// may be dead while the queue moves past it.
+    /// The milestone is also reached at this count of deleted places. If the owner of `place` is
+    /// dead, that znode stays until its session expires, while later waiters take their permits.
     deletions: u64,
 }
 
