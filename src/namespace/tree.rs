@@ -413,7 +413,7 @@ impl Tree {
         Some((result, hash_before))
     }
 
-    /// Saves the indexes that `undo` does not restore, for [`put_back`](Self::put_back), in O(1).
+    /// Saves the indexes in O(1), for [`put_back`](Self::put_back). `undo` restores only `quotas`.
     pub(super) fn indexes(&self) -> Indexes {
         Indexes {
             due: self.due.clone(),
@@ -431,8 +431,8 @@ impl Tree {
         self.sum = sum;
     }
 
-    /// Undoes the latest change. The [`Indexes`] are not updated, so the tree is
-    /// only fit for reading until they are restored.
+    /// Undoes the latest change. Of the [`Indexes`], only `quotas` is updated, so the tree is only
+    /// fit for reading until the others are restored.
     pub(super) fn undo(&mut self, change: &Change) {
         cost::count(Unit::Change, 1);
         let path = change.path.shared();

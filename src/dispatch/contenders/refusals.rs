@@ -100,8 +100,8 @@ impl Runners {
                 }
             }
             Machine::Observer(..) => self.end_observer(id, error, endpoint, routes),
-            // A shared copy of a queue fails on any refusal, and its contenders then list the queue
-            // themselves.
+            // A shared copy of a queue never tries again: `retry` makes it fail for good, and its
+            // contenders then list the queue themselves.
             Machine::Queue(..) => self.feed(id, retry),
             // The orphan's request would be refused again at once, so it waits for the periodic
             // sweep, which comes every few seconds.

@@ -118,7 +118,8 @@ pub(crate) enum Wait {
     OtherFounders(Name, String),
     /// That process waits for an existing cluster.
     OnlyJoins(Name),
-    /// A process that may belong to a cluster has recently made contact.
+    /// A process that may belong to a cluster has recently made contact. The name identifies that
+    /// process, or the source of its connection.
     Contacted(Name),
     /// This founder's name leads to several processes.
     Shared(Name),

@@ -6,8 +6,8 @@
 //! that was not renewed.
 //!
 //! A renewal can *list* the voters, and make all other instances wait longer. A listed voter makes
-//! a *promise* by restarting its own wait. While all of them do so, the permit can be extended
-//! without the anchor.
+//! a *promise* by counting its wait for a recovery again from zero. While all listed voters do so,
+//! the permit can be extended without the anchor.
 //!
 //! The leader asks for promises, and tells how long its permit lasts, in its responses to *read
 //! rounds*, the requests of followers for its commit index. Each promise travels with the voter's
@@ -141,8 +141,9 @@ impl Node {
         Some(notice)
     }
 
-    /// Records a promise. The next drain extends the permit, because only then does the node know
-    /// whether the promise has arrived before the permit ended.
+    /// Records a promise. The permit is extended only in the next drain, when `latest_input_time`
+    /// covers the arrival of the promise. Until then, a promise that has arrived after the end of
+    /// the permit could seem to be in time.
     pub(in crate::node) fn handle_promise(&mut self, from: NodeId, mut promise: PermitPromise) {
         if Mutant::LapsedPermitRevives.active() && !self.may_serve() {
             promise.asked_at = self.clock.counted_until;

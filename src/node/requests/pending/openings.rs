@@ -24,8 +24,8 @@ impl PendingCommands {
         attachment: &Attachment,
         opener: OpenerKind,
     ) -> Option<u64> {
-        // If the attachment has already ended, the client may have it: a later output reports the
-        // end, and a new attachment would take the session from its current user.
+        // An attachment that has already ended is given to the client as it is, and a later output
+        // reports the end. A new attachment would take the session from its current user.
         let queue = self.sessions.get_mut(&attachment.session)?;
         if queue.epoch != attachment.epoch {
             return None;

@@ -4,8 +4,9 @@
 //! The window limits both their bytes and their *work*, which is the estimated time to apply them.
 //!
 //! Invariant: the window never stays closed. A command that appears in the log releases all
-//! commands that were sent before it, even if those were lost. After 250 ms without an answer, one
-//! more command may be sent. Checked by `check_invariants`.
+//! commands that were sent before it, even if those were lost. Without an answer, one more command
+//! may be sent after 250 ms plus the time that its bytes or its work may take. Checked by
+//! `check_invariants`.
 
 use std::{mem, time::Duration};
 
@@ -114,8 +115,8 @@ impl Window {
         mem::take(&mut self.has_released_work)
     }
 
-    /// Returns whether more is in flight than the smallest window admits, so that an answer may be
-    /// queued for seconds.
+    /// Returns whether more is in flight than the smallest window admits. The slowest link needs
+    /// over a second for that much, so an unanswered command is more likely queued than lost.
     pub(super) fn has_backlog(&self) -> bool {
         self.in_flight() > WINDOW_BYTES_MIN
     }
