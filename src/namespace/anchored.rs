@@ -41,8 +41,9 @@ impl Namespace {
         state.lineage = start.lineage;
         let predecessors = start.predecessors.iter().take(Lineage::PREDECESSORS_MAX);
         // The new cluster is in service at once, without waiting for a number of voters.
-        // `inherited` is the number of predecessors whose tree it continues, and is recorded only
-        // with automatic recovery. Any other predecessor is known only from the anchor's record.
+        // `inherited` is the number of predecessors whose tree it continues. Any other predecessor
+        // is known only from the anchor's record. The field needs the rules of 0.7, and is set only
+        // with automatic recovery, which ensures those rules.
         state.ancestry = Ancestry {
             predecessors: predecessors.copied().collect(),
             awaited_voters: None,
@@ -155,7 +156,8 @@ impl Namespace {
     /// anchor: the downtime, the positions and the description of the founding.
     pub(super) fn forget_founding(&mut self) -> Result<(), OpError> {
         // Release 0.6 has no znode for the downtime, and a backup without one must be restored to
-        // the same zxid as in that release.
+        // the same zxid as in that release. The check is only a precaution, because the deletion of
+        // a missing znode takes no zxid either.
         if matches!(self.view().stat(&downtime()), Ok(Some(_))) {
             self.change_initial_state(Op::DeleteIfPresent { path: downtime() })?;
         }

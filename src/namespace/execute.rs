@@ -118,8 +118,9 @@ impl Namespace {
 enum Creation {
     /// The path was free.
     Addition,
-    /// The path was free, and a recipe needs the znode only as a parent. If the znode is a
-    /// container, it is transient under the rules of 0.8.
+    /// The path was free, and the transaction creates missing parents, as that of a recipe does.
+    /// The znode is such a parent, or the target of the create. If it is a container, it is
+    /// transient under the rules of 0.8.
     ForRecipe,
     /// The znode replaces one that was just deleted, in order to change its owner. Only its growth
     /// is checked against the quotas.
@@ -130,8 +131,9 @@ enum Creation {
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
-    /// The zxid after which no ACL was replaced. A watch checks each change against the ACLs of its
-    /// time, and only the changes up to this zxid against the current ACLs too.
+    /// The zxid after which no ACL was replaced. A watch reports a change only if both the ACL of
+    /// that time and the current one allow it. For a change after this zxid, the two are the same,
+    /// so the watch skips the lookup of the current one.
     acls_replaced: &'a mut Zxid,
     actor: &'a Actor,
     /// Whether the transaction is from a ZooKeeper client, for which counters have 32 bits.
@@ -145,8 +147,8 @@ struct Run<'a> {
     nodes_left: u64,
     /// Total length of the paths of the missing parents created so far.
     parent_path_bytes: usize,
-    /// Whether the transaction has several operations. A list that is alone is bounded by its page,
-    /// and is not charged for the znodes that it skips.
+    /// Whether the transaction has several operations. Only then is a list charged for the znodes
+    /// that it skips, because a single list examines at most `LOOKS_MAX` znodes for its page.
     is_one_of_many: bool,
     /// The charge for the znodes that this transaction's lists have skipped: each list is charged
     /// one znode for every `SKIPS_PER_NODE` that it skips.
@@ -680,9 +682,9 @@ fn check_results(parameters: &Parameters, outcome: &Outcome) -> Result<(), OpErr
     let value = outcome_bytes(outcome);
     let max = results_bytes_max(parameters);
     // A write has already taken effect, so the size of its outcome must not fail it. Room for that
-    // outcome was reserved among the session's cached replies before the command ran. `is_verbose`
-    // thus selects the outcomes of reads. It also holds for the remaining writes, but their
-    // outcomes have the size 0.
+    // outcome was reserved among the session's cached replies before the command ran. Only reads
+    // can therefore fail here: `is_verbose` is also true for the writes that are not listed below,
+    // but `outcome_bytes` is 0 for those.
     let is_verbose = !matches!(
         outcome,
         Outcome::Created { .. } | Outcome::Set { .. } | Outcome::Deleted | Outcome::Closed

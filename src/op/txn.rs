@@ -394,8 +394,8 @@ impl Txn {
 
     /// Makes a deletion of the subtree `/quorate` fail while members have znodes in it.
     ///
-    /// That subtree exists as soon as a job has run, so a program that deletes each child of the
-    /// root tries to delete it too.
+    /// Refusing every such deletion would break a program that deletes each child of the root,
+    /// because `/quorate` exists as soon as a job has run.
     pub(crate) fn sparing_reserved(mut self) -> Self {
         if self.ops().any(reserved::deletes_root) {
             self.guards.extend(reserved::absence_guards());

@@ -332,7 +332,8 @@ impl Fitness {
 }
 
 impl SharedFitness {
-    /// Checks that the markers of the jobs are readable, one job after another. Never completes.
+    /// Checks, one job after another, that the markers are readable, and warns if they are not. A
+    /// marker that an ACL hides would pass for an absent one. Never completes.
     async fn check_marker_access(self: Arc<Self>, client: Client) {
         let mut previous = None;
         let next_job = || {
@@ -383,8 +384,8 @@ impl Drop for Monitored {
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
 
-    // The record of the session is first written before the first regular check, so that the tree
-    // is at rest sooner after a job has started.
+    // The first write of the session's record does not wait for the first regular check. That
+    // shortens the time for which the start of a job goes on changing the tree.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
         service.reporter.check(&service);

@@ -1,7 +1,7 @@
-//! The releases that no call waits for (docs/design/service.md, "Releases").
+//! The releases that outlast their own call (docs/design/service.md, "Releases").
 //!
 //! A call that fails or is cancelled ends before its znodes are deleted. A later call with a
-//! timeout waits for that, because it would otherwise give up on a lock that is free.
+//! timeout waits for the deletion, because it would otherwise give up on a lock that is free.
 //!
 //! A *release* is the deletion of a call's znodes in the queue of a lock, whether the call held the
 //! lock or still waited. A *claim* is the set of znodes that a holder has.
@@ -89,8 +89,9 @@ impl Releases {
     /// Waits for the releases at `path` that are in progress now. Later ones do not prolong the
     /// wait.
     ///
-    /// Fails if the last of them, or a later one, has failed. A caller that has just started a
-    /// release thus gets the result of that, and not the error of an earlier call.
+    /// Fails if the last of them has failed, so a caller that has just started a release gets its
+    /// error, and not that of an earlier call. The failure of a later release counts too, because
+    /// only the failure with the highest number is stored.
     pub(super) async fn wait(&self, path: &Path) -> Result<(), Error> {
         let releases = self.0.get_or_create(path, PathReleases::default);
         let Some(last) = releases.progress.lock().unfinished.last().copied() else { return Ok(()) };

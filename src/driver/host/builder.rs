@@ -86,7 +86,8 @@ impl HostBuilder {
     ///   changes fails as it would without a leader.
     /// - **A cluster that was [restored](Config::restoring) on one server** adds and promotes the
     ///   others, which start with empty storage and their usual configuration. It serves clients
-    ///   once all of them vote. Then change that server to [`Config::founding`].
+    ///   once all of them vote. Then change that server to [`Config::founding`], so that it cannot
+    ///   restore the backup again if it loses its storage.
     ///
     /// The transport and [`Host::id`] use only numbers. The [status](crate::node::Status) and the
     /// calls that change the membership use member ids, and
@@ -213,7 +214,8 @@ impl HostBuilder {
             host.simulate(clock, random);
         }
         // Until its first tick, the node would date requests at time zero, which may be far from
-        // the clock. A node accepts a tick only after a drain, so the first turn begins with one.
+        // the clock. A node accepts a tick only after a drain, so the first turn drains the node
+        // before it ticks.
         host.drains_before_first_tick = true;
 
         if let Some(outbox) = outbox {

@@ -47,8 +47,9 @@ pub(in crate::driver) fn respond(request: &ReportMessage, node: &Node) -> Option
     if status.role == Role::Leader {
         let synced = synced_voters(&status);
         // `stopping` is the voter that has permission to stop. A requester whose disk hangs stops
-        // without that permission, possibly at the same time as the holder. It therefore takes the
-        // holder out of `synced` before it counts the voters that remain.
+        // without that permission, so both may stop at the same time. Such a requester therefore
+        // takes `stopping` out of `synced` before it counts the voters that remain. A voter that is
+        // not in `synced` is not counted anyway, and so need not be named.
         response.stopping = status.stopping.filter(|id| synced.contains(id));
         response.response = Some((status.id, Some(synced)));
     }

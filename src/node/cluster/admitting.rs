@@ -164,7 +164,7 @@ impl Node {
         self.admission.promotable(&self.admission_context())
     }
 
-    /// Returns `true` if this learner replaces a voter, and the quorum does not reflect that yet.
+    /// Returns `true` if this member replaces a voter, and does not vote in its place yet.
     pub(in crate::node) fn awaits_promotion(&self) -> bool {
         self.admission.awaits_promotion(&self.admission_context())
     }

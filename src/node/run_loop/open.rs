@@ -255,7 +255,8 @@ impl Node {
         // store that was rolled back.
         node.admission.set_start(consensus.term(), consensus.vote(), consensus.last_index());
         node.log_end = LogEnd::of(consensus);
-        // The first drain applies all committed entries, whatever its budget.
+        // The budget of a turn does not pause the applying of these entries, so that the first
+        // drain restores the state that the store has.
         node.unapplied.restored_through = consensus.commit();
         // A long recovered log makes a snapshot due at once.
         node.log.schedule.recovered(&node.config);
@@ -531,5 +532,5 @@ const FOUNDING_CHUNK_BYTES: usize = 1 << 20;
 /// The number of terms that a member skips if it may have lost a vote. The term of that vote is
 /// unknown, so the number is far more than one lost batch is likely to span.
 const TERMS_SKIPPED: u64 = 1_000;
-/// The maximum size of the committed entries that one drain applies.
+/// The maximum size of the committed entries that Raft hands to the node in one batch.
 const COMMITTED_BYTES_MAX: usize = 4 << 20;

@@ -145,7 +145,8 @@ impl<'a> Txn<'a> {
 
     /// Deletes the znodes that the session owned. Servers log their paths since 3.6, because a
     /// snapshot, which is written while transactions go on, may show a later znode with another
-    /// owner at such a path. A search by owner would miss that path.
+    /// owner at such a path. A search by owner would miss that path. Deleting the later znode is
+    /// safe, because a later transaction creates it again.
     fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
         // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
         // and a list with its length. If the size is that of a digest, a first number of at least
