@@ -229,8 +229,9 @@ settings! {
     history_count_max: usize = 100_000, "history count", 1..=1 << 32 => 9 history_count_max;
     /// Maximum size of the retained changes, in bytes (*replicated*). Default: 16 MiB.
     ///
-    /// If no limits are configured, a new cluster lowers this to 4 MiB, which holds about 7,000
-    /// changes of 256 bytes. A watch or a scan that falls further behind must start over.
+    /// If the application sets no `Limits` at all, the first leader of a new cluster lowers this to
+    /// 4 MiB, which holds about 7,000 changes of 256 bytes. A watch or a scan that falls further
+    /// behind must start over.
     history_bytes_max: usize = 16 << 20, "history bytes", 1 << 10..=1 << 40 => 10 history_bytes_max;
     /// Maximum number of operations in both branches of a transaction together (*replicated*).
     /// Default: 65,536, which is the highest allowed value. The size limits of a transaction and
@@ -240,8 +241,8 @@ settings! {
     /// Total number of znodes that one transaction may remove as subtrees or ranges, count for a
     /// list or a new quota, or create as the missing parents of a put (*replicated*). In a
     /// transaction of several operations, every 16 znodes that the filter of a list skips also
-    /// count as one. That charge is at most 10,000 (160,000 skipped znodes), even if this limit is
-    /// higher, and a transaction that exceeds it fails. Default: 10,000.
+    /// count as one. Such a transaction also fails once its skipped znodes alone count as more than
+    /// 10,000 (about 160,000 znodes), even if this limit is higher. Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.
@@ -253,10 +254,11 @@ settings! {
     /// Maximum number of sessions and leases that the leader expires per renewal interval, earliest
     /// deadline first. Default: 1,000.
     ///
-    /// The leader expires fewer, but at least one, if they own more than
+    /// The leader expires fewer, but at least one, if together they own more than
     /// [`ephemerals_max`](Self::ephemerals_max) znodes. In a backlog, an expiry is delayed by one
     /// interval for every `expiries_max` expiries ahead of it, and for every `ephemerals_max / 2`
-    /// znodes that those own.
+    /// znodes that those own. The half allows for intervals that end early, because the next expiry
+    /// would exceed `ephemerals_max`.
     expiries_max: usize = 1_000, "expiries", 1..=1 << 16;
     /// Base size of a batch in which the leader removes empty containers and expired TTL znodes.
     ///
@@ -295,9 +297,10 @@ settings! {
     /// Size of the new log entries that triggers a snapshot, in bytes. If the last snapshot was
     /// larger, its size is used instead. Default: 128 MiB.
     ///
-    /// With the default, a snapshot is also taken when the log on disk has grown by 8 MiB and by
-    /// twice the last snapshot, at most every 10 s. With another value, such a snapshot is taken
-    /// only once the log on disk has also grown by that value, and at most every 10 minutes.
+    /// This size counts only the data of the entries, which take more space on disk. With the
+    /// default, an earlier snapshot is taken once the log on disk has grown by both 8 MiB and twice
+    /// the last snapshot, at most every 10 s. With another value, that earlier snapshot also waits
+    /// until the log on disk has grown by that value, and is taken at most every 10 minutes.
     snapshot_log_bytes: usize = 128 << 20, "snapshot log bytes", 1 << 10..=1 << 40;
     /// Size of a snapshot chunk, in bytes. Default: 64 KiB.
     snapshot_chunk_bytes: usize = 64 << 10, "snapshot chunk bytes", 1 << 9..=4 << 20;

@@ -73,8 +73,8 @@ impl Tree {
             metered: before.map(Box::new),
             hash: 0,
         };
-        // A change's part of the state digest covers the hashes of the znode and of the data that
-        // it has replaced. It has replaced neither, so both are 0.
+        // A change's part of the state digest covers the previous hashes of the znode and of its
+        // data. Setting a quota replaces neither the znode nor its data, so both hashes are 0.
         let hash = digest::of_path(path.as_str());
         Ok(Some(change.with_hash(hash, [0, 0])))
     }
@@ -149,7 +149,8 @@ impl Tree {
             if let Some(metered) = self.quotas.get_mut(top) {
                 self.sum.remove(digest::of_quota(top, metered));
                 let usage = &mut metered.usage;
-                // Only an inconsistent history in a snapshot could make this saturate.
+                // Undoing a change of the history also updates the usage. These sums could saturate
+                // only if that history came from a snapshot in which it does not match the tree.
                 usage.nodes = usage.nodes.saturating_add(added.nodes).saturating_sub(removed.nodes);
                 usage.bytes = usage.bytes.saturating_add(added.bytes).saturating_sub(removed.bytes);
                 self.sum.add(digest::of_quota(top, metered));
@@ -173,7 +174,8 @@ impl Tree {
                     next = parent(found);
                     return Some(found);
                 }
-                // No quota sorts between `nearest` and `at`, so no deeper ancestor has one.
+                // No quota sorts between `nearest` and `at`, so the ancestors of `at` that sort
+                // between them have none, and are skipped.
                 next = Some(common_ancestor(at, nearest));
             }
             None

@@ -290,15 +290,16 @@ pub struct Node {
 impl Node {
     /// Advances the node's clock. Call this at least once per tick interval, on a drained node.
     ///
-    /// A call before the next tick is due shortens no timeout, so a loop may call this on every
-    /// pass. [`Now::mono`] must advance from one call to the next, also in a test, so do not round
-    /// it; see [`Mistake::FrozenClock`].
+    /// A call before the next tick is due does not count as a tick, and shortens no timeout, so a
+    /// loop may call this on every pass. [`Now::mono`] must advance from one call to the next, also
+    /// in a test, so do not round it; see [`Mistake::FrozenClock`].
     ///
     /// A driver that was delayed calls this once, and does not replay the missed ticks. Raft's
     /// timers make up for them, unless the gap is so long that the process was probably paused.
-    /// Leases age by at most one interval, because the node cannot know when in that time its input
-    /// has arrived, so a slow loop makes them expire late. A [`Host`](crate::driver::Host) knows,
-    /// and counts up to two election timeouts.
+    /// Leases age by at most one tick interval per call, because a renewal may have arrived at the
+    /// very end of the gap. A slow loop therefore makes them expire late. A
+    /// [`Host`](crate::driver::Host) knows when its input has arrived, and counts up to two
+    /// election timeouts of the gap.
     ///
     /// # Errors
     ///
@@ -394,9 +395,9 @@ impl Node {
         }
     }
 
-    /// Repairs split frames once per [link tick](Config::link_ticks), and tells Raft which links
-    /// are congested. A link tick has a minimum length, because a shorter tick interval does not
-    /// make the network faster.
+    /// Requests the missing pieces of split frames once per [link tick](Config::link_ticks), and
+    /// tells Raft which links are congested. A link tick has a minimum length, because a shorter
+    /// tick interval does not make the network faster.
     fn tick_fragments(&mut self) {
         let tick = self.clock.tick;
         if self.config.link_ticks(tick) > self.config.link_ticks(tick - 1) {
@@ -447,8 +448,9 @@ impl Node {
         self.reads.len() > limits.pending_count_max / 2 || self.pending.is_crowded(limits)
     }
 
-    /// Returns whether a request of `flow` with `bytes` would be accepted, however crowded the node
-    /// is. A reserve beyond the limits serves the flows that have few pending requests.
+    /// Returns whether a request of `flow` with `bytes` fits into the reserve beyond the limits,
+    /// and so would be accepted even by a crowded node. Only the flows that have few pending
+    /// requests may use that reserve.
     #[cfg(feature = "driver")]
     pub(crate) fn has_reserve_for(&self, flow: Flow, bytes: usize) -> bool {
         let limits = &self.config.limits;
@@ -638,8 +640,8 @@ impl Node {
         }
 
         self.drain.is_due = true;
-        // A suspended node, which waits for a successor without serving, would deny the vote that
-        // the transfer needs.
+        // A suspended node, the last voter of a cluster that its anchor may show as idle, lets no
+        // other member lead. It would deny the vote that the transfer needs.
         if self.is_suspended() || self.consensus.transfer_leader(to).is_err() {
             return Err(SubmitError::Membership(MembershipError::UnderWay));
         }

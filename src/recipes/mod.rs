@@ -143,8 +143,8 @@ pub enum Failure {
     /// The operation had no effect. The recipe retries it.
     NotDone,
     /// A session write has timed out, and may still be applied. The recipe submits another
-    /// transaction in the session, and continues once that has a result, because the write has one
-    /// by then too.
+    /// transaction in the session, and continues once that transaction has a result. A session's
+    /// writes are applied in order, so the earlier write can no longer take effect after that.
     TimedOut,
 }
 

@@ -48,7 +48,8 @@ pub(super) struct SessionSlot {
     has_warned_of_ttl: AtomicBool,
     /// Whether a call has asked for the session since the last idle check.
     was_used: AtomicBool,
-    /// Whether the current session must not be closed for being unused.
+    /// Whether the current session must not be closed for being unused, because it may own a znode
+    /// or a lease to which no handle refers. `keep_open` sets this.
     stays_open: AtomicBool,
     /// Whether the last session was closed for being unused, and no other has been opened since. A
     /// member with a full disk refuses new sessions, but admits the next one of this service:
@@ -66,8 +67,8 @@ pub(super) struct SessionSlot {
 #[cfg(feature = "tcp")]
 impl super::Service {
     /// Calls `observer` with each session that is opened from now on, before it is used. The
-    /// observer is dropped after the last job and clone of the service. Only the first call has an
-    /// effect.
+    /// observer is dropped once the service's last job has ended and its last clone is gone. Only
+    /// the first call has an effect.
     pub(crate) fn on_session(&self, observer: impl Fn(SessionKey) + Send + Sync + 'static) {
         let _ = self.inner.session.observer.set(Box::new(observer));
     }

@@ -36,11 +36,11 @@ impl HandleLoop for Host {
         // whether its disk hangs.
         self.sync_stop_permission(now.mono);
 
-        // A node takes a tick only when drained, so a node that has had no tick yet is drained
-        // here. Until its first tick, it would date requests at zero, and an application's clock
-        // may be far from zero. `turn_clock` exists while the application supplies the time, and
-        // hosts from the builder set `drains_before_first_tick`, which also covers a simulated
-        // clock. `next_tick` is zero until the first tick.
+        // Until its first tick, a node dates requests at zero, which may be far from the clock. The
+        // first turn must therefore tick before it takes input, and a node accepts a tick only
+        // after a drain. This applies if the application supplies the time (`turn_clock`), and to
+        // every host from the builder (`drains_before_first_tick`), even with a simulated clock.
+        // `next_tick` is zero until the first tick.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
         if self.handle_disk_results() || awaits_first_tick {
@@ -83,8 +83,8 @@ impl HandleLoop for Host {
                 // A call such as that for the status needs only the node.
                 Call::Local(call) => call.answer(&mut self.node),
                 call => {
-                    // `server` is the member's side of remote clients and gateways. It returns the
-                    // calls that do not concern those.
+                    // `server` serves remote clients, and adapters for other protocols, such as the
+                    // ZooKeeper listener. It returns the calls that come from neither.
                     let routes = &mut self.dispatcher.routes;
                     if let Some(call) = self.server.call(call, &mut self.node, routes) {
                         self.dispatcher.call(call, &mut self.node);

@@ -9,7 +9,7 @@
 //! | `Verifying` | resumes unless the store is a copy | also waits for the record |
 //! | `Discovering` | joins or bootstraps, as the peers allow | does what the record says |
 //! | `Bootstrapping`, `Joining` | ends if peers show another cluster | ends if the record does |
-//! | `Active` | retires if it is isolated beside a successor | retires if the record has one |
+//! | `Active` | retires if isolated beside a successor | retires if the record has a successor |
 //!
 //! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
 //! that replaces them. A *lineage* identifies one history of a cluster. `Event::Superseded` stops
@@ -112,8 +112,8 @@ impl Controller {
         }
     }
 
-    /// Gives the bootstrap check the facts that do not come with an introduction, and acts on an
-    /// objection that it has found.
+    /// Gives the bootstrap check the facts that no peer states in a probe, such as the silence of a
+    /// founder, and acts on an objection that the check has found.
     pub(super) fn update_bootstrap_check(&mut self, actions: &mut Vec<Action>, now: Duration) {
         let may_found =
             matches!(self.lifecycle, Lifecycle::Discovering(_) | Lifecycle::Bootstrapping);
@@ -171,8 +171,9 @@ impl Controller {
                 }
                 Some(STARTING.to_owned())
             }
-            // After a store was set aside, the search starts with a delay, so that an instance that
-            // is rejected again and again does not fill its disk with old stores.
+            // After a store was set aside, the search starts only at the later time `since`, so
+            // that an instance that is rejected again and again does not fill its disk with old
+            // stores.
             Lifecycle::Discovering(since) if now < *since => {
                 Some("waiting before rejoining the cluster with an empty store".to_owned())
             }
@@ -192,7 +193,7 @@ impl Controller {
             }
             Lifecycle::Bootstrapping => match self.bootstrap_check.decide(now) {
                 // The check has met a cluster with data. That is usually the one being
-                // bootstrapped, so the node's reason applies, unless a member of an unknown cluster
+                // bootstrapped, so the node's own reason for waiting is reported, unless a stranger
                 // has called.
                 Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
                 Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),

@@ -42,8 +42,9 @@ impl Term {
             Err(payload) => payload,
         };
         let mut verdict = self.0.verdict.lock();
-        // A panic replaces any verdict but a timeout. The timeout has already been reported, and
-        // the schedule's leader must see it in order to resign.
+        // A panic replaces any verdict but a timeout. Only the runs of a schedule time out. The
+        // timeout has already been reported, and the call that leads the schedule must see it,
+        // because that call resigns after a timeout.
         if !matches!(*verdict, Verdict::Failed(Failure::Timeout)) {
             *verdict = Verdict::Failed(Failure::Panic(payload));
         }
@@ -72,7 +73,8 @@ impl Term {
     /// Ends the term at its timeout, and returns the cause to report. Returns `None` if the call
     /// has already seen the job end.
     ///
-    /// A job that has failed may still block its call. Its own failure is then the cause.
+    /// A job that has called `Term::fail` may still time out, if it blocks instead of returning.
+    /// The cause is then that earlier failure.
     pub(in crate::service) fn time_out(&self) -> Option<FailureCause> {
         let mut verdict = self.0.verdict.lock();
         let cause = match &*verdict {

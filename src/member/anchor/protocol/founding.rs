@@ -4,9 +4,10 @@
 //! The *record* is the content of the external anchor, and names a cluster by its random *lineage*.
 //! It is *vacant* if it is blank, closed by the last member, or *marked* as rescuing, by an
 //! operator or by automatic recovery. An *idle* record, whose last voter serves nothing, can be
-//! replaced too. The *founder* is the instance whose compare-and-set replaces it, after the
-//! record's *wait* has let the old leases expire. It saves the new lineage as its *intent* first,
-//! so that it recognizes its own record after a crash.
+//! replaced too, and the functions here then treat it as vacant. The *founder* is the instance
+//! whose compare-and-set replaces the record, after the record's *wait* has let the old leases
+//! expire. The founder saves the new lineage as its *intent* first, so that it recognizes its own
+//! record after a crash.
 //!
 //! *Kept data* is the state that an instance has saved from a cluster that has ended. The *rank* of
 //! an instance's data is higher the more recent that data is, and `None` without usable data.
@@ -106,8 +107,9 @@ impl Protocol {
             return Decision::wait(reason);
         }
 
-        // An earlier attempt may still take effect, so its lineage is used again, unless the record
-        // lists that lineage already.
+        // An earlier attempt may still take effect, so its lineage is used again. If the record
+        // lists that lineage, the attempt has taken effect and its cluster is the one to replace or
+        // a predecessor, so the new cluster needs another lineage.
         let lineage = match self.intent {
             Some(lineage) if !vacant.lineages.contains(&lineage) => lineage,
             _ => Lineage::from_bytes(self.register.random_bytes()),
@@ -146,7 +148,8 @@ impl Protocol {
         // `generations` counts the lineages whose data a rescue may use, and an empty founder
         // normally resets it. But a cluster with automatic recovery serves only after its first
         // renewal. If its empty founder dies before that, a survivor that returns still has the
-        // latest tree. Such a start is *gated*, and keeps the count.
+        // latest tree. Such a start is *gated*, and adds its lineage to the count instead of
+        // resetting it.
         let starts_gated = vacant.is_automatic_mark() && self.own_wait.is_some();
 
         let lineages = iter::once(lineage).chain(vacant.lineages).collect();
@@ -284,9 +287,9 @@ impl Protocol {
         }
     }
 
-    /// Writes the remaining part of its wait to a closed record. Otherwise an application that
-    /// gives up its start after less than that wait would wait for the whole time again after each
-    /// restart.
+    /// Replaces the wait of a closed record with the part of it that has not passed yet. Otherwise
+    /// an application that gives up its start before the wait is over would begin the whole wait
+    /// again after each restart.
     fn shorten_closed_wait(&mut self, record: &Record, facts: &Facts<'_>) {
         let (State::Closed, Some(lineage), Some(wait)) =
             (record.state, record.lineage(), record.wait)
@@ -313,6 +316,7 @@ impl Protocol {
 }
 
 const MIB: u64 = 1 << 20;
-/// The time that a founder gets for its first renewal once its node leads: a read and a write at
-/// their timeouts.
+/// The time that a founder gets for its first renewal once its node leads: a read and a write of
+/// the anchor at their timeouts. A founder stops announcing its founding when its node leads, so
+/// this time counts from the last announcement that was heard.
 const FIRST_RENEWAL_MAX: Duration = CALL_TIMEOUT.saturating_mul(2);

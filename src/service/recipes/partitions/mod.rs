@@ -60,10 +60,10 @@ impl Service {
     ///
     /// Before a partition moves, and when the service is [closed](Self::close),
     /// [`Term::stopping`] completes. The job can then save its progress through the term, and
-    /// return. After the [notice](Partitioning::notice) it is dropped. It is dropped without notice
-    /// if the lease runs out, or if the returned future is dropped.
+    /// return. A job that still runs at the end of the [notice](Partitioning::notice) is dropped. A
+    /// job is dropped without notice if the lease runs out, or if the returned future is dropped.
     ///
-    /// The output of a job that was asked to stop is discarded, so it must log its own errors.
+    /// The output of a job that was asked to stop is discarded, so the job must log its own errors.
     ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
     /// block. If one returns without having been asked to stop, [fails](Term::fail) or panics, the
@@ -129,8 +129,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails as [`partitions`](Self::partitions) does, and with [`Error::NoThread`] unless there is
-    /// a failure policy.
+    /// Fails as [`partitions`](Self::partitions) does, and with [`Error::NoThread`] if a job's
+    /// thread cannot be started and there is no failure policy.
     ///
     /// # Panics
     ///
@@ -299,9 +299,9 @@ impl Partitioning {
         Self { identity: identity.into(), ..self }
     }
 
-    /// Restarts a job that fails or returns without notice, instead of ending the call. The other
-    /// jobs keep running. This is a [`FailurePolicy`] for this call alone, and replaces that of
-    /// [the service](Service::with_failure_policy).
+    /// Restarts a job that fails, or that returns without having been asked to stop, instead of
+    /// ending the call. The other jobs keep running. This is a [`FailurePolicy`] for this call
+    /// alone, and replaces that of [the service](Service::with_failure_policy).
     ///
     /// The partition has no owner during the delay, which doubles from 100 ms to 30 s with each
     /// [consecutive failure](PartitionFailure::failures). The job then gets a new term. Its output
@@ -331,7 +331,7 @@ impl Partitioning {
 
     /// Replaces the default assignment, which is described at [`Group::balance`].
     ///
-    /// It must return, for each partition, an index into [`Group::members`]. It runs on one
+    /// `strategy` must return, for each partition, an index into [`Group::members`]. It runs on one
     /// instance, whenever the members or the number of partitions change, so give every instance
     /// the same one.
     pub fn strategy(self, strategy: impl Fn(&Group) -> Vec<usize> + Send + Sync + 'static) -> Self {

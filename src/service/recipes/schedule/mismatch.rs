@@ -3,7 +3,8 @@
 //!
 //! The leader lists its next due times in the *notes*, one of the znodes in which the schedule
 //! keeps its state. The leader hands over only to a candidate whose next due time is the same as
-//! its own. Of two different jobs at the same path, one would therefore never run, or each only
+//! its own. Of two different jobs at the same path, one would therefore never run. If their next
+//! due times sometimes coincide, the jobs would take turns as the leader, and each would run only
 //! part of the time.
 
 use std::{future::pending, time::Duration};
@@ -41,8 +42,8 @@ impl Scheduler {
     /// Warns if the call's first such replacement, or its last warning, is at least
     /// [`CHECK_INTERVAL`] old.
     ///
-    /// Instances that take turns may never wait for long enough to notice their difference as
-    /// candidates.
+    /// Instances that take turns as the leader may never stay candidates for the two checks that
+    /// `warn_of_other_times` needs.
     pub(super) fn warn_of_repeated_change(&self) {
         let now = self.service.now();
         let mut changed_at = self.changed_times_at.lock();
