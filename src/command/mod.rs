@@ -9,9 +9,9 @@
 //! it. One with an invalid field is ignored, identically on every member (docs/design/tree.md,
 //! "Entries and commands").
 //!
-//! An `origin` names the member, the boot and the request that the reply belongs to. The
-//! transactions and the close of a session need none, because the session, its `epoch` and the
-//! sequence number `seq` identify them.
+//! An `origin` names the member, the boot and the request that the reply belongs to.
+//! `SessionTxn` and `CloseSession` need none, because the session, its `epoch` and the sequence
+//! number `seq` identify them.
 
 pub(crate) mod access;
 mod fast;
@@ -106,8 +106,8 @@ pub(crate) enum Command {
     /// (docs/design/sessions.md, "Short sessions").
     AllowShortSessions,
     /// Changes or removes the cluster wait of automatic recovery (docs/design/recovery.md, "The
-    /// rules"). It is the only command of its entry, because it bypasses the leader's buffer, which
-    /// waits while the gate is closed.
+    /// rules"). It is the only command of its entry, because it bypasses the buffer in which the
+    /// leader batches commands. That buffer is not proposed while the gate is closed.
     SetRecovery(Option<RecoveryWait>),
     /// Makes the members compare their state digests at an earlier entry
     /// (docs/design/divergence.md, "Comparing").

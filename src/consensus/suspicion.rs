@@ -12,8 +12,8 @@ use crate::{id::NodeId, wire::RaftMessage};
 
 use super::{Consensus, Role, command::CampaignError};
 
-/// The state of a follower that has forgotten its leader. It ends when the term changes, or when a
-/// leader is known again.
+/// The state of a follower that has forgotten its leader. It ends when the term changes, when a
+/// leader is known again, or after two election timeouts.
 pub(super) struct Suspicion {
     term: u64,
     /// The voters other than the leader, in the order in which they campaign.

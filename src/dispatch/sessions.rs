@@ -73,7 +73,7 @@ pub(super) enum Owner {
     Connection(ConnectionId),
 }
 
-/// The additional state of a session that handles keep alive.
+/// The additional state of a session that a handle owns.
 #[derive(Debug)]
 pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
@@ -253,8 +253,9 @@ impl Sessions {
     /// Records that a write has timed out.
     ///
     /// If the write is applied later, the cluster caches its reply, which may fill the session's
-    /// window. This host is not told when that happens, so one keep-alive is sent early to
-    /// acknowledge the reply.
+    /// window. This host is not told when that happens, so an early keep-alive acknowledges the
+    /// reply. The keep-alive that is already scheduled keeps its time, and the one after it follows
+    /// within `LATE_REPLY_INTERVAL`.
     pub(super) fn timed_out(&mut self, write: SessionWrite) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acknowledge(write);
@@ -568,6 +569,6 @@ const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;
 const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The time between two further warnings.
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest time between keep-alives while `timed_out_writes` is above zero. Without it, a late
-/// reply could keep the session's window full until the next regular keep-alive.
+/// The longest time from a keep-alive that finds `timed_out_writes` above zero to the next one.
+/// Without it, a late reply could keep the session's window full until the next regular keep-alive.
 const LATE_REPLY_INTERVAL: Duration = Duration::from_millis(500);

@@ -142,8 +142,9 @@ impl Inbox {
     ///   drop the message, and must not block. The host keeps the `reply` of the latest message
     ///   until the worker has left or fallen silent, so you need no table of routes.
     ///
-    /// Returns `false` and drops the message if the host is gone, or if as many messages of workers
-    /// are waiting as the inbox takes frames. This is safe, because the worker retransmits.
+    /// Returns `false` and drops the message if the host is gone, or if the waiting messages of
+    /// workers have reached the inbox's limit on the number or the size of frames. Messages and
+    /// frames are counted separately. Dropping a message is safe, because the worker retransmits.
     pub fn deliver_from_worker(
         &self,
         address: impl Display,
@@ -274,7 +275,7 @@ impl Inbox {
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The contents are omitted, because the frames of workers have the secrets of sessions.
+        // The contents are omitted, because the packets of workers have the secrets of sessions.
         f.debug_struct("Inbox").finish_non_exhaustive()
     }
 }
@@ -300,7 +301,8 @@ impl FrameQueue {
         true
     }
 
-    /// Returns whether a message fits behind `waiting` others, with `bytes` as their total size.
+    /// Returns whether a message fits behind `waiting` others. `bytes` is the total size of that
+    /// message and the others.
     fn has_room(&self, waiting: usize, bytes: usize) -> bool {
         // An empty queue accepts a frame of any size, or it could never be delivered.
         waiting < self.frames_max && (waiting == 0 || bytes <= self.bytes_max)

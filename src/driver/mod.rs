@@ -1,9 +1,9 @@
 //! The run loop that connects a node to its log and transport, and the threads that run it.
 //!
 //! [`Host::turn`] runs one iteration of the loop. [`Driver`] calls it on one thread, and writes the
-//! log on another. With [`Host::builder`], the application calls it from its own loop, and
-//! [`ClientHost`] is a remote client for the same loop ([`AnyHost`]); see the
-//! [manual](crate::manual::embedding).
+//! log on another. With [`Host::builder`], the application calls it from its own loop.
+//! [`ClientHost`] is a remote client that runs on such a loop, and the trait [`AnyHost`] lets one
+//! loop drive either kind of host. See the [manual](crate::manual::embedding).
 
 mod any_host;
 mod background;

@@ -8,8 +8,9 @@
 //! bounds all resources. Frames that exceed a bound are dropped and counted, because Raft
 //! retransmits what it needs.
 //!
-//! If a peer connects but its address is not known here, it receives a few small frames per second
-//! on its own connection, which is enough to report the misconfiguration to it.
+//! A member cannot dial a peer whose address it does not know. If that peer connects, the member
+//! sends a few small frames per second back on the peer's connection. That is enough to tell the
+//! peer of its removal, for example.
 //!
 //! The thread of a [`Driver`](crate::driver::Driver) serves the sockets as well as its node. Until
 //! a driver is started, the transport uses a thread of its own.

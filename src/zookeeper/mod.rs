@@ -14,13 +14,14 @@
 //! - Over TLS, each packet ends a TLS record, because the client kazoo would not notice a second
 //!   packet in the same record.
 //! - The response to `sasl` has no token, as from a ZooKeeper server without SASL, and a listener
-//!   logs a warning. ZooKeeper's mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made
-//!   obsolete, and whose server side no maintained library implements.
+//!   logs a warning. Neither of ZooKeeper's mechanisms, Kerberos and DIGEST-MD5, is supported.
+//!   RFC 6331 made DIGEST-MD5 obsolete, and no maintained library implements its server side.
 //! - Children are sorted bytewise, `whoAmI` lists identities in the order of authentication, and an
 //!   `ip` entry of an ACL is returned in its shortest form.
 //! - Deleting `/zookeeper`, `/zookeeper/config` or `/zookeeper/quota` fails with BadArguments.
-//! - Counters such as versions have 64 bits, of which clients see the lower 32. A client's sequence
-//!   number wraps around as in ZooKeeper, while quorate's own handles continue with more digits.
+//! - Counters such as versions have 64 bits, of which clients see the lower 32. The number in the
+//!   name of a sequential znode wraps around as in ZooKeeper if a ZooKeeper client creates it. For
+//!   quorate's own handles, it keeps growing.
 //! - Clients can distinguish null data from empty data. quorate's own handles read both as empty,
 //!   and never write null.
 //! - A member without a quorum disconnects its active clients a sixth of the session timeout before
@@ -38,8 +39,9 @@
 //! second client must therefore repeat that until the session is reported as expired.
 //!
 //! As with ZooKeeper, a delayed handshake can resume a session after its client has moved on to
-//! another server. That costs a reconnect. A server discards the writes that follow such a
-//! handshake on its connection only if it sees the connection end before the session is resumed.
+//! another server. That costs a reconnect. If the server sees the old connection end before the
+//! session is resumed, it discards the writes that follow the handshake. Otherwise those writes can
+//! still be applied, because the protocol gives a server no way to recognize an outdated handshake.
 //!
 //! # Membership
 //!

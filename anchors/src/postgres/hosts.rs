@@ -2,8 +2,8 @@
 //!
 //! tokio-postgres tries the hosts in turn, and its timeout covers only the TCP handshake, which the
 //! kernel of a frozen server still completes. Here, each address gets an attempt of its own. The
-//! attempts overlap, so that the last host is reached within the 5 s after which a member drops its
-//! call, and a slow host is not given up.
+//! attempts overlap, so that a slow host is not given up, and the last host is still reached within
+//! the 5 s for which a member waits for a call to its anchor.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -136,9 +136,10 @@ fn without_hosts(config: &Config) -> Config {
     copy
 }
 
-/// The time within which all hosts are tried, and likewise all addresses of a host. Twice this must
-/// be less than [`REPORT_DELAY`](super::REPORT_DELAY), the time at which a call that is still
-/// connecting returns the errors so far.
+/// The time within which all hosts are tried, and likewise all addresses of a host. The last
+/// address of the last host is thus tried after twice this time. That must be less than
+/// [`REPORT_DELAY`](super::REPORT_DELAY), the time at which a call that is still connecting returns
+/// the errors so far.
 const SPREAD: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -50,6 +50,7 @@ fn problem(problem: &Problem) -> Value {
     json!({
         "problem": problem.kind.name(),
         "detail": problem.detail,
+        // The partition that `detail` is about, and then all that have this problem.
         "partition": problem.partition,
         "partitions": problem.partitions,
         "instance": problem.instance,
@@ -83,7 +84,7 @@ fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
         // The age of a schedule's current run, and the time for which a job has not yielded.
         "running_ms": claim.running.map(format::millis),
         "stalled_ms": claim.stalled.map(format::millis),
-        // An eviction replaces the claim with a placeholder until its lease has run out.
+        // An eviction replaces the claim with a placeholder until the holder's lease has run out.
         "evicted": claim.is_placeholder(),
     })
 }

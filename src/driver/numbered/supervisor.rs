@@ -174,7 +174,7 @@ impl Supervisor {
         };
 
         // This is a new random member id for the same server, which is used only if the store is
-        // given up.
+        // given up to join a cluster. A new founder's member id is the number of its server.
         let new_id = replacement(server, random);
         let (action, id, role) = match choose_start(store.state, self.cause, deployment) {
             Start::Found => (StoreAction::Keep, store.id, Role::Founder),
@@ -296,7 +296,8 @@ impl Supervisor {
         }
         // `rejects_id` says that the cluster has known the member's id with another store, or has
         // removed it. A new id then helps only if there are other servers to join. An earlier
-        // removal proves that there are.
+        // removal proves that there are. With `ByNumber`, only the application's transport knows
+        // the other servers, so they are assumed to exist.
         let has_peers = matches!(self.addressing, Addressing::ByNumber)
             || self.ensemble.has_other_servers()
             || self.was_removed;

@@ -49,8 +49,9 @@ impl Admission {
             // The response asks for no reply, or the exchange would never end.
             self.send_hello(cx, from, false, Some(sender.boot.nonce), out);
             // A leader that has not pinned this boot may have rejected this member's requests, so
-            // they are resent. A leader that has pinned it asks for a `Hello` only because nothing
-            // arrives, perhaps behind a large command, and resent requests would prolong that wait.
+            // they are resent. A leader that has pinned this boot asks for a `Hello` only because
+            // it hears nothing from this member. The member's frames may be queued behind a large
+            // command, and resent requests would lengthen that queue.
             // `followed_leader` is the leader to which this member sends its requests.
             let own = Pin { node: cx.config.id, incarnation: self.identity.own };
             if cx.followed_leader == Some(from) && !hello.pins.contains(&own) {

@@ -194,7 +194,8 @@ impl Node {
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
         // `has_moved` is set once two ticks have had different times. A few ticks with the same
-        // time may come from a coarse clock, but not a whole election timeout of them.
+        // time may come from a coarse clock, but not a whole election timeout of them. A clock that
+        // has advanced and then stopped is detected in `handle_early_tick` instead.
         if !self.is_hosted && !self.tick_schedule.has_moved() && tick > election_ticks {
             self.report_mistake(Mistake::FrozenClock);
         }

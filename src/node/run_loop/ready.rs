@@ -105,6 +105,8 @@ impl Write {
 
     /// Returns `true` if the write has steps of a snapshot whose entries the log still has, and
     /// nothing on which a message could depend. Such a write need not block the node.
+    ///
+    /// `entries` is not checked, because the node asks before it adds Raft's state to the write.
     pub(in crate::node) fn only_takes_snapshot(&self) -> bool {
         let has_state = self.local.is_some() || self.hard_state.is_some();
         let resets_or_discards = self.snapshot.iter().any(|step| {

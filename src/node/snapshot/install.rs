@@ -2,7 +2,8 @@
 //!
 //! The snapshot is durable, verified and decoded before Raft learns of it. After the state is
 //! replaced, watches resume from the snapshot's history, then session commands are answered from
-//! its session table, and finally all other commands that were sent fail with an unknown outcome.
+//! its session table, and finally the other commands that were sent are resolved. Those that are
+//! safe to repeat are sent again, and the rest fail with an unknown outcome.
 //!
 //! The *manifest* is the file that names a store's current snapshot. A received snapshot is
 //! *staged* beside that one until it is installed. A member is *quarantined* if its state has
@@ -154,7 +155,8 @@ impl Node {
             }
         }
         // The snapshot may include keep-alives and other commands in flight, whose entries this
-        // member will never apply. Keep-alives are sent again under new numbers.
+        // member will never apply. Keep-alives are sent again under new numbers, because the state
+        // machine ignores a number that it has seen.
         self.pending.keep_alives.renumber(self.clock.now.mono);
         // Of the commands that were sent outside a session, one that opens or attaches a session is
         // sent again, unless the snapshot already has the epoch that it asks for. All others fail

@@ -188,8 +188,8 @@ impl Ids {
             match self.service.client.exists(&founded, Consistency::Linearizable).await? {
                 Some(stat) => {
                     let first = stat.mzxid.as_u64();
-                    // The zxids of the next cluster start at least `RESTORE_JUMP` (2^40) higher.
-                    // Half of that leaves a safe margin.
+                    // The next cluster starts `RESTORE_JUMP` (2^40) above the highest zxid that its
+                    // founder knows of. Using only half of that keeps the allotments far apart.
                     return Ok(first..first.saturating_add(RESTORE_JUMP / 2));
                 }
                 None => self.lacks_anchor.store(true, Ordering::Relaxed),

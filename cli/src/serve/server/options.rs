@@ -126,7 +126,8 @@ pub(crate) struct Options {
     #[arg(long, env = "QUORATE_CLIENT_SECRET_FILE", value_name = "FILE,..")]
     #[arg(value_parser = Named(files), help_heading = SECURITY)]
     pub(crate) client_secret_file: Option<Files>,
-    // A rolling restart that introduces a secret or TLS needs this, until all servers have it.
+    // A rolling restart that introduces a secret or TLS needs this option, until all servers have
+    // the secret or a certificate.
     /// Also accept servers without credentials, while a running cluster gets them [default: no]
     #[arg(long, env = "QUORATE_ACCEPT_UNPROVEN", value_name = "yes|no", help_heading = SECURITY)]
     #[arg(value_parser = Named(values::yes))]
@@ -177,7 +178,9 @@ pub(crate) struct ZooCfgSettings {
     pub(crate) unifies_client_port: bool,
     /// Whether `skipACL` is set, which turns off the ACL checks of ZooKeeper clients.
     pub(crate) skips_acls: bool,
-    /// Whether the line of this server has a wildcard host, so that only others know its name.
+    /// Whether this server's own `server.N` line has a host such as `0.0.0.0`. The server then does
+    /// not know the name by which its peers list it, and cannot check that its certificate has
+    /// that name.
     pub(crate) has_wildcard_host: bool,
     /// The `ssl.quorum.*` keys, if `sslQuorum` or `portUnification` puts them to use.
     pub(crate) quorum_tls: Option<TlsSettings>,

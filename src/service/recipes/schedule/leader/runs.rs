@@ -129,8 +129,9 @@ impl Leader<'_> {
             // must end even if the cluster cannot be written. The next leader finds the failure in
             // the stored list of recent runs, which `history` maintains.
             (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
-            // After an interruption or a timeout, this leader resigns. The host has already
-            // reported a timeout, and keeps the claim for as long as the job may rely on it.
+            // After an interruption or a timeout, this leader resigns. A timeout needs no report
+            // here: the task of `enforce_timeout` has made it, and keeps the leader's claim until
+            // the end of the lease that the job was last promised.
             (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
@@ -214,7 +215,8 @@ impl Leader<'_> {
         let to = self.fence_zxid.as_u64();
         let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
         let fence = Guard { check, ..self.guard.term().fence() };
-        // `token` is the fencing token of the run. The leader's loop ends if there is none.
+        // `token` is the fencing token of the run. A leader has none before its first write, and
+        // its loop starts no run without one.
         let token = self.token.expect("a leader without a token resigns");
         // There is no term for the run if the lease has run out.
         let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
