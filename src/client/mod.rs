@@ -270,9 +270,9 @@ impl Client {
     ///
     /// Once the session has been attached again, a retry fails with
     /// [`OpError::Moved`](crate::OpError::Moved). Then call [`attach`](Self::attach) with the
-    /// session of that error, and a greater epoch. That can happen without a call of `attach`: a
-    /// remote client attaches its sessions again after each failover, and a retry attaches the
-    /// session if an earlier handle may still be in use.
+    /// session that the error names, and an epoch greater than the one in the error. A session can
+    /// be attached again without a call of `attach`: a remote client does that after each failover,
+    /// and a successful retry does it if an earlier handle may still be in use.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.identities.clone();
         self.request(identity, |promise| Call::Open {

@@ -26,7 +26,9 @@ pub(super) struct RangePlan {
 impl Tree {
     /// Returns up to `max` znodes of `range`, and checks that `who` may delete them.
     ///
-    /// Without a limit, the plan is abandoned as soon as the range is known to have more.
+    /// `max` is the lesser of `range.limit` and the number of znodes that the transaction may still
+    /// delete. If `range.limit` is `None`, the range cannot be deleted in part, so the plan is
+    /// abandoned as soon as the range is known to have more than `max` znodes.
     pub(super) fn plan_range(
         &self,
         range: &ChildRange,

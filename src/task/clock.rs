@@ -56,7 +56,8 @@ const PAUSES_MAX: usize = 8;
 
 impl Clock {
     /// Creates a clock from a function. The time must never go backwards, and may run fast but not
-    /// slow. With a slow clock, a handle would rely on a lease that has expired.
+    /// slow. With a slow clock, a handle would rely on a lease that has expired. A clock that
+    /// stands still, like the one below, is therefore only for tests.
     ///
     /// ```
     /// use std::time::Duration;

@@ -73,8 +73,8 @@ pub(crate) struct ScheduleCounts {
     pub(crate) heavy_calls: usize,
     /// Those of the `leaders` whose schedules are heavy.
     pub(crate) heavy_leaders: usize,
-    /// The time since the Unix epoch at which the last call to end stopped starting runs. If a
-    /// shutdown ended that call, this is the start of the shutdown. A member records this time in
+    /// The time since the Unix epoch at which one of the `calls` last ended. If a shutdown was in
+    /// progress, this is its start, because no run starts after that. A member records this time in
     /// its anchor, so that the next cluster knows from when no run has taken place.
     pub(crate) stopped_at: Option<Duration>,
 }
@@ -120,6 +120,6 @@ impl Services {
 /// The default time from a job's notice to the end of its term. A closing service also waits this
 /// long in each stage of its shutdown, such as for jobs to return after their terms have ended.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
-/// The time that a stopping host waits for a commit, in addition to the measured latency of a
-/// write.
+/// The time that a stopping host waits for a write or the closing of a session to commit, in
+/// addition to the measured latency of a write.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

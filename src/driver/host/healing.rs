@@ -95,7 +95,9 @@ impl Healing {
         let mut supervisor = Supervisor::by_number(config.id, joins);
         let id = joined_as.unwrap_or(config.id);
         let store = store_facts(StoreState::of(&restored, id, config.id), id);
-        // No new id is chosen at the start of a process, so the random number is not used.
+        // No new id is chosen at the start of a process, so the random number is not used. `open`
+        // fails only after a node has ended, or for a server without a peer address, and
+        // `by_number` assumes such an address.
         let opening = supervisor.open(store, 0).expect("a host can be reached, and has not ended");
 
         // Only a store that has joined is opened as a joiner. Any other one is opened as

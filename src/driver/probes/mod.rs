@@ -99,6 +99,7 @@ struct Report {
     /// The voters that have caught up, if the sender leads.
     synced: Option<BTreeSet<NodeId>>,
     /// The voter that has permission to stop, if the sender leads and that voter is in `synced`.
+    /// It serves only to take that voter out of `synced` (see `synced_without_holder`).
     stopping: Option<NodeId>,
 }
 
@@ -122,12 +123,14 @@ impl Probes {
     /// Checks that the cluster keeps its quorum without this member. For a pre-stop probe.
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
-    /// when the member has restarted and is ready. It does not end while the member is stopping, or
-    /// one of its services is closing. Learners may always stop, except those that self-healing
-    /// will promote. Voters of releases before 0.4 count as down.
+    /// when the member has restarted and is ready. It is renewed while the member is stopping, or
+    /// one of its services is closing, so that it outlasts a slow shutdown. Learners may always
+    /// stop, except those that self-healing will promote. Voters of releases before 0.4 count as
+    /// down.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
-    /// quorum. It then takes no part for a minute, even if its disk recovers.
+    /// quorum. It then takes no part in the cluster for a minute, even if its disk recovers, so
+    /// that no other voter that asks to stop counts on it.
     ///
     /// Usually blocks for one write and two exchanges with the other voters. It waits for a voter
     /// that is running but has not caught up, for at most the request timeout (10 s by default).

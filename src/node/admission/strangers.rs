@@ -208,8 +208,8 @@ impl Admission {
                     && !self.follows_other_than(cx, probe.lineage)
             }
             // The peer is empty, or its lineage is unknown. If the peer is an empty founder and
-            // this member did not apply, the peer would take it for a founder with another list,
-            // and delay its bootstrap.
+            // this member did not apply, the peer would take it for a founder with another list of
+            // founders, and delay its bootstrap.
             _ => true,
         }
     }
@@ -326,10 +326,10 @@ impl Admission {
         let would_be_pinned = self.identity.accepts_unlisted(from, store, frame.body.hello());
 
         // A copy of this cluster has its lineage, and may have added members of its own. A real
-        // member gets into this log through the leader, so while there is one, the sender's claim
-        // to know this store is not enough.
+        // member gets into this log through the leader, so while there is a leader or one was only
+        // just lost, the sender's claim to know this store is not enough.
         if would_be_pinned && self.has_recent_leader(cx) && !self.identity.knows_of(from, store) {
-            // Without a leader, only the other members' pins can introduce the sender.
+            // If the leader was just lost, only the other members' pins can introduce the sender.
             if cx.leader.is_none() {
                 self.request_pins(cx, out);
             }

@@ -47,7 +47,7 @@ pub(super) struct KeptLease {
     withheld: Option<Duration>,
 }
 
-/// A keep-alive in flight.
+/// A keep-alive in flight, which becomes a renewal when the member confirms it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Renewal {
     session: SessionId,
@@ -143,7 +143,8 @@ impl KeptLease {
         // that member and attach the session.
         let Some(move_time) = liveness.move_time() else { return false };
         // If all members are slow, a move takes too long to help. A healthy member also needs time
-        // for a batch and a commit, so only a longer wait counts against it.
+        // for a batch and a commit, so only a longer wait counts against it. `move_time` includes
+        // the fastest measured commit, and twice that time is allowed for the commit here.
         let would_move_help = move_time <= self.ttl / 6 && waited >= BATCH_WAIT_MAX + 2 * move_time;
         // A move cannot save a lease that had already run out.
         let was_valid_when_sent = since.saturating_sub(self.confirmed_at) < self.ttl;
@@ -410,7 +411,8 @@ const SHORTENING_VERSION: u32 = 4;
 /// The least timeout of a keep-alive, if the TTL allows it. It exceeds the wait for the leader's
 /// next batch of renewals.
 const RENEWAL_TIMEOUT_MIN: Duration = Duration::from_millis(800);
-/// The time after which an unconfirmed keep-alive is forgotten.
+/// The time after which an unconfirmed keep-alive is forgotten, so that unanswered ones do not
+/// accumulate. A confirmation that arrives even later is ignored.
 const RENEWALS_KEPT: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use crate::{
 };
 
 /// The check of a member that is behind the client. It either lags, or its cluster was rolled back.
-/// Until a linearizable read has told which, no watch resumes and no request is sent.
+/// Until a linearizable read has told which, no watch resumes, and the handles' reads and writes
+/// are not sent.
 #[derive(Debug, Default)]
 pub(super) struct RollbackCheck {
     /// The messages that have arrived meanwhile. Sessions are attached at once, because they may be

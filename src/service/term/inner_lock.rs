@@ -1,9 +1,10 @@
 //! Gives a job notice, and passes that notice on to the jobs of the locks that it takes
 //! (docs/design/service.md, "Locks within jobs").
 //!
-//! A job that is inside `with_lock` when its notice runs out is not ended halfway through the inner
-//! job. The outer job may take no further lock, and its term ends with the last lock that it holds.
-//! Each inner job has at most [`JOB_GRACE`] of notice itself.
+//! If a job is inside `with_lock` when its notice runs out, the inner job gets time to finish. The
+//! outer job may take no further lock, and its term ends with the last lock that it holds. That
+//! delay is bounded: once the inner jobs have had [`JOB_GRACE`] of notice themselves, their terms
+//! end together with the outer one.
 //!
 //! *Notice* asks a job to stop while its term is still held. An *inner* lock is one that a job
 //! takes, and that job is its *outer* job. They can nest to any depth.

@@ -32,7 +32,7 @@ pub(super) struct Departure {
     waits_since: Duration,
     /// Whether the last turn has found a successor that waits for this instance's tree.
     pub(super) is_awaited: bool,
-    /// The last time at which `is_awaited` was set.
+    /// The last time at which `is_awaited` was `true`.
     awaited_at: Option<Duration>,
     /// Whether this instance has stopped its node as the last member.
     closes: bool,
@@ -41,7 +41,7 @@ pub(super) struct Departure {
 impl Patience {
     /// The patience of an instance with an anchor, unless the application sets one. The ordinary
     /// one is twice the wait for a successor, which leaves time for the closing. The longest covers
-    /// a recovery, and three copies of a large tree on a slow disk.
+    /// a recovery, and the time to copy a large tree three times on a slow disk.
     pub(crate) const DEFAULT: Self =
         Self { ordinary: SUCCESSOR_WAIT.saturating_mul(2), longest: Duration::from_secs(300) };
 

@@ -148,7 +148,8 @@ impl Scheduler {
             znodes.push((self.paths.paused.clone(), command));
             znodes.push((self.pauses_path.clone(), pauses.encode()));
         }
-        // A request for a run now has no data.
+        // A request for a run now has no data. Its due time is the time at which its znode was
+        // written, so the inherited request gets a new one.
         if request.is_some() {
             znodes.push((self.paths.request.clone(), Bytes::new()));
         }

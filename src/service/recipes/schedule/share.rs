@@ -121,8 +121,9 @@ impl Turn<'_> {
     /// Returns whether the leader should look for a successor. `candidates` is the number of
     /// instances that take part in this schedule, including the leader.
     ///
-    /// If so, this turn stops counting as a leadership of its host at once. Otherwise all schedules
-    /// that are due together would see the same excess, and all would leave.
+    /// If so, this turn stops counting as a leadership of its host at once. If it counted until the
+    /// handover, all schedules that are due together would see the same excess, and would all
+    /// leave.
     pub(super) fn begin_handover(&mut self, candidates: usize) -> bool {
         // Early handovers are limited to one in `TURN_RUNS` runs, unless the candidates have
         // changed. Instances that run different schedules may otherwise all be above their shares
@@ -133,8 +134,8 @@ impl Turn<'_> {
 
         let mut counts = self.share.counts().lock();
         let ends = if self.share.is_heavy() && counts.heavy_calls > 1 {
-            // Each run of a heavy schedule ends its turn. If several left for that reason, they
-            // would move to the same successor together, so one leaves only if its host leads more
+            // Under the usual rule, each run of a heavy schedule would end its turn, and several
+            // would move to the same successor together. So one leaves only if its host leads more
             // than its share of them. A single heavy schedule follows the usual rule.
             counts.heavy_leaders > counts.heavy_calls.div_ceil(candidates.max(1))
         } else {
