@@ -43,7 +43,8 @@ pub(crate) struct Digest {
 }
 
 impl Digest {
-    /// Incremented whenever the hashed fields or the hash function change.
+    /// Incremented whenever a change of the hashed fields or of the hash function gives an existing
+    /// state another digest. A new field that is hashed only if it is in use needs no increment.
     pub(crate) const VERSION: u32 = 1;
 }
 

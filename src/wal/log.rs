@@ -109,7 +109,8 @@ pub struct Wal {
     running_chores: Vec<Work>,
     /// The position at which the next scrub continues.
     scrub_next: Option<Scrub>,
-    /// Whether the last attempt to create a spare segment failed for lack of space.
+    /// Whether a maintenance task has failed for lack of space since a task last prepared a spare.
+    /// While there is no spare, the disk then counts as full, whatever free space it reports.
     spare_lacked_space: bool,
     /// Whether preparing spares and verifying snapshots are paused after a transient error, until
     /// the next call of `scrub` or a successful removal.
@@ -351,7 +352,7 @@ impl Wal {
     ///
     /// Returns the task's error and poisons the log, unless the error is
     /// [transient](WalError::is_passing). In that case the next [`scrub`](Self::scrub) retries the
-    /// task.
+    /// task, except that a removal of files is retried after the next write of the manifest.
     pub fn chore_done(&mut self, done: ChoreDone) -> Result<(), WalError> {
         if done.store != self.manifest.store {
             // The task is from a store that this one has replaced in the same directory.

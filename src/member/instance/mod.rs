@@ -328,7 +328,7 @@ impl Instance {
                 }
             }
             Action::ConfirmQuorum => {
-                // The result does not matter: any linearizable read needs a leader with a quorum.
+                // The path is arbitrary: any linearizable read needs a leader with a quorum.
                 let read = self.client.exists(&Path::root(), Consistency::Linearizable);
                 self.calls.read = Some(read);
             }
@@ -459,8 +459,9 @@ impl Instance {
         self.last_report = report;
     }
 
-    /// Logs each new warning once. The transient warning, which an ordinary update causes too, is
-    /// logged only if it lasts.
+    /// Logs each new warning once. The report's *transient* warning is logged only if it lasts,
+    /// because an ordinary update of the instances causes it too. An example is the warning that
+    /// the voters differ from the founders.
     fn log_warnings(&mut self, report: &Report, now: Duration) {
         if let Some(transient) = &report.transient_warning {
             debug_assert!(report.for_node.warnings.contains(transient));

@@ -201,7 +201,9 @@ const LEADER_SUFFIX: &str = ".quorate-failure";
 const PARTITION_PREFIX: &str = "quorate-failure-";
 /// The room in a quota, in znodes, that is left to candidates and to the writes of jobs.
 const SPARE_ZNODES: u64 = 100;
-/// The size at which a znode is counted against a quota of bytes. The data of a failure is smaller.
+/// The size at which a znode is counted against a quota of bytes. The data of a failure is smaller:
+/// an instance's name has at most 128 bytes, and the message at most 4 bytes for each of its
+/// `TEXT_CHARS_MAX` characters.
 const ZNODE_BYTES: u64 = 1 << 10;
 /// The first line of the data. The instance, the count and the message follow, one per line.
 const HEADER: &str = "quorate:failure\n";

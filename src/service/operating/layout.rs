@@ -127,7 +127,7 @@ impl Part {
 }
 
 impl Contender {
-    /// Returns the contender that has this name, in either layout.
+    /// Returns the contender that has this name, in Curator's layout or in kazoo's.
     pub fn parse(name: &str) -> Option<Self> {
         let number = sequence(name)?;
         let is_reader = is_reader(name);

@@ -17,10 +17,10 @@
 //!
 //! The confirmation protects against an id that was started twice. Two founders may see its two
 //! stores in opposite order, and their earlier messages may be delayed. Without the confirmation,
-//! both would complete the bootstrap, each with a different store. With it, a founder can complete
-//! with its second store only if the other has confirmed that store, after this founder's switch
-//! and before its own. Each would thus have had to switch stores before the other, which is
-//! impossible.
+//! both would complete the bootstrap, each with a different store. With it, founder A can complete
+//! with the store that it saw second only if founder B has confirmed that store. B can do so only
+//! after A has switched to that store, and before B switches away from it. The same holds with A
+//! and B exchanged, so each would have had to switch before the other, which is impossible.
 
 use std::collections::BTreeSet;
 
@@ -51,8 +51,8 @@ impl Identity {
         if let Some(previous) = self.pins.insert(from, sender) {
             self.replaced_stores.insert(previous.store);
         }
-        // The boots that peers have reported, and the durable state that the founder has confirmed,
-        // are those of its old store.
+        // The boots that peers have reported for `from`, and the state that its messages have shown
+        // to be durable (`promises`), are those of its old store.
         self.reported_boots.remove(&from);
         self.promises.remove(&from);
         // Earlier agreements refer to a different set of stores.
