@@ -503,9 +503,9 @@ impl From<SubmitError> for Failure {
     /// Converts a rejection for a recipe. An exceeded limit or a reserved path fails the recipe, as
     /// the corresponding [`OpError`] does.
     ///
-    /// A recipe can report no other kind of error, so it retries after all other rejections. If a
-    /// rejection persists that is not [retryable](SubmitError::is_retryable), leave the recipe's
-    /// queue to end the retries.
+    /// A recipe can report no other kind of error, so it retries after all other rejections, even
+    /// those that are not [retryable](SubmitError::is_retryable). If such a rejection persists, end
+    /// the retries by making the recipe leave its queue.
     fn from(error: SubmitError) -> Self {
         match error.disposition() {
             // `NotDone` makes the recipe retry. If the session is lost, the recipe's owner ends the

@@ -44,11 +44,11 @@ use crate::{
 ///
 /// # Shutdowns and drains
 ///
-/// A shutdown, a drain or a failure of the service never releases the lock before the latest time
-/// until which the term has reported it as held. A [shutdown](super::Service::close) gives the
-/// guard notice, and ends its term 5 s later. If the guard is kept for another 5 s, the session is
-/// left to expire. A guard that lives as long as its process therefore delays every shutdown, so
-/// use a [`Candidate`](super::Candidate) for that.
+/// While the guard exists, a shutdown, a drain or a failure of the service never releases the lock
+/// before the end of the last lease that `Term::state` could report. A
+/// [shutdown](super::Service::close) gives the guard notice, and ends its term 5 s later. If the
+/// guard is kept for another 5 s, the session is left to expire. A guard that lives as long as its
+/// process therefore delays every shutdown, so use a [`Candidate`](super::Candidate) for that.
 ///
 /// A drain does not affect a guard, unless the guard was acquired [within a
 /// job](crate::manual::jobs#locks-within-jobs) that the drain moves to another instance, such as

@@ -86,7 +86,7 @@ pub struct Host {
     /// The state that the host shares with its handles.
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
-    /// The member's side of remote clients and gateways.
+    /// The member's side of remote clients, and of gateways such as the ZooKeeper listener.
     server: Server,
     /// The system's clock, even in a simulation. The handles' clock is in `shared`.
     clock: SystemClock,
@@ -130,8 +130,9 @@ pub struct Host {
     woke_handles: bool,
     /// Whether the host has failed its pending requests for good. Further turns do nothing.
     has_ended: bool,
-    /// Whether the first turn drains the node, so that it can take its first tick at once. Hosts
-    /// from the builder do that even if their clock is simulated.
+    /// Whether the first turn drains the node, so that the node can be ticked before it takes
+    /// input. Until its first tick, it would date requests at time zero. A host with a `turn_clock`
+    /// always does this. The builder sets the flag, which covers its simulated hosts too.
     drains_before_first_tick: bool,
     random: RandomSource,
     /// `None` unless the host is [self-healing](HostBuilder::self_healing).
@@ -181,8 +182,9 @@ impl Host {
     ///
     /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
     /// with [disk jobs](HostBuilder::disk_jobs). The time between two turns counts for leases and
-    /// elections. If it exceeds two election timeouts (1 s), it is taken as a pause: leases age by
-    /// only that much, and no election is hastened.
+    /// elections. If it exceeds two election timeouts (together 1 s by default), it is taken as a
+    /// pause: a Raft leader counts only those two towards the expiry of leases, and no election is
+    /// hastened. The handles count the whole pause against their leases.
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
     /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does
@@ -557,8 +559,8 @@ impl fmt::Debug for Host {
     }
 }
 
-/// The interval between scrub jobs. Each retries the log's failed chores, as on a full disk, and
-/// some also read up to 4 MiB.
+/// The interval between scrub jobs. Each retries the log's background tasks that have failed, for
+/// example on a full disk. Only a few of the jobs also read up to 4 MiB (see `SCRUBS_PER_READ`).
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks for which views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;

@@ -113,9 +113,9 @@ impl Endpoint for Link {
     }
 
     fn assign_opened(&mut self, _: &Attachment, _: OpenerKind) -> Option<u64> {
-        // `None` means that the opener may use the attachment as it is. If an earlier client may
-        // still use the same session, the member has attached it under a higher epoch before it
-        // responded.
+        // `None` means that the client that has opened the session needs no higher epoch. A
+        // repeated request can return a session that an earlier client still uses, but the member
+        // then attaches that session under a higher epoch before responding.
         None
     }
 

@@ -84,8 +84,8 @@ struct Znodes {
 
 impl Survey {
     /// Reads the positions from `view`. `placed` has the keys of the schedules that have a place
-    /// now. Such a schedule loses its place only if it has no candidates, and a schedule that is in
-    /// use needs that place.
+    /// now. Such a schedule keeps its place while it has candidates. Without any, it can lose that
+    /// place to a schedule that has candidates, or had some more recently.
     pub(crate) fn take(view: &View, placed: &BTreeSet<u64>) -> Self {
         let mut survey = Self { zxid: view.zxid(), ..Self::default() };
         let mut inherited = view.inherited_positions();
@@ -202,7 +202,8 @@ impl Znodes {
                 }
             }
         }
-        // The list may also have a failed attempt that the outcomes lack.
+        // `runs` may list a failed attempt that the outcomes lack, if its leader stopped before
+        // storing the failure there.
         record.outcomes.note_failure(&runs);
         Position { record, attempts, attempted_at, commands: Commands::default() }
     }

@@ -6,10 +6,10 @@
 //! here, because it is the *base*, the first number of every position.
 //!
 //! `upcoming` lists the due times after `last`. The `gap` is the latest period that the schedule
-//! has jumped over, and may return to if a wrong clock caused the jump. Each of the `rewinds` is a
-//! period that it had reached before such a return. `changed_at` is the moment from which new due
-//! times replace those of an earlier deployment. All times are in milliseconds since the Unix
-//! epoch.
+//! has jumped over, and may return to if a wrong clock caused the jump. Each of the `rewinds` has
+//! the time that the schedule had `reached` before such a return. The times after its `omit_after`,
+//! up to `reached`, must not be run again. `changed_at` is the moment from which new due times
+//! replace those of an earlier deployment. All times are in milliseconds since the Unix epoch.
 
 use std::collections::VecDeque;
 
@@ -81,8 +81,9 @@ impl Record {
         // `changed_at` is set while a new schedule replaces an old one, whose overdue times are in
         // the list. Those that were cut off must still get an outcome.
         outcomes.has_unlisted_times |= is_list_cut && changed_at.is_some();
-        // `last` is before the creation of its new znode. Without this flag, a leader would take
-        // that for a wrong clock, and skip the times in between.
+        // `last` comes from the previous tree, so it is earlier than the creation of the schedule's
+        // znodes in this one. Without this flag, a leader would take that for a wrong clock, and
+        // skip the times in between.
         outcomes.is_backdated = true;
         Some(Self {
             last,
