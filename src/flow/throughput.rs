@@ -104,7 +104,7 @@ pub(crate) const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// The horizon on a short link without short TTLs. A write can queue behind a full window on each
 /// of two hops, and must still be delayed by less than a second.
 const HORIZON_USUAL: Duration = Duration::from_millis(300);
-/// The longest horizon: twice the time that a write through a follower takes if round trips and
+/// The longest horizon: twice the 1.2 s that a write through a follower takes if round trips and
 /// disk commits take 300 ms each, which is the most that the defaults support.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
 /// The interval within which arrivals are added up in one record.

@@ -121,6 +121,9 @@ pub(super) fn foreign_creation(op: &Op, writer: Option<SessionId>) -> Option<&st
 }
 
 /// Returns whether `op` deletes [`ROOT`] with its descendants.
+///
+/// `touched_by` reports such an operation, but `Txn::reserved_path` lets it through if the
+/// transaction has no second branch. The transaction then gets the `absence_guards`.
 pub(super) fn deletes_root(op: &Op) -> bool {
     matches!(op, Op::DeleteTree { path } if path.as_str() == ROOT)
 }

@@ -134,7 +134,8 @@ impl Index {
         // This tests for the name of a claim in the queue of a lock or an election.
         let is_contender = Contender::parse(name).is_some();
         // A permit of kazoo is named by a UUID, and its parent's data is the limit. An eviction may
-        // have replaced the permit with a placeholder, which has another name.
+        // have replaced the permit with a *placeholder*: a znode with another name, which keeps the
+        // next holder out until the lease of the evicted one has ended.
         let is_kazoo_permit = is_ephemeral
             && !is_contender
             && KAZOO_LIMIT_BYTES.contains(&parent_bytes)

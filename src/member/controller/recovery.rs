@@ -51,7 +51,8 @@ impl Controller {
         let is_record_stale = anchor.is_record_stale(status, now);
         // A leader that cannot commit renews nothing, which is no fault of the anchor. But if the
         // anchor fails too, the anchor may be the cause: after one of two voters has restarted, the
-        // other can commit again only through a tie-break, which needs the anchor.
+        // other can commit again only through a tie-break, which needs the anchor. It forms no
+        // quorum with the new process, which may be a copy whose original still runs.
         let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
         let is_paused = is_gated && !is_stalled;
         // The cluster has automatic recovery and needs one, but the mark cannot be written.
@@ -70,6 +71,8 @@ impl Controller {
             self.report.for_node.warnings.push(Waiting::Anchor.to_string());
         }
         self.report.for_node.warnings.extend(difference.clone());
+        // An ordinary update that changes the option causes this warning too. As the transient
+        // warning, it is logged only if it lasts.
         self.report.transient_warning = difference;
     }
 

@@ -48,6 +48,8 @@ impl Link {
     /// Withholds the renewals of a session that was just attached, until its claims are checked.
     /// They may have been removed while no member tracked them.
     pub(super) fn mark_claims_unchecked(&mut self, session: SessionId) {
+        // An older member makes no check to wait for. Only the fallback watch reports a removal
+        // there, which protects less (docs/design/claims.md, "Earlier releases").
         if !self.member_tracks_claims() {
             return;
         }

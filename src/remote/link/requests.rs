@@ -276,6 +276,7 @@ impl Link {
             is_superseded: false,
         };
         self.pending.insert(number, pending);
+        // The request counts until the host has taken its response with `next_event`.
         self.unanswered += 1;
 
         self.send_request(number);

@@ -108,7 +108,8 @@ impl Reporter {
         failures.push(NotedFailure { checksum, partition, count, failed_at: now });
     }
 
-    /// Records that the job of a leader has finished, so that its election does not look vacant.
+    /// Records that the job of a leader has returned. That leader does not campaign again, and
+    /// `quorate jobs` would otherwise show its election as vacant, and not as finished.
     pub(super) fn finished(&self, term: &Term) {
         let mut finished = self.finished_at.lock();
         if finished.len() == ENTRIES_MAX {
@@ -118,8 +119,8 @@ impl Reporter {
         finished.insert(term.token(), term.client().now());
     }
 
-    /// Returns whether a job has just failed or finished. The record must still say so, even if
-    /// that was the last call of the service.
+    /// Returns whether a job has failed or finished so recently that the record may not say so yet.
+    /// The monitor ends once no call of the service needs it, but not while this is true.
     pub(super) fn has_recent_end(&self, now: Duration) -> bool {
         if self.failures.lock().iter().any(|failure| awaits_publication(failure.failed_at, now)) {
             return true;
@@ -241,6 +242,8 @@ impl Reporter {
     /// recipe in advance tells a reader not to trust the znode's age (docs/design/operating.md,
     /// "The age of a claim").
     fn describe_waits(&self, service: &Inner, draft: &mut Draft, now: Duration) {
+        // This selects the calls that wait for another holder, and those that have waited for the
+        // cluster for at least `AGE_PRECISION`, the precision of the ages that an operator sees.
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
         let current = paths.iter().map(recipe_checksum).collect_set();
         // A reader shows an unlisted claim at a contended recipe as new, unless the record is

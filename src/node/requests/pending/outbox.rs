@@ -149,6 +149,7 @@ impl PendingCommands {
     /// attached.
     pub(super) fn queue_plain(&mut self, ticket: u64) {
         let plain = &self.plain[&ticket];
+        // In the flow of a session, only a request to attach has no sequence number.
         if matches!(plain.flow, Flow::Session(_)) {
             self.unsent_attaches.insert(ticket);
         } else {
