@@ -147,7 +147,8 @@ pub enum Request {
     /// election timeout do not form a quorum. The cluster is then unavailable until enough of the
     /// unresponsive voters return.
     ForceRemove(NodeId),
-    /// Replaces the cluster's *replicated* limits. The response is [`Output::Reply`].
+    /// Replaces the limits that apply to the whole cluster, which `Limits` marks as *replicated*.
+    /// The response is [`Output::Reply`].
     ///
     /// Existing state that exceeds a new limit is kept.
     SetLimits(Limits),
@@ -451,7 +452,7 @@ pub struct Armed {
     /// The tree at the time of registration, subject to the caller's permissions.
     ///
     /// Without [`Watch::from`], all events are later than this view. A resumed watch first delivers
-    /// the events that led up to it.
+    /// the events that led up to this view.
     pub view: View,
 }
 
@@ -459,13 +460,14 @@ pub struct Armed {
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum Output {
-    /// The response to a transaction, a session close or a membership change.
+    /// The response to a transaction, a session close or an administrative request: a membership
+    /// change, `SetLimits` or `FinishUpgrade`.
     Reply {
         /// The ticket of the request.
         ticket: Ticket,
         /// The zxid after the request. If the outcome is unknown, the node's last applied zxid.
         zxid: Zxid,
-        /// The outcome of the request, which is `None` for a membership change.
+        /// The outcome of the request, which is `None` for an administrative one.
         result: Result<Option<Outcome>, RequestError>,
     },
     /// The response to opening or attaching a session.

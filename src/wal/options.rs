@@ -16,7 +16,8 @@ pub struct WalOptions {
     /// 512, from 4096 to 2^40.
     ///
     /// Up to this maximum, the first segment is 1 MiB, and each later one is as large as the
-    /// existing log. With the default, segments exceed 4 MiB only if snapshots or writes are large.
+    /// existing log. The default of 32 MiB is lowered to as little as 4 MiB while snapshots and
+    /// writes are small, so that a small state wastes little space. Any other value is not lowered.
     pub segment_bytes: u64,
     /// The maximum number of obsolete segments that are kept for reuse.
     pub spares_max: usize,
@@ -24,8 +25,9 @@ pub struct WalOptions {
     /// the committed entries. [`Node::open`](crate::node::Node::open) then reads and applies the
     /// earlier ones in pieces, so that a restart needs no more memory than the running member.
     ///
-    /// If this is set, open the node before writing to the log. Default: false, but a `Member`, and
-    /// a `Host` that is given a directory, set it.
+    /// If this is set, open the node before writing to the log, because the node reads the files as
+    /// they were when the store was opened. Default: false, but a `Member`, and a `Host` that is
+    /// given a directory, set it.
     pub stream_entries: bool,
 }
 

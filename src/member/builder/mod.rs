@@ -65,7 +65,8 @@ impl Member {
     }
 }
 
-/// The options of a [`Member`]. Use the same ones on every instance, and for every start.
+/// The options of a [`Member`]. Use the same ones on every instance, and for every start, except
+/// for those that concern one instance, such as its own address.
 ///
 /// [`Member::builder`] returns one. An instance needs a [`data`](Self::data) directory, an address
 /// to [`listen`](Self::listen) on, and the [`founders`](Self::founders), some
@@ -372,7 +373,8 @@ impl Builder {
 
 /// # Failover
 impl Builder {
-    /// Sets the TTL of this member's session, from 2 s to 1 h. Default: 10 s.
+    /// Sets the TTL of this member's session, from 2 s to 1 h, or to at most 30 s with an anchor.
+    /// Default: 10 s.
     ///
     /// If the instance dies, others take over its leaderships and locks after this time. See
     /// [`Service::with_ttl`].

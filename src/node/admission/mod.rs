@@ -21,6 +21,9 @@
 //! | probe | A `PeerProbe`, with which any two processes exchange their lineages. |
 //! | server | A process with a fixed number. It *heals* a lost store under a new member id. |
 //!
+//! These pins are local to each member. The leader also pins each member's store in the log
+//! (`Command::PinStore`), which is replicated.
+//!
 //! Start reading at `verdict`, which applies the rules of the other files to one frame:
 //!
 //! | file | question |

@@ -10,8 +10,8 @@
 //! Those changes are made by *the policy* in `driver::numbered`, which runs if `Config::heals` is
 //! set. This file supplies its facts. An *address* is the name that the transport has for a member:
 //! its server's number or its id. An *observer* is a server that is meant to stay a learner, and an
-//! *applicant* is an empty one that waits to be added. A transport is *numbered* if its addresses
-//! are the servers' numbers. A process is *empty* if it has no data of a cluster.
+//! *applicant* is an empty server that waits to be added. A transport is *numbered* if its
+//! addresses are the servers' numbers. A process is *empty* if it has no data of a cluster.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ pub(super) struct Replacements {
     answers: SmallMap<NodeId, (NodeId, u64)>,
     /// Whether this learner has seen a voter with another id of its own server.
     replaces_voter: bool,
-    /// Whether the leader has said that it will not promote this learner by itself.
+    /// Whether the leader has said that it will not promote this learner without being asked.
     stays_learner: bool,
 }
 
@@ -169,7 +169,7 @@ impl Admission {
         promotable
     }
 
-    /// Returns `true` if this member replaces a voter, and the quorum does not reflect that yet.
+    /// Returns `true` if this member replaces a voter, and does not vote in its place yet.
     pub(in crate::node) fn awaits_promotion(&self, cx: &Context<'_>) -> bool {
         let own = cx.config.id;
         let old_id_still_votes = cx.voters().any(|id| id != own && cx.is_same_server(id, own));
@@ -185,7 +185,7 @@ impl Admission {
         applicants
     }
 
-    /// Returns `true` if this member leads, and will not promote the learner `id` by itself.
+    /// Returns `true` if this member leads, and will not promote the learner `id` unless asked to.
     pub(super) fn will_not_promote(&self, cx: &Context<'_>, id: NodeId) -> bool {
         cx.is_learner(id) && cx.is_leader && !self.promotable_if_healing(cx).contains(&id)
     }

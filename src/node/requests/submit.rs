@@ -35,7 +35,8 @@ impl Node {
     ///
     /// A request that needs the rules of a later release waits until this member has caught up with
     /// a leader. If the cluster does not have those rules, it then fails with
-    /// [`RequestError::NoLeader`], and a retry is rejected with [`SubmitError::NeedsRelease`].
+    /// [`RequestError::NoLeader`], which here only means that it has had no effect. A retry is
+    /// rejected with [`SubmitError::NeedsRelease`].
     ///
     /// # Errors
     ///
@@ -171,9 +172,9 @@ impl Node {
         Ok(())
     }
 
-    /// Adapts and checks a transaction of the session `writer`. Its deletions then spare the
-    /// members' znodes in the reserved subtree `/quorate`, and it loses the options that the rules
-    /// in force do not know.
+    /// Adapts and checks a transaction of the session `writer`. If it deletes the reserved subtree
+    /// `/quorate`, it gets guards that fail while members have znodes there. It also loses the
+    /// option `creates_parents` if the rules in force do not know that option.
     fn prepare_txn(&self, txn: Txn, writer: Option<SessionId>) -> Result<Txn, SubmitError> {
         let txn = txn.sparing_reserved().under_rules_of(self.namespace.release());
         self.check_txn(&txn, writer)?;
@@ -202,8 +203,8 @@ impl Node {
         // acknowledge a command that is never applied.
         let is_other_command = match txn {
             Some(txn) => {
-                // Unlike `prepare_txn`, this needs no `under_rules_of`, because the comparison
-                // ignores the option which that removes.
+                // Unlike `prepare_txn`, this needs no `under_rules_of`, which only removes the
+                // option `creates_parents`. The comparison ignores that option.
                 let as_logged = txn.clone().sparing_reserved();
                 self.namespace.has_applied_other(session, seq, &as_logged)
             }

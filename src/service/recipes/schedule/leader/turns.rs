@@ -1,7 +1,7 @@
 //! The handover of a schedule to the next instance (docs/design/schedules.md, "Terms and turns").
 //!
 //! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
-//! and the next candidate proves to be alive and to have the same times.
+//! and the next candidate proves to be alive and to have the same due times.
 //!
 //! A *turn* is the leadership of one instance. It is over after enough runs, or if the instance
 //! leads more than its share of all schedules. The leader's *tenure* is the time since its turn
@@ -68,9 +68,9 @@ impl Leader<'_> {
         Ok(has_successor)
     }
 
-    /// Returns whether the next candidate answers within `patience`, and has the same times. One
-    /// that has crashed would stop the schedule until its session expires. One whose clock is ahead
-    /// by more than `ahead_max` would skip times.
+    /// Returns whether the next candidate answers within `patience`, and has the same due times.
+    /// One that has crashed would stop the schedule until its session expires. One whose clock is
+    /// ahead by more than `ahead_max` would skip due times.
     pub(super) async fn has_successor(
         &mut self,
         patience: Duration,
@@ -89,9 +89,10 @@ impl Leader<'_> {
         self.write(Txn::all([self.set_own_data(data)])).await?;
         loop {
             if let Some(successor) = self.candidates.successor(&question) {
-                // Clocks are compared by their offsets from the monotonic clock of this machine.
+                // `successor.time` is the reading of the candidate's wall clock. Wall clocks are
+                // compared by their offsets from the monotonic clock of this machine.
                 let offset = clock::offset_of(service, successor.time);
-                // A candidate whose times have ended answers 0.
+                // A candidate whose schedule has no further due time answers 0.
                 let next_due = schedule.peek(successor.time).unwrap_or(0);
                 // The *verdict* is the time that this leader has chosen to go by.
                 let own_offset = self.clock.verdict().offset;

@@ -12,7 +12,8 @@
 //!
 //! The `outcomes` have *entries* with the results of recent due times, and the flags that describe
 //! a change. The *notes* are the stored form of `upcoming`. `look_ahead` and `peek` return the
-//! first due time of a schedule after a given time.
+//! first due time of a schedule after a given time. Only `look_ahead` leaves out the times that must
+//! not be repeated after a clock that was ahead has run them early.
 
 use std::ops::RangeInclusive;
 
@@ -139,8 +140,8 @@ impl Record {
             || (distance < passed.end() - previous && distance < new_next - old_next)
     }
 
-    /// Returns a time since which no due time has been passed. This is for a record whose outcomes
-    /// have no entry for any due time.
+    /// Returns a time since which the record has not advanced past any due time. This is for a
+    /// record whose outcomes have no entry for any due time.
     fn idle_since(&self) -> u64 {
         match self.created_at {
             // Nothing has been due since the creation, with two exceptions. The ctime is 0 if the
