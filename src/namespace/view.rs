@@ -44,7 +44,7 @@ pub struct View {
     current_tree: Option<Tree>,
     /// Whether `current_tree` also restricts a znode that another one has replaced at its path.
     /// `Op::PutLeased` replaces a znode in that way to move it to another lease. Only scans set
-    /// this.
+    /// this, so that such a move does not let a scan read a znode whose permission was revoked.
     follows_paths: bool,
 }
 
@@ -271,7 +271,8 @@ impl View {
     /// # Errors
     ///
     /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
-    /// caller has neither [`Rights::READ`] nor [`Rights::ADMIN`].
+    /// caller has neither [`Rights::READ`] nor [`Rights::ADMIN`]. A view of the past always
+    /// requires `READ`.
     pub fn acl(&self, path: &Path) -> Result<(Acl, Stat), OpError> {
         // `Tree::acl` would neither apply the current ACL in a historical view, nor report that a
         // remote client has no tree.

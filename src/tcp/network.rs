@@ -164,8 +164,8 @@ impl Network {
         if id == self.local.id {
             return Err(TcpError::Itself { id });
         }
-        // Frames that were queued while the peer's address was unknown must no longer travel back
-        // on an incoming connection. See `send`.
+        // Frames that were queued while the peer's address was unknown must not travel back on an
+        // incoming connection, where a copy of the peer could answer in its place. See `send`.
         inbound.drop_returned_frames(id);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.redirect(address, &self.local, self.local.clock.now());
@@ -216,7 +216,8 @@ impl Network {
         }
     }
 
-    /// Returns the address that is configured for a member, which may be this one.
+    /// Returns the address of this member or of a dialed peer. Parked peers are not searched,
+    /// because only a `Member` parks peers, and `name_probes` calls this only for other hosts.
     pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
         if id == self.local.id {
             return self.own_address.clone();

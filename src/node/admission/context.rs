@@ -1,8 +1,8 @@
 //! The facts about the rest of the node on which the admission of peers depends.
 //!
-//! Here, a *probe* is a `PeerProbe`, and not the probe of a `Member`: a frame with the lineage of
+//! Here, a *probe* is not the probe of a `Member`, but a `PeerProbe`: a frame with the lineage of
 //! its sender, which identifies the history of its cluster. With `Config::id_modulus`, each process
-//! is a numbered *server*, and all member ids that are equal modulo that number belong to one
+//! is a numbered *server*, and all member ids that are equal modulo `id_modulus` belong to one
 //! server (see `numbered`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,5 +176,6 @@ impl Context<'_> {
 
 /// The first release that answers probes.
 pub(super) const PROBES_SINCE: Release = Release::V0_3;
-/// The number of election timeouts without a frame after which a member counts as missing.
+/// The number of election timeouts without a frame after which a member or a leader counts as
+/// missing. That is a stronger condition than a lack of `is_responsive`, for which one suffices.
 pub(super) const MISSING_ELECTIONS: u64 = 3;

@@ -8,14 +8,15 @@
 //! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
 //! not descend from the known boots, or lacks a term, vote or entry that an earlier boot has
 //! confirmed (a [`Promise`]). The `Hello` message carries the data for both checks, so peers ignore
-//! a new boot until they receive it.
+//! a new boot until they receive it. These pins are local. The store that the leader records for a
+//! member in the log takes precedence over them.
 //!
 //! A founder does not participate in Raft until it has seen that all founders have durably pinned
 //! each other (`founding`).
 //!
 //! The pins and a few flags about this store are kept in the *local record*. The node takes the
-//! record when it has changed, and reports when it is durable. Most changes need a *barrier*: the
-//! node does nothing else until then.
+//! record when it has changed, and reports when the write is durable. Most changes need a
+//! *barrier*: the node does nothing else until that write is durable.
 
 mod founding;
 
@@ -73,7 +74,7 @@ pub(crate) struct Identity {
     /// The stores of members that peers have listed in their `Hello`s, and that have no pin here.
     /// They may have joined after the end of this member's log.
     introduced_stores: SmallMap<NodeId, StoreId>,
-    /// The durable state that each peer has confirmed during this boot.
+    /// The durable state that each peer has confirmed since this member's boot began.
     promises: SmallMap<NodeId, Promise>,
     /// The last persisted value of `pins`.
     durable_pins: SmallMap<NodeId, Incarnation>,
@@ -434,8 +435,8 @@ impl Identity {
         self.try_complete_bootstrap();
     }
 
-    /// Lets the node continue while it records the new boot of `peer`, which must be the only
-    /// change that needs a barrier.
+    /// Lets the node continue while it records the new boot of `peer`. This lifts the barrier, so
+    /// the caller must know that no other pending change needs one.
     pub(crate) fn record_in_background(&mut self, peer: NodeId) {
         self.has_background_change |= std::mem::take(&mut self.has_blocking_change);
         self.unrecorded.insert(peer);
@@ -526,6 +527,7 @@ impl Identity {
         let is_first = self.pins.insert(from, sender).is_none();
         // Nothing depends on a learner before its promotion, which follows this record in the log.
         // A barrier would silence a leader with a slow disk for longer than an election timeout.
+        // Until `may_send` holds, the record of this member's own boot needs a barrier anyway.
         let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
         if is_first && is_learner && self.is_past_bootstrap() && self.may_send() {
             self.has_background_change = true;
@@ -599,7 +601,8 @@ impl Identity {
     /// of the bootstrap.
     pub(crate) fn record_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         // `reply` asks for a `Hello`, and `answers` is set if the peer responds to a frame of this
-        // member. A peer that asks in response to a frame has not accepted this boot yet.
+        // member. With both, the peer has received a frame and still asks for this member's
+        // `Hello`, so it has not accepted this boot yet.
         let needs_another_hello = hello.reply && hello.answers.is_some();
         if !needs_another_hello {
             self.greeted_by.insert(from);

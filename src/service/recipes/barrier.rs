@@ -5,7 +5,9 @@
 //! transaction. A participant learns of that from a watch, so it needs no quorum to return.
 //!
 //! An *arrival* is that transaction of one participant, and a *round* is one use of the barrier. An
-//! arrival is *counted* once its transaction has been applied.
+//! arrival is *counted* once its transaction has been applied. The *last* arrival is the one that
+//! completes a round. A participant that arrives again, as after a lost session, makes a *repeated*
+//! arrival.
 
 use std::{future::pending, sync::Arc};
 
@@ -85,7 +87,8 @@ struct Participant {
     waiting: Path,
     /// The number of participants that complete a round.
     size: u32,
-    /// The last arrival, if it may have been counted in a round that is still open.
+    /// This participant's latest arrival, if it may have been counted in a round that is still
+    /// open.
     arrival: Option<Arrival>,
 }
 
@@ -152,7 +155,7 @@ impl Participant {
         }
     }
 
-    /// Takes one step towards passing the barrier. If the round of the last arrival has ended, or a
+    /// Takes one step towards passing the barrier. If the round of `self.arrival` has ended, or a
     /// new arrival completes a round, this returns the number of that round. Otherwise it returns
     /// `None` once the new arrival has failed a guard, or its znode is gone.
     async fn attend(&mut self) -> Result<Option<u64>, Error> {
@@ -256,8 +259,8 @@ impl Participant {
         adoption: Adoption,
     ) -> Result<Option<u64>, Error> {
         let arrival = self.arrival.as_mut().expect("it was just set");
-        // A first arrival may have counted in a later round than the one that it had read. The
-        // first operation of the transaction has returned the barrier's stat at that time.
+        // Unless it was repeated, the arrival may have counted in a later round than the one that
+        // was read. The transaction's first operation has returned the stat of the actual round.
         if let Some(Outcome::Exists(Some(stat))) = results.first() {
             arrival.round = Round::of(stat);
         }
@@ -310,7 +313,7 @@ impl Participant {
             check(znode, Check::Exists(false)),
         ];
         // A repeated arrival must stay in the round that was read, because the end of that round
-        // may already have counted the earlier one. A first arrival may count in any round, or each
+        // may already have counted the earlier one. Other arrivals may count in any round, or each
         // round would fail all arrivals in flight, and a burst of calls would take quadratic time.
         if self.arrival.is_some() {
             checks.push(check(path, Check::Version(round.version)));

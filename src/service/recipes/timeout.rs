@@ -68,7 +68,8 @@ impl Timeout {
         }
     }
 
-    /// Waits until the caller has to give up, and returns the reason.
+    /// Waits until the caller has to give up, and returns the reason. This sleeps for the whole
+    /// duration, so a call starts it only once, at its beginning, to cover all its attempts.
     pub(super) async fn expired(&self, service: &Service, path: &Path) -> Error {
         let client = service.client();
         client.sleep(self.duration).await;
@@ -144,7 +145,8 @@ fn delay_to_batch(service: &Service) -> Duration {
 
 /// The number of writes for which a call gets time after the request timeout, if writes keep
 /// succeeding. A call may have to create the parents of its lock, and each parent takes up to two
-/// writes: a create that fails because its own parent is missing, and the retry.
+/// writes: a create that fails because its own parent is missing, and the retry. The number
+/// is fixed, and does not depend on the depth of the lock's path.
 const FURTHER_WRITES_MAX: u32 = 8;
 /// The shortest period between two batches. It is 1/256 s, so that doubling it reaches whole
 /// seconds.

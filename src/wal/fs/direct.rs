@@ -2,6 +2,7 @@
 //!
 //! Each write covers whole blocks and uses a block-aligned buffer. Like a page writeback, it
 //! repeats the existing bytes at the start of its first block. It pads its last block with zeros.
+//! In a recycled file, those overwrite stale bytes after the end of the log, which is harmless.
 
 use std::{fs::File, io};
 

@@ -66,9 +66,11 @@ impl Terminal {
             _ if self.suspension.is_some() => false,
             // This is a late reaction to the signal for which the job has just got the terminal.
             (Signal::STOP, Some(at)) if now().saturating_sub(at) < OWN_STOP_DELAY_MAX => true,
-            // SIGSTOP does not come from the terminal, so the job was stopped on purpose.
+            // Without the terminal, the job cannot have received Ctrl-Z, so somebody has stopped it
+            // on purpose.
             (Signal::STOP, None) => false,
-            // This is Ctrl-Z, which has reached only the job's group.
+            // This is Ctrl-Z, which has reached only the job's group. Some programs catch its
+            // SIGTSTP, and then stop themselves with SIGSTOP.
             (Signal::STOP | Signal::TSTP, Some(_)) => self.suspend_holder(Suspended::InForeground),
             // The job asks for the terminal, with SIGTTIN or SIGTTOU or, if it is a nested `quorate
             // lock`, with SIGTSTP. In the background, it must wait for the user's `fg`.
@@ -93,7 +95,8 @@ impl Terminal {
     }
 
     /// Notes that the holder runs again. `has_stopped` is false if the kernel has discarded its
-    /// stop. Returns `false` if the job needs the terminal, and no shell will ever provide it.
+    /// stop, as it does in an orphaned process group, which no shell could continue. Returns
+    /// `false` if the job needs the terminal, and no shell will ever provide it.
     pub(super) fn holder_resumes(&mut self, has_stopped: bool) -> bool {
         match self.suspension.take() {
             Some(Suspended::InForeground | Suspended::ForTerminal) if self.lend() => true,
