@@ -12,8 +12,8 @@
 //!
 //! The `outcomes` have *entries* with the results of recent due times, and the flags that describe
 //! a change. The *notes* are the stored form of `upcoming`. `look_ahead` and `peek` return the
-//! first due time of a schedule after a given time. Only `look_ahead` leaves out the times that must
-//! not be repeated after a clock that was ahead has run them early.
+//! first due time of a schedule after a given time. Only `look_ahead` leaves out the times that
+//! must not be repeated after a clock that was ahead has run them early.
 
 use std::ops::RangeInclusive;
 
