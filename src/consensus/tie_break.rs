@@ -172,7 +172,8 @@ impl Consensus {
         let _ = self.propose_entry(EntryKind::Membership, demotion);
     }
 
-    /// Ends the confirmation in force, because the voters have changed or may have.
+    /// Ends the confirmation in force, because the voters have changed, or because a snapshot is
+    /// being installed, which may cover such a change.
     pub(super) fn forget_confirmation(&mut self) {
         self.tie_break.overruled = None;
         self.tie_break.won_offer = None;

@@ -71,8 +71,8 @@ struct Shared {
     state: Mutex<CampaignState>,
     /// Notified when `state` is replaced.
     changed: Notify,
-    /// Set once the campaign has ended and its znode is gone, or the cluster has refused the
-    /// deletion.
+    /// Set once the campaign has ended, and the deletion of its znode has completed or timed out.
+    /// It has an error only if the cluster has refused the deletion.
     released: Latch<Result<(), Error>>,
 }
 
@@ -172,8 +172,8 @@ impl Candidate {
     ///
     /// The result completes when this instance's place has been deleted. The deletion follows the
     /// service's earlier writes, so the next leader sees them. After those, the result waits for at
-    /// most the request timeout. If that passes, or if the result is dropped, the deletion
-    /// continues in the background.
+    /// most the request timeout. If that time passes, the result is `Ok`, and the deletion
+    /// continues in the background, as it does if the result is dropped.
     ///
     /// # Errors
     ///

@@ -111,8 +111,8 @@ pub(in crate::member) struct Protocol {
     /// The last time at which the founder of the record's cluster was known to be still starting
     /// that cluster.
     founder_heard_at: Option<Duration>,
-    /// The zxid of the vacant record that this instance has last tried to replace as the founder. A
-    /// record with a higher zxid shows the outcome of that attempt.
+    /// The zxid of the vacant record that this instance has last tried to replace as the founder.
+    /// Every founding raises the record's zxid, so a higher one shows the outcome of that attempt.
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
     proven_cluster: Option<Lineage>,
@@ -125,7 +125,8 @@ pub(in crate::member) struct Protocol {
     /// Set once the instance has begun to leave.
     departure: Option<Departure>,
     idling: Idling,
-    /// The last time at which the node may have been idle.
+    /// The last turn at which this instance was idling. The node's status may show that state for a
+    /// moment longer.
     idled_at: Option<Duration>,
     /// The latest *survey*, which has the positions of all schedules, and the cluster from whose
     /// tree it was taken.

@@ -78,8 +78,9 @@ impl Inner {
         self.session.abandon();
     }
 
-    /// Times an empty write, and returns to the configured TTL if the write took at most a quarter
-    /// of that TTL. Returns whether the fallback has ended.
+    /// Times an empty write, and ends the fallback if the write took at most a quarter of the
+    /// configured TTL. New sessions then ask for that TTL again. Returns whether the fallback has
+    /// ended.
     async fn try_end_fallback(self: &Arc<Self>) -> Result<bool, Error> {
         let Some((session, granted)) = self.session.current() else { return Ok(false) };
         let (Ttl::Regular(configured) | Ttl::Short(configured)) = self.session.ttl;
@@ -93,9 +94,10 @@ impl Inner {
         }
 
         self.session.fallback.lock().ttl = None;
-        // The cluster shortens a TTL only for a fast takeover (`Ttl::Short`), and only if the
-        // session was opened with the cluster's minimum. Any other session keeps the longer TTL,
-        // because replacing it would interrupt the jobs.
+        // The current session can be shortened only for a fast takeover (`Ttl::Short`), and only if
+        // it was granted the cluster's minimum TTL, as it is if the fallback's TTL does not exceed
+        // that minimum. Otherwise it keeps the longer TTL, because replacing the session would
+        // interrupt the jobs.
         if matches!(self.session.ttl, Ttl::Short(_)) && granted <= limits.session_ttl_min {
             session.shorten(configured);
             info!(self.client.shared().logger(), "writes are fast again, so this instance returns \

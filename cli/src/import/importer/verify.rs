@@ -2,7 +2,8 @@
 //!
 //! A znode's *sequence counter* is the number of children ever created below it, and gives the next
 //! sequential child its number. If the copy's counter were lower, new children would sort before
-//! the copied ones.
+//! the copied ones. The versions of a znode's data and ACL are *counters* too, but the first pass
+//! has already raised those.
 //!
 //! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
 //! (`policy`) and the counts for the summary (`tally`). Its `counters_max` is the most writes to
@@ -162,8 +163,8 @@ fn accept(
     name: &str,
     (found, wanted): (i32, i32),
 ) -> Result<(), String> {
-    // A counter within the limit is behind only if the source has changed since the first pass. One
-    // that is ahead cannot be lowered.
+    // The first pass raises every version that is at most `counters_max` behind, so such a gap
+    // means that the source has changed since. A counter that is ahead cannot be lowered.
     let remedy = match distance(found, wanted) {
         Some(behind) if behind > ends.counters_max => {
             format!("raise --counters-max to {behind}, import into a new store")

@@ -287,7 +287,7 @@ struct Failures {
     count: u32,
     /// The service of the last term, if that has failed. It is kept for the next term, because its
     /// session's record, the ephemeral znode that describes it for `quorate jobs`, may be the only
-    /// trace of the failure.
+    /// trace of the failure: an ACL or a quota can keep the failure from getting its own znode.
     service: Option<Service>,
 }
 
