@@ -1,6 +1,7 @@
 //! The error type of all handles.
 //!
-//! The host's *inbox*, as the public documentation calls it, is the mailbox of calls.
+//! The *inbox* that `Error::Full` names is the mailbox of calls. It is unrelated to `Host::inbox`,
+//! which takes the messages of other members.
 
 use std::time::Duration;
 
@@ -79,9 +80,9 @@ pub enum Error {
         /// The failed fencing guard, if the cluster refused the write.
         cause: Option<Box<OpError>>,
     },
-    /// The job has finished, but the cluster refused to release its lock or leadership. The lock or
-    /// leadership stays taken until the permission is granted or the session ends; the release is
-    /// retried every 5 s.
+    /// The job has finished, but the cluster refused to release its lock or leadership, usually
+    /// because an ACL denies `DELETE`. The lock or leadership stays taken until that permission is
+    /// granted or the session ends; the release is retried every 5 s.
     #[error(
         "the job finished, but the cluster refused to release its lock, which is retried \
          automatically: {0}"
@@ -191,8 +192,9 @@ pub enum Error {
         why: String,
     },
     /// Other writes came between the read and the write of every attempt of an
-    /// [`update`](crate::service::Service::update), for the request timeout. It was not applied.
-    /// Retry, or make the other writers use `update` so that they take turns.
+    /// [`update`](crate::service::Service::update), until the attempts had used up the request
+    /// timeout. The update was not applied. Retry, or make the other writers use `update` so that
+    /// they take turns.
     #[error(
         "{path} was changed during each of {attempts} attempts to update it, and the update was \
          not applied; retry, or make the other writers use `update` so that they take turns"

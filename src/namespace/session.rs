@@ -294,8 +294,9 @@ pub(crate) struct SessionState {
 
 /// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
-    // A reply has one path. An error may name a znode that is not in the request, but such a path
-    // has at most `FIRST_PATH_BYTES_MAX` bytes, the limit of release 0.1.
+    // A reply has one path. An error may name a znode that is not in the request, but only if that
+    // path has at most `FIRST_PATH_BYTES_MAX` bytes, the limit of release 0.1. In place of a longer
+    // one, the error names a path from the request.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
     // The results of reads, or of several operations, may take up to half of the window.
     let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };

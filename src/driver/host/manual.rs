@@ -54,9 +54,9 @@ impl Host {
     /// Stops the member as dropping it does, and returns a completion for the moment at which its
     /// storage is closed and can be opened again.
     ///
-    /// Pending calls fail, and no further commit starts. A commit that is already running cannot be
-    /// interrupted, so the completion has no timeout. It never fails. This does not hand over locks
-    /// or the leadership; see [`prepare_to_stop`](Self::prepare_to_stop).
+    /// Pending calls fail, and no further write to the storage starts. A write that is already
+    /// running cannot be interrupted, so the completion has no timeout. It never fails. This does
+    /// not hand over locks or the leadership; see [`prepare_to_stop`](Self::prepare_to_stop).
     pub fn close(mut self) -> Completion<()> {
         let closed = self.disk.take_closed();
         drop(self);

@@ -25,7 +25,7 @@ impl Node {
     /// On the leader, replicates the required number of voters, and later the end of the wait.
     pub(in crate::node) fn tick_restore(&mut self) {
         let Some(required) = self.required_voters() else { return };
-        // In the command, unlike in `awaited_voters`, a count of 0 ends the wait.
+        // A command with the count 0 ends the wait: it sets `awaited_voters` to `None`, not to 0.
         let count = if self.waits_after_restore().is_some() { required } else { 0 };
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         let is_logged = count > 0 && self.namespace.ancestry().awaited_voters == Some(count);

@@ -1,9 +1,10 @@
 //! The changes of a link's [`ConnectionState`]: whether to use a member, and when to leave it.
 //!
-//! A member begins each connection by reporting its state, and repeats it when it changes. That
-//! report may be stale, so the link also sends *probes*: linearizable reads, which only a member
-//! with a quorum can answer (docs/design/remote.md, "Rules", rule 3). `liveness` detects a member
-//! that does not respond at all, and measures the *slack*: the extra time that slow commits need.
+//! A member begins each connection by reporting its state. It reports again when that state
+//! changes, and at intervals while it cannot serve. A report may be stale, so the link also sends
+//! *probes*: linearizable reads, which only a member with a quorum can answer
+//! (docs/design/remote.md, "Rules", rule 3). `liveness` detects a member that does not respond at
+//! all, and measures the *slack*: the extra time that slow commits need.
 //!
 //! A member that *refuses* clients reports a reason, for example that it is stopping. The link
 //! *pins* the lineage of its cluster, and accepts no unrelated one (see `affinity`).
@@ -102,8 +103,8 @@ impl Link {
             self.reported_addresses = Some(ReportedAddresses {
                 addresses: state.addresses,
                 voters: state.voters,
-                // The list is complete if the member has a leader, or has served this link until
-                // now.
+                // A complete list replaces the addresses that the dialer has learned earlier. The
+                // member knows all current members if it has a leader, or has just been serving.
                 is_complete: (state.has_leader && has_history) || self.is_up(),
             });
         }
@@ -150,8 +151,8 @@ impl Link {
                 }
                 self.send_admin_requests();
             }
-            // The member repeats its state from time to time, which must not end the transfer of an
-            // image.
+            // A member without a leader repeats its state at intervals, which must not end the
+            // transfer of an image.
             ConnectionState::Leaderless { allows_images: true, .. } if allows_images => {}
             ConnectionState::Up { .. } if self.rejection.is_some() => {
                 // The member has begun to refuse clients, and gets some time to answer the requests

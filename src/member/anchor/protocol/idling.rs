@@ -55,7 +55,7 @@ impl Protocol {
         }
     }
 
-    /// Returns whether the node may be suspended.
+    /// Returns whether the node is suspended, or has been asked to suspend itself.
     pub(in crate::member) fn is_idling(&self) -> bool {
         self.idling != Idling::Serving
     }
@@ -100,9 +100,9 @@ impl Protocol {
     ) -> Option<Step> {
         let has_successor = member.successor == Successor::CaughtUp;
         let has_line = self.has_own_line(member.status);
-        // The line stays until the successor, which is this voter's *partner* once it votes too,
-        // could claim the offer. Before that, a kill of this instance would otherwise make the
-        // successor wait for a full recovery.
+        // The successor is this voter's *partner* once it votes too. The line stays until the
+        // partner could claim the offer. If this instance were killed earlier, and the line were
+        // gone, the successor would have to wait for a full recovery.
         let needs_line = !member.status.partner_can_claim && !Mutant::ResumesUnpaired.active();
         match self.idling {
             Idling::Serving => None,
@@ -146,7 +146,8 @@ impl Protocol {
         };
         // While this instance lives, no other may replace its cluster, even one that cannot hear it
         // yet. The wait therefore outlasts the time between two renewals: a read and a write at the
-        // anchor's recent speed (`call_time`), and twice the interval between reads.
+        // anchor's recent speed (`call_time`), and twice the interval between reads. The wait also
+        // covers `longest_ttl`, so that all leases have ended before another cluster serves.
         let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
         if Mutant::IdlesUnderLease.active() {
             return Some(round_up_to_seconds(between_renewals));

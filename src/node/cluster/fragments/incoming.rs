@@ -6,8 +6,9 @@
 //! was announced, or if its pieces have stopped arriving.
 //!
 //! A *round* is a set of pieces that have been requested from one sender together. It ends when its
-//! last piece arrives, or when it times out. The number of pieces per round, the *window*, grows
-//! until the transport's queue overflows.
+//! last piece arrives, or when it times out. The number of pieces per round, the *window*, doubles
+//! with each full round until the transport's queue first overflows, and grows by one from then on.
+//! Each overflow halves the window.
 //!
 //! A `Split` identifies a frame by its id and its sizes. Times are in *link ticks*: the node's tick
 //! or 50 ms, whichever is longer. `RETAINED_TICKS` is the time for which both sides keep an unused

@@ -144,8 +144,8 @@ impl Schedule {
 
     /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
     /// them after a long outage. They are reported as a [loss](Self::on_loss). A run may have to be
-    /// recorded before it starts, so its lateness can exceed `delay` by a second, plus the time of
-    /// two writes.
+    /// recorded before it starts. A time that was chosen within `delay` therefore gets a margin of
+    /// one second, plus the time of two writes, in which its run may still start.
     ///
     /// The limit also applies to further attempts at a time that has failed.
     pub fn max_delay(self, delay: Duration) -> Self {
@@ -178,7 +178,8 @@ impl Schedule {
     /// The locks that the run takes from the same service get the same time. All other jobs still
     /// get 5 s. When a member stops, only the service of the schedule waits for the run, and the
     /// member's other services close. A run that wants to finish must not look at its
-    /// [notice](crate::service::Term::is_stopping), because it would then count as interrupted.
+    /// [notice](crate::service::Term::is_stopping), because a run that has seen a notice counts as
+    /// interrupted, even if it then completes its work.
     ///
     /// A [shutdown](crate::manual::schedules#time-to-finish) can take this much longer, so raise
     /// the grace period of the process too.

@@ -88,8 +88,8 @@ pub(super) struct Leader<'a> {
     /// The list of recent runs, for the operator.
     history: Arc<History>,
     record: Record,
-    /// The value of the znode `last`, as last read or written. The next three fields are the same
-    /// for the other znodes of the record, and are `None` if the znode does not exist.
+    /// The value of the znode `last`, as last read or written. The next three fields hold such
+    /// values for the other znodes of the record, and are `None` if the znode does not exist.
     stored_last: u64,
     stored_notes: Option<Bytes>,
     stored_outcomes: Option<Bytes>,
@@ -100,7 +100,9 @@ pub(super) struct Leader<'a> {
     /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
     /// of all instances.
     is_restored: bool,
-    /// The zxid of the last write to the leader's own znode, which fences the next run.
+    /// The mzxid of the leader's own znode. Each write of a run requires the znode to still have
+    /// this mzxid, so a late write of an earlier run fails. Unlike `token`, it advances even while
+    /// an instance of release 0.3 is a candidate.
     fence_zxid: Zxid,
     /// The fencing token of the next run, or `None` before this leader's first write. It is neither
     /// set nor raised while an instance of release 0.3 is a candidate. That instance will use the
