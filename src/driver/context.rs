@@ -20,8 +20,8 @@ pub(crate) struct HostContext {
     pub(crate) inbox: Inbox,
     /// The state that the handles share with the host.
     pub(crate) shared: Arc<Shared>,
-    /// The system's clock, even in a simulation. The clock that the handles read, which may be
-    /// simulated, is in `shared`.
+    /// The system's clock, from which the host's loop takes its time outside a simulation. It is
+    /// never simulated. The clock that the handles read, which may be, is in `shared`.
     pub(crate) clock: SystemClock,
     /// This process's record of whether the cluster has permitted it to stop. Only one voter at a
     /// time has that permission, which a pre-stop probe requests with `may_stop`.

@@ -211,9 +211,9 @@ pub use crate::recipes::{Layout, State};
 /// [idle cluster](crate::manual::storage#an-idle-member) writes nothing. The next write or job
 /// opens another.
 ///
-/// The session is closed once all clones, registrations, guards, candidates and job futures have
-/// been dropped and all writes have completed. [`close`](Self::close) closes it while clones still
-/// exist.
+/// The session is also closed once all clones, registrations, guards, candidates and job futures
+/// have been dropped and all writes have completed. [`close`](Self::close) closes it while clones
+/// still exist.
 #[derive(Clone)]
 pub struct Service {
     /// The state that all clones share. The other fields can differ between clones.
@@ -262,12 +262,12 @@ impl Service {
         Self::open(client, Ttl::Regular(ttl))
     }
 
-    /// Creates a service whose jobs move to another instance `ttl` after a crash. That may be below
-    /// the cluster's minimum, down to ten ticks, which is 500 ms by default.
+    /// Creates a service whose jobs move to another instance `ttl` after a crash. `ttl` may be
+    /// below the cluster's minimum TTL, down to ten ticks, which is 500 ms by default.
     ///
-    /// This is for remote clients. It needs a member that has enabled
+    /// This is for remote clients. Any one member of the cluster must have enabled
     /// [`fast_takeover`](crate::ConfigBuilder::fast_takeover). Until one has, the session has the
-    /// cluster's minimum, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
+    /// minimum TTL, and the client logs a warning. [`Term::ttl`] returns the TTL in force.
     /// The [manual](crate::manual::jobs#fast-takeover) lists what interrupts a job at each TTL.
     ///
     /// ```no_run
@@ -375,12 +375,13 @@ impl Service {
     ///
     /// Every job first gets [notice](Term::stopping), and time to return while the service works as
     /// usual. The exception is a job of [`lead`](Self::lead) that has never called `Term::stopping`
-    /// or `Term::is_stopping`. Its term ends as soon as the job holds no lock. A scheduled run can
-    /// have a [longer time](Schedule::notice) than the others. A [`Candidate`] steps down at once,
-    /// and a [`HeldLock`] counts as a blocking job that returns when it is dropped. After that:
+    /// or `Term::is_stopping`. Its term ends at once or, if the job has itself taken locks, when it
+    /// has released them. A scheduled run can have a [longer time](Schedule::notice) than other
+    /// jobs. A [`Candidate`] steps down at once, and a [`HeldLock`] counts as a blocking job that
+    /// returns when it is dropped. When the jobs have returned, or their time is over:
     ///
-    /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
-    ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.
+    /// 1. [`Term::is_held`] becomes false. New writes, registrations and waits for a lock fail with
+    ///    [`Error::ServiceClosed`]. Reads and followed values keep working.
     /// 2. Running jobs get time to end. A blocking job ends when it returns, and an async job when
     ///    its [`WhileHeld`] is next polled or is dropped.
     /// 3. Earlier writes complete.

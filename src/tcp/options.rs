@@ -31,8 +31,8 @@ use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 /// `handshakes_max` it waits in the same queue as the clients.
 ///
 /// All listeners of a process also refuse clients while three quarters of its limit of open files
-/// are in use, for whatever purpose. The rest is kept for handshakes, members and the store. If the
-/// limit is below 512, up to half of it is kept.
+/// are in use, for whatever purpose. The rest is kept for handshakes, members and the store. If
+/// that limit is below 512, the share that is kept grows from a quarter to at most a half.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpOptions {
@@ -68,8 +68,8 @@ pub struct TcpOptions {
     #[doc(alias = "admin")]
     pub superusers: Vec<crate::Identity>,
     /// The maximum number of concurrent handshakes of clients and of connections that have not sent
-    /// a hello yet. Members have a separate limit. At most an eighth of the process's limit of open
-    /// files is used for them. Default: 4,096.
+    /// a hello yet. It is capped at an eighth of the process's limit of open files. The handshakes
+    /// of members have a separate limit. Default: 4,096.
     pub handshakes_max: usize,
     /// The timeout for establishing a TCP connection. Default: 2 s.
     pub connect_timeout: Duration,

@@ -58,7 +58,7 @@ impl Ensemble {
         let mut configured = self.voters.clone();
         let mut voter_count = configured.len();
         if role == Role::Founder && has_state {
-            // The store may be a restored backup, whose member votes whatever its options say. A
+            // The store may be a restored backup, whose member is a voter even if not listed. A
             // restored cluster serves only once it has a majority of `voter_count`, or two restores
             // would cause split brain. The servers that this one was told to join therefore count
             // as voters too.
@@ -70,7 +70,8 @@ impl Ensemble {
             if !is_listed && !configured.is_empty() {
                 voter_count += 1;
             }
-            // A list of servers to join need not name the joining server itself.
+            // The node warns if the actual voters differ from `configured`. A list of servers to
+            // join need not name the joining server itself, so that omission must not count.
             if self.join.is_some() && !is_listed {
                 configured.insert(id);
             }

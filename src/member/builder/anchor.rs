@@ -37,15 +37,16 @@ impl Builder {
     ///   voters is lost, the anchor lets the other go on alone within 3 s, with its sessions and
     ///   locks.
     /// - The first start waits about 17 s for an existing cluster to appear. A later one waits up
-    ///   to 32 s for the leases of the previous cluster to expire. Calls wait for that: their
-    ///   timeout counts from 40 s after the start, plus any `recover_after`.
+    ///   to 32 s for the leases of the previous cluster to expire. Calls allow for either wait:
+    ///   their timeout counts only once the member has started, or at the latest after 40 s plus
+    ///   any `recover_after`.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
     ///   the vote. Dropping the member counts as a crash. The last instance
-    ///   [waits](Self::wait_for_successor) 20 s for a successor. Leaving takes at most 40 s, or
-    ///   five minutes while a successor is waiting for the tree, unless you set
-    ///   [`leave_on_stop`](Self::leave_on_stop).
+    ///   [waits](Self::wait_for_successor) 20 s for a successor. Leaving takes at most 40 s,
+    ///   including that wait, or five minutes while a successor is waiting for the tree. The
+    ///   timeout of [`leave_on_stop`](Self::leave_on_stop) replaces both limits.
     /// - Schedules continue from one cluster to the next, even with an empty tree.
     /// - The TTL of a session or lease is at most 30 s.
     /// - An instance that listens on all interfaces announces the address of its default route,
@@ -117,11 +118,11 @@ impl Builder {
     ///
     /// The cluster must have two or more voters, and keep them and its leader during the outage.
     ///
-    /// **If all voters are lost at once, the recovery takes a little more than `outage` longer**,
-    /// unless an operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a
-    /// process wait for that. While the anchor works, the loss of the only replica, a loss of
-    /// quorum in which at least one voter survives, and an orderly stop take no longer than without
-    /// this option.
+    /// **If such a cluster loses all its voters at once, the recovery is delayed by a little more
+    /// than `outage`**, unless an operator [rescues](crate::Member::rescue) the cluster. Calls at
+    /// the start of a process allow for that delay before they time out. While the anchor works,
+    /// this option delays neither an orderly stop, nor the recovery of a cluster that had a single
+    /// replica, or in which at least one voter survives.
     ///
     /// The cluster follows the option of its leader, so a rolling update can add, change or remove
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.

@@ -44,7 +44,8 @@ impl Controller {
 
         let mut response = Introduction { seen: source.to_string(), ..self.introduction() };
         if let Lifecycle::Verifying(check) = &self.lifecycle {
-            // A copy that starts at the same time must recognize this instance as its original.
+            // Unlike its probes, the responses of a verifying instance name its id and lineage. It
+            // may be the original, which a copy that starts at the same time must recognize.
             response.id = Some(check.id);
             response.lineage = self.directory.lineage();
             return response.encode();
@@ -94,8 +95,8 @@ impl Controller {
         }
 
         discovery::report(&mut self.bootstrap_check, &self.settings, None, &request, now);
-        // These decide whether this instance may join the caller's cluster, and tell a caller with
-        // an anchor whether the record lists it as an applicant.
+        // `note_request` decides whether this instance may join the caller's cluster.
+        // `answer_applicant` tells the caller whether the anchor's record lists it as an applicant.
         self.note_request(source, &request);
         self.answer_applicant(&request, response);
         self.learn(request, now);
@@ -107,7 +108,7 @@ impl Controller {
         if Mutant::AsksOneAddress.active() {
             sockets.truncate(1);
         }
-        // The name may have moved while the request was in flight.
+        // The result is outdated if the name has stopped resolving to the probed socket address.
         if !sockets.contains(&outcome.socket) {
             self.peers.end_probe(address);
             return;
@@ -198,7 +199,8 @@ impl Controller {
     /// Returns the introduction of this instance, without the fields that depend on the recipient.
     pub(super) fn introduction(&self) -> Introduction {
         if self.is_verifying() {
-            // The cluster of the original must learn nothing from a copy.
+            // This instance may be a copy. If its probes had its id and address, the cluster of the
+            // original would take them for a move of that member.
             let nonce = self.settings.nonce;
             return Introduction { nonce, stage: Stage::Joining, ..Introduction::default() };
         }

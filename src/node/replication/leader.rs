@@ -50,7 +50,8 @@ pub(crate) struct Leadership {
     has_ticked: bool,
     /// Elapsed time that has not been proposed yet.
     pub(crate) unproposed_us: u64,
-    /// The recent delays of the loop, by which expiries are postponed.
+    /// The recent *delays* of the loop: gaps of two or more ticks between readings of the clock.
+    /// Expiries are postponed by their length.
     delays: Delays,
     pub(super) gate: Gate,
     /// The time since this leader's first commit in its term, or `None` before that commit.
@@ -77,7 +78,7 @@ pub(crate) struct Leadership {
     /// Decides when expired TTL znodes and empty containers are removed.
     pub(in crate::node) reaper: Reaper,
     /// The index after which the slowest member lacks entries, as the previous leader has reported
-    /// it. A member that has not answered this leader yet is assumed to be there.
+    /// it. A member that has not answered this leader yet is assumed to have the log up to it.
     pub(in crate::node) inherited_needed_after: Option<u64>,
     /// The release to which this leader has proposed to upgrade the cluster.
     proposed_release: Option<Release>,
@@ -139,8 +140,9 @@ impl Leadership {
     /// limit is an election timeout.
     fn take_clock_entry(&mut self, now: Now, config: &Config) -> Option<Bytes> {
         let advance_us_max = as_micros(config.election_timeout());
-        // More time accumulates only while nothing can be proposed. No lease can be renewed then,
-        // so the time is capped at one entry's share plus the longest slow turn (`turn_time_max`).
+        // Time beyond one entry's limit plus the longest slow turn (`turn_time_max`) accumulates
+        // only while nothing can be proposed. No lease can be renewed then, so that excess is
+        // dropped instead of counting against the leases.
         self.unproposed_us =
             self.unproposed_us.min(advance_us_max + as_micros(config.turn_time_max()));
         // Half a tick of tolerance keeps the jitter of ticks from causing an additional entry.
@@ -351,7 +353,7 @@ impl Node {
         // Until a leader has committed an entry of its term, its commit index may be stale.
         if self.consensus.committed_in_term() {
             if let Some(request) = self.begin_round() {
-                // If Raft refuses the round, a later one confirms it.
+                // A refusal loses no read: the response to a later round also confirms this one.
                 let _ = self.consensus.read_index(request.context);
             }
         }

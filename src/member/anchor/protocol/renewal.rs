@@ -133,13 +133,13 @@ impl Protocol {
         if cluster_wait.is_none() || !has_trouble || Mutant::NeverHandsOver.active() {
             return None;
         }
-        // The handover waits until the permit is about to end, because the next leader cannot
-        // extend that permit. If the anchor turns out to fail for it too, an earlier handover would
-        // have stopped the cluster early.
+        // The handover waits until the permit is about to end, because a leader can extend only the
+        // permit of its own renewal. If the anchor turns out to fail for the next leader too, an
+        // earlier handover would have stopped the cluster early.
         let mut permit_until = tenure.permit_until().unwrap_or_default();
-        // A voter that the record does not list must obey the record's longer wait before it begins
-        // a recovery, and this leader cannot even read the record. Another leader could probably
-        // list that voter, so the handover does not wait for the extensions of the permit.
+        // Only a listed voter may begin a recovery after the cluster wait. An unlisted one must
+        // also wait out the longest extension. If this leader cannot even read the record, another
+        // leader could probably list that voter, so the handover does not wait for the extensions.
         if tenure.has_unlisted_voter && self.register.cannot_read() {
             permit_until = tenure.renewed_until.unwrap_or(permit_until);
         }
@@ -242,6 +242,7 @@ impl Protocol {
             return Decision::default();
         }
 
+        // A missing record counts as `Relation::Outdated`, for which this function is not called.
         let record = self.register.record().expect("a missing record is outdated");
         own.zxid = request.zxid.as_u64();
         own.commit = request.commit;
@@ -285,9 +286,9 @@ impl Protocol {
 
     /// Returns the times for which the next permit should last, so that the cluster does not pause.
     fn permit_needs(&self, status: &Status, facts: &Facts<'_>) -> PermitNeeds {
-        // A longer permit delays a recovery, so a single slow call is ignored, which the usual
-        // permit outlasts. If new instances are invited to write the record, there is no such
-        // slack, and the slowest call counts.
+        // The *usual* permit lasts for the cluster wait less the limit on TTLs, and outlasts a
+        // single slow call. Such a call is ignored, because a longer permit delays a recovery. If
+        // new instances are invited to write, there is no such slack, and the slowest call counts.
         let (invited, slowest) = self.processes_to_invite(facts);
         let call_time =
             if invited.is_empty() { self.register.repeated_call_time() } else { slowest };
@@ -329,7 +330,7 @@ impl Protocol {
 /// interval of 5 s that a cluster without recovery uses.
 pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time before the end of its permit at which a leader hands over. If the handover takes
-/// longer, requests wait, and there are 5 s more until a recovery begins.
+/// longer, requests wait. No instance marks the record until at least 5 s after the permit's end.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// The calls for which a permit must last: its own write, the next read and the next write.
 const RENEWAL_CALLS: u32 = 3;

@@ -71,6 +71,6 @@ fn versions(stat: Stat) -> (i32, i32) {
     (stat.version, stat.aversion)
 }
 
-/// The most transactions that can be in flight together: twice the default of ZooKeeper's
-/// `globalOutstandingLimit`.
+/// A generous bound on the transactions that can be in flight together. ZooKeeper throttles its
+/// clients at `globalOutstandingLimit` requests, which is half of this by default.
 const IN_FLIGHT_MAX: i64 = 2_000;
