@@ -381,7 +381,7 @@ impl fmt::Debug for EventLoop {
 
 impl fmt::Debug for PendingServices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Newcomers").field("closed", &self.closed).finish_non_exhaustive()
+        f.debug_struct("PendingServices").field("closed", &self.closed).finish_non_exhaustive()
     }
 }
 

@@ -130,7 +130,7 @@ impl Controller {
             // The source of that connection has not shown that it has data, so it is reported as
             // `Unknown`, which prevents a bootstrap only while such connections keep coming.
             if let Some(source) = self.links.misdirected_from {
-                let name = discovery::name(&format!("this address from {source}"));
+                let name = discovery::name(&source.to_string());
                 self.bootstrap_check.contacted(&name, bootstrap_check::Report::Unknown, now);
             }
         }

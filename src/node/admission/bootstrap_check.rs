@@ -437,9 +437,9 @@ impl fmt::Display for Wait {
             ),
             Self::Contacted(name) => write!(
                 f,
-                "members of an existing cluster are connecting to {name}, so no new cluster is \
-                 bootstrapped: list one of them in `seeds` to join it, or stop them if they belong \
-                 to another environment"
+                "members of an existing cluster are connecting to this address from {name}, so no \
+                 new cluster is bootstrapped: list one of them in `seeds` to join it, or stop them \
+                 if they belong to another environment"
             ),
             Self::Shared(name) => write!(
                 f,

@@ -594,7 +594,7 @@ impl LinkEvent {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link")
-            .field("line", &self.connection)
+            .field("connection", &self.connection)
             .field("pending", &self.pending.len())
             .field("sessions", &self.sessions.len())
             .field("watches", &self.watches.len())

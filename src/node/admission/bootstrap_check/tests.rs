@@ -209,6 +209,12 @@ fn a_repeated_objection_stands_for_another_period() {
 }
 
 #[test]
+fn the_text_of_a_contact_names_its_sender_as_the_source() {
+    let text = Wait::Contacted(name("sender")).to_string();
+    assert!(text.contains("connecting to this address from sender"), "{text}");
+}
+
+#[test]
 fn the_wait_names_a_second_objector_only_if_the_first_has_fallen_silent() {
     let mut check = check(OPTIONS);
     check.contacted(&name("first"), Report::Unknown, seconds(10));
