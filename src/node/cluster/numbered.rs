@@ -136,7 +136,8 @@ impl Node {
 
     /// Returns the state for an empty joining node that replaces this one on the same open store.
     ///
-    /// The boot stays the same, because no request of a node without state can have reached a log.
+    /// A new boot would tell the new node's requests from the old node's. The boot can stay the
+    /// same here, because no request of a node without state can have reached a log.
     pub(crate) fn restored_as_joiner(&self) -> Restored {
         let own = self.admission.incarnation();
         let mut restored = Restored::new(own.store, own.boot);
@@ -183,9 +184,10 @@ pub(crate) fn is_replacement(id: NodeId, modulus: NonZeroU64) -> bool {
 /// Returns the *marker*, an id that holds the place of the server of `id` when it is added as an
 /// observer, a learner that must not be promoted. Returns `None` if that id would be out of range.
 ///
-/// The server's real id later replaces the marker, which then stays among the removed ids. Those
-/// are replicated for good, so the marker outlasts restarts and changes of the leader, and earlier
-/// releases need not understand it.
+/// A server whose marker is a member or a removed id is not promoted automatically, even if a
+/// configuration lists that server as a voter. The server's real id later replaces the marker,
+/// which then stays among the removed ids. Those are replicated for good, so the marker outlasts
+/// restarts and changes of the leader, and earlier releases need not understand it.
 pub(crate) fn observer_marker(id: NodeId, modulus: NonZeroU64) -> Option<NodeId> {
     let number = id.as_u64() % modulus;
     NodeId::new(modulus.get().checked_mul(MARKER_FACTOR)?.checked_add(number)?)

@@ -183,8 +183,8 @@ impl Pace {
         self.backlog_held_at = now;
         for id in slow {
             let holdup = self.holdups.entry(id).or_default();
-            // The second slowest follower shows only once the slowest is left behind. If each had
-            // its own time, enough of them would make a write time out.
+            // The second slowest follower shows only once the slowest is left behind. If each
+            // began its count at 0, their holdups would add up until a write times out.
             holdup.ticks = holdup.ticks.saturating_add(1).max(self.backlog_ticks);
             holdup.behind_at = now;
             holdup.is_exhausted =
@@ -258,6 +258,7 @@ impl Follower {
             let start = self.acknowledged.max(entries[0].start);
             let end = entries[entries.len() - 1].end;
             // The round trip and the acknowledged bytes determine the size of the window.
+            // `end - start` bytes were in flight, whose queueing does not count as latency.
             self.throughput.observe(now.saturating_sub(newest.at), end - start);
             self.throughput.record(now, newest.end.saturating_sub(start));
             self.acknowledged = newest.end;
@@ -307,8 +308,9 @@ impl Follower {
 /// Returns whether the batches of these sizes, which wait in the leader's buffer, are a backlog.
 ///
 /// The leader cannot tell the age of a write, because most of a backlog waits at its member or its
-/// client. But the window of such a sender is full, and so keeps more than one batch in the buffer.
-/// A writer that awaits each write has only one there, beside the small writes of others.
+/// client. But a sender with a backlog has filled its own window for requests, and so keeps more
+/// than one batch in the buffer. A writer that awaits each write has only one batch there, beside
+/// the small writes of others.
 pub(super) fn is_backlog(sizes: impl Iterator<Item = usize> + Clone) -> bool {
     let largest = sizes.clone().max().unwrap_or(0);
     (sizes.sum::<usize>() - largest) as u64 >= BACKLOG_BYTES_MIN

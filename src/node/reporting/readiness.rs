@@ -333,7 +333,8 @@ impl Freshness {
     }
 
     /// Returns `true` if the member is not known to be current, or its evidence is half expired.
-    /// That leaves the other half for a read round.
+    /// The member then stops relying on the rare, deferred rounds of an idle member, and has the
+    /// other half of `limit` for rounds that the leader confirms at once.
     pub(in crate::node) fn needs_confirmation(&self, now: Duration) -> bool {
         self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit / 2)
     }

@@ -29,7 +29,7 @@ impl Endpoint for Node {
     fn reopen_session(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.count_local(|load| load.count_request(&request));
         // Unlike `submit`, this does not refuse a new session on a full disk, because a service
-        // needs that session for its deletes.
+        // that has closed its unused session needs a new one even to delete znodes.
         let result = self.accept_request(request);
         self.count_refusal(result)
     }
@@ -86,8 +86,8 @@ impl Endpoint for Node {
     }
 
     fn reload(&mut self, _: WatchId) -> bool {
-        // A node returns the content as a view when the watch is registered, so the caller
-        // registers a new one.
+        // A node supplies the watched znodes only once, as the view that `arm` returns. To get them
+        // again, the caller must arm a new watch.
         false
     }
 

@@ -337,8 +337,8 @@ const SOCKET_ID_MAX: usize = 1 << 22;
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a connection to an address that has failed before.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of an address's first connection. It is short because the kernel repeats a lost
-/// SYN only after a second.
+/// The timeout of an address's first connection. It is short so that a lost SYN fails the dial
+/// early: the kernel would repeat the SYN only after a second.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time for which a dial, or an attempt at one address of a name, runs alone before the next
 /// one starts.
