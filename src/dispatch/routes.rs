@@ -374,9 +374,10 @@ impl Waiter {
         }
     }
 
-    /// Returns whether the application reads the result of this write directly, so that a refusal
-    /// can hold back the session's later writes until it is read. That is not so for the writes of
-    /// a runner or of a service's queue.
+    /// Returns whether the application reads the result of this write directly. If such a write is
+    /// refused, the session's later writes are withheld until the application has read the refusal.
+    /// The application never reads the results of a runner or of a service's queue, so their
+    /// refusals must not start that wait.
     pub(super) fn is_read_by_application(&self) -> bool {
         match self {
             Self::Reply(reply) => reply.has_completion(),

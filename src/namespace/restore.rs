@@ -29,8 +29,9 @@ pub(crate) struct Ancestry {
     /// Whether the cluster was founded through an anchor. Needs the rules of 0.6.
     pub(crate) is_anchored: bool,
     /// The number of leading `predecessors` whose tree the cluster continues, if it was founded
-    /// with automatic recovery. The others may be known only from an anchor's record that was
-    /// copied from another cluster.
+    /// with automatic recovery. The other predecessors are known only from the anchor's record. If
+    /// that record was copied, their cluster may still run, and must not lose its clients to this
+    /// one (docs/design/recovery.md, "Copied records").
     pub(crate) inherited: Option<u32>,
     /// The cluster wait, after which a successor may replace the cluster without an operator. Like
     /// `inherited`, it needs an anchor and the rules of 0.7.
@@ -79,8 +80,8 @@ impl Namespace {
         while let Some((id, _)) = self.state.sessions.after(None) {
             self.end_session(id);
         }
-        // A restored backup has no anchor, so the znodes that describe the founding through one are
-        // deleted. After a rescue, `into_anchored` replaces them instead.
+        // A restored backup has no anchor, so the znodes that describe how the old cluster was
+        // founded through its anchor are deleted. After a rescue, `into_anchored` replaces them.
         if self.state.ancestry.is_anchored && kind == RestoreKind::Backup {
             self.forget_founding().map_err(|_| "`/quorate/founded` cannot be deleted")?;
         }

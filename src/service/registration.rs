@@ -349,8 +349,8 @@ impl Reconciler {
     async fn delete(&mut self) -> Result<(), Error> {
         let Some(mut znode) = self.znode.take() else { return Ok(()) };
         if !znode.may_exist {
-            // Cancelling `maintain` has withdrawn any pending write, which has no effect if the
-            // write was already sent. The write's result updates `may_exist`.
+            // Cancelling `maintain` has withdrawn any pending write, but a write that was already
+            // sent may still be applied. Its result updates `may_exist`.
             let _ = znode.finish_write().await;
         }
         // The braces move the whole value, so that its follower is dropped now.

@@ -12,8 +12,9 @@ use quorate::Member;
 
 /// Returns the routes that answer the probes of `member`.
 ///
-/// Each responds with 200, or with 503 and the reason. With `/ready`, a disruption budget counts a
-/// voter that has fallen behind as available, so founders that rely on such a budget use `/quorum`.
+/// Each responds with 200, or with 503 and the reason. Once `/ready` has succeeded, it fails only
+/// if the member has stopped. A Kubernetes disruption budget would thus count a voter that has
+/// fallen behind as available, so founders that rely on such a budget use `/quorum` instead.
 ///
 /// | route | answers with | use it as |
 /// |---|---|---|

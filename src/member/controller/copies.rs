@@ -6,8 +6,8 @@
 //!
 //! A *call* is a probe that another process has sent, with its *introduction*. A process is
 //! identified by its random *nonce*, because a copy has the member id of its original. A *suspect*
-//! is a caller that may be either, and is ignored until a probe of the known address decides. The
-//! *directory* has the known address of each member id.
+//! is a caller that may be a restarted member or a copy, and is ignored until a probe of the known
+//! address decides. The controller's `directory` has the known address of each member id.
 
 use std::{mem, net::IpAddr, time::Duration};
 
@@ -149,8 +149,9 @@ impl Controller {
 
     /// Returns the address of this instance's original, if the instance must stop as a copy.
     ///
-    /// A cluster of copies could report the same to an original. The instance therefore stops only
-    /// if it lacks a quorum and has never had a leader, and otherwise only warns.
+    /// A member's report that this instance is a copy is no proof, because a cluster of copies
+    /// could send such a report to an original. The instance therefore stops only if it lacks a
+    /// quorum and has never had a leader, and otherwise only warns.
     pub(super) fn running_original(&self, now: Duration) -> Option<&String> {
         let (address, reported_at) = self.copies.original.as_ref()?;
         let is_isolated = self.node.as_ref()?.isolated_since.is_some();
@@ -163,7 +164,8 @@ impl Controller {
     pub(super) fn copy_warnings(&self, now: Duration) -> Vec<String> {
         let mut warnings = Vec::new();
         for suspect in self.copies.suspects.values() {
-            // A suspect whose introduction has been accepted since has taken the member's place.
+            // There is no warning once the introduction of any suspect with this id has been
+            // accepted, because that suspect has taken the member's place.
             let is_accepted = self.peers.introductions().any(|peer| {
                 self.copies.suspects.contains_key(&peer.nonce) && peer.id == Some(suspect.id)
             });

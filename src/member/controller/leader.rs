@@ -257,7 +257,8 @@ impl Controller {
                 continue;
             }
             let Some(id) = contact.introduction.id else { continue };
-            // With an anchor, a voter that answers probes but does not keep up is replaced as well.
+            // The exception is a voter of a cluster with an anchor. If it does not keep up, it
+            // counts as absent although it answers probes, so that it is replaced.
             if self.anchor.is_some() && status.members.get(&id).is_some_and(|entry| entry.voter) {
                 continue;
             }
@@ -284,9 +285,9 @@ impl Controller {
     }
 
     /// Notes whether the vote of a stand-in has become vacant since the `previous` status, or has
-    /// been filled. `voters_with_stand_in` is the number of voters to return to, while there is
-    /// such a vacancy. Every member tracks it, because the leader may change between the removal
-    /// and the promotion.
+    /// been filled. While there is such a vacancy, `voters_with_stand_in` is the number of voters
+    /// before the stand-in was removed. Every member tracks it, because the leader may change
+    /// between that removal and the promotion of a replacement.
     pub(super) fn track_stand_ins(&mut self, previous: &Status) {
         let Some(status) = self.status() else { return };
         let count = voters(status).count();

@@ -267,7 +267,8 @@ impl Backlog {
 
     /// Counts `events` against the limit, and returns their size.
     fn charge(&mut self, zxid: Zxid, events: &EventList) -> usize {
-        // Further watches of a transaction add no copy of a shared list.
+        // Further watches of a transaction add no copy of a shared list, so its overhead counts
+        // only for the first. The data counts for every watch.
         let mut is_counted = false;
         if matches!(events, EventList::Shared(_)) {
             is_counted = self.last_shared == Some(zxid);
@@ -338,7 +339,8 @@ impl Backlog {
         }
         if let ServerPayload::Content { zxid, nodes, .. } = &what {
             // The initial content of a watch is the data that its first edits (changed lines) refer
-            // to. The empty last chunk that follows a large value must not replace that data.
+            // to. It is sent in chunks, and a large value fills its chunk, so an empty one follows
+            // to mark the end. That empty chunk must not replace the data.
             if !nodes.is_empty() {
                 self.edits.replace(number, Base::of_content(*zxid, nodes));
             }

@@ -364,8 +364,8 @@ impl Pipeline {
         }
     }
 
-    /// Fails the writes of terms whose lease has run out. It is enough to watch the oldest one,
-    /// because later writes have the same session or a newer one.
+    /// Fails the writes of terms whose lease has run out. It is enough to watch the session of
+    /// the oldest fenced write, because later writes have the same session or a newer one.
     fn fail_lost_terms(&mut self, client: &Client, wakers: &mut Vec<Waker>) {
         while let Some(&position) = self.fenced.first() {
             let write = &self.writes[&position];

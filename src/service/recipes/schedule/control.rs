@@ -246,9 +246,10 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
         let txn = txn.guard(unchanged(path, mzxid));
 
         // This write overwrites the mtime of the previous command, which a leader may not have seen
-        // yet. Save that time in `list`, the znode with the start and the end of each pause. A
-        // command of version 0 needs no saving: its time remains as the ctime, or is in the list
-        // already if the anchor has carried the pause over from a lost cluster.
+        // yet. Save that time in `list`, the znode with the start and the end of each pause. If
+        // the znode at `path` still has version 0, the previous command has created it, and needs
+        // no saving: its time remains as the ctime, or is in the list already if the anchor has
+        // carried the pause over from a lost cluster.
         if let Some((previous, stat)) = current.filter(|(_, stat)| stat.version > 0) {
             let with_list = async {
                 let stored = service.inner.read(list.clone()).await?;

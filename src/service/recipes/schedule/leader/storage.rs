@@ -108,7 +108,8 @@ impl Leader<'_> {
     }
 
     /// Writes the outcomes without waiting for the result. This does not write `last`, so the
-    /// outcomes must have no entry for a time after `stored_last`.
+    /// outcomes must have no entry for a time after `stored_last`. The next leader would conclude
+    /// from such an entry that an operator has set `last` back.
     pub(super) fn write_outcomes_in_background(&mut self) {
         // Creating the znode may be refused, which only a write that is awaited can handle.
         if !self.has_room_for_outcomes() {
@@ -196,7 +197,8 @@ impl Leader<'_> {
         Op::Set { path: self.guard.term().fence().path, data, version: None }
     }
 
-    /// Returns whether the znode of the outcomes exists at its full size.
+    /// Returns whether the znode of the outcomes exists at its full size, which is the fixed length
+    /// of all encoded outcomes, however few entries they have.
     fn has_room_for_outcomes(&self) -> bool {
         self.stored_outcomes.as_ref().is_some_and(|data| data.len() >= Outcomes::BYTES)
     }
