@@ -174,8 +174,8 @@ fn verify(log: &mut Wal) -> Result<(), WalError> {
     let status = log.status();
     let bytes = status.bytes + status.snapshot_bytes;
     // Scrubbing starts over after the last file, and never reports an end. The steps of one pass
-    // are therefore overestimated, as a repetition is harmless. Each file can add a partial step,
-    // and besides its segments a store has at most four snapshots.
+    // are therefore overestimated, as a repetition is harmless. Each file can add a partial step:
+    // each segment, which counts twice as a margin, and each of at most four snapshots.
     let spare_steps = 2 * status.segments as u64 + 4;
     for _ in 0..bytes / SCRUB_STEP_BYTES + spare_steps {
         let Some(chore) = log.scrub() else { break };
@@ -226,5 +226,6 @@ const INTACT: &str = "whole: every checksum holds";
 const LOCK: &str = "LOCK";
 /// The file that every store has.
 const MANIFEST: &str = "MANIFEST";
-/// The approximate number of bytes that one scrub step reads.
+/// A lower bound on the bytes that one scrub step reads, unless the step ends a file. It must not
+/// exceed `SCRUB_BYTES` in the library's `wal::chore`, or `verify` could stop too early.
 const SCRUB_STEP_BYTES: u64 = 1 << 20;

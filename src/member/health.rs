@@ -73,11 +73,12 @@ impl Member {
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
     /// when the instance has restarted and is ready. A shutdown that begins within that minute
-    /// keeps it until the instance has stopped, however long that takes. Learners may always stop.
+    /// keeps the permission until the instance has stopped, however long that takes. Learners may
+    /// always stop.
     ///
     /// A voter whose disk has hung for half of the request timeout may stop if the others are a
     /// quorum. It then neither votes nor acknowledges writes for a minute, even if its disk
-    /// recovers.
+    /// recovers, so that no other voter gets permission to stop by counting on it.
     ///
     /// Usually returns after one write and one exchange with the leader. It waits for a voter that
     /// is running but has not caught up, for at most the request timeout (10 s by default).
@@ -223,9 +224,9 @@ impl Prober {
             if self.client.mailbox().is_closed() {
                 return Unhealthy::Stopped(error.to_string());
             }
-            // The member is replacing its node, so it reports a wait. Reporting a stop would make
-            // the orchestrator restart the process, or take it out of its load balancer, in the
-            // middle of a recovery.
+            // The member is replacing its node, so it reports a wait. A stop would fail not only
+            // `Health::ready`, but also `alive` and `has_been_ready`. The orchestrator would then
+            // restart the process, or take it out of its load balancer, during a recovery.
             Unhealthy::Waiting { cause: Waiting::Cluster(message.clone()), message }
         })
     }

@@ -29,7 +29,8 @@ pub(crate) trait Endpoint {
     /// from releasing a lock.
     fn check_backlog(&self, session: SessionId) -> Result<(), SubmitError>;
 
-    /// Exempts the session write that was just submitted from the request timeout.
+    /// Exempts the session write that was just submitted from the request timeout. The write queue
+    /// of a service has deadlines of its own, and must eventually learn each write's outcome.
     fn disable_timeout(&mut self, session: SessionId, ticket: Ticket);
 
     /// Submits a read.
@@ -81,7 +82,8 @@ pub(crate) trait Endpoint {
     /// from one snapshot of the tree, which `zxid` identifies.
     fn end_scan(&mut self, zxid: Zxid);
 
-    /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum.
+    /// Makes the later keep-alives of a session ask for a shorter TTL, for a fast takeover. The
+    /// cluster's minimum TTL limits only the opening of a session, so `ttl` may be below it.
     fn shorten_session(&mut self, session: SessionId, ttl: Duration);
 
     /// Returns the current TTL of a session. A TTL can only fall, so every renewal so far was for
@@ -113,7 +115,8 @@ pub(crate) trait Endpoint {
     fn has_leader(&self) -> bool;
 
     /// Returns the earliest expiry of a lease that was requested at `asked`, on the same clock as
-    /// `asked`, which is that of the handles.
+    /// `asked`, which is that of the handles. The result allows for a leader whose clock runs
+    /// faster, and so ends the lease before `asked + ttl`.
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
 }
 

@@ -84,7 +84,8 @@ impl Commits {
 
 /// The size of a record's key, a `u64`, which counts towards the size of a commit.
 const KEY_BYTES: usize = 8;
-/// The part of a commit that is reserved for the header, and for the keys of removals.
+/// The part of a commit that is reserved for the header, and for the keys of removals. A removal
+/// names a range by two keys, however many records it removes, and a commit has only a few.
 const HEADER_ROOM_BYTES: usize = 256;
 /// The smallest limit on records that a store may declare.
 const RECORD_BYTES_MIN: usize = 64 << 10;

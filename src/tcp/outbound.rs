@@ -181,7 +181,8 @@ impl Peer {
 
         let why =
             self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
-        // A failed authentication shows that a process of this cluster runs at the address.
+        // A peer checks the cluster's id before the secret, so a failed authentication suggests
+        // that a process of this cluster runs at the address, and may have the cluster's data.
         Some(Err(ProbeError { why, member: self.other_member, is_running: self.lacks_credentials }))
     }
 
@@ -582,8 +583,8 @@ fn next_returned_frame(returned: &mut BytesMut) -> Option<Bytes> {
         returned.iter().position(|byte| *byte == RETURNED_FRAME_TAG).unwrap_or(returned.len());
     returned.advance(start);
     let length = returned.get(1..RETURNED_PREFIX_BYTES)?.get_u32_le() as usize;
-    // No peer returns more than a discovery response (`PROBE_BYTES_MAX`), so this is garbage, and
-    // must not be buffered.
+    // A discovery response arrives as a returned frame, and is the only one that may exceed
+    // `RETURNED_FRAME_BYTES_MAX`. Anything longer still is garbage, and must not be buffered.
     if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;
@@ -617,8 +618,8 @@ const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
 const STALE_ATTEMPT: Duration = Duration::from_millis(600);
 /// The size of the tag (1 byte) and the length (4 bytes) that precede a returned frame.
 const RETURNED_PREFIX_BYTES: usize = 5;
-/// The number of reads from a connection in one turn, which is enough for the largest discovery
-/// response. The limit keeps one peer from occupying the event loop.
+/// The number of reads from a connection in one turn, which is about four times what the
+/// largest discovery response needs. The limit keeps one peer from occupying the event loop.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / RETURNED_FRAME_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);

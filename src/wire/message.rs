@@ -31,7 +31,7 @@ pub(crate) struct RaftMessage {
     /// lacks these entries, the recipient knows that it has been rolled back.
     pub(crate) durable: u64,
     /// In a leader's message, the index after which some member lacks entries, or 0 if unknown.
-    /// Followers retain the later entries for that member too.
+    /// Followers retain the later entries for that member too, because one of them may lead next.
     pub(crate) needed_after: u64,
 }
 

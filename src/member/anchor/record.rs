@@ -35,8 +35,8 @@ pub(crate) struct Record {
     /// The highest zxid that any writer of the record has known of. The next cluster starts above
     /// it, so that fencing tokens keep growing.
     pub(crate) zxid: u64,
-    /// The time for which the record must stay the same before an instance may found a cluster in
-    /// its place. `None` is endless.
+    /// The time for which `renewal` must stay the same before an instance may found a cluster in
+    /// place of the record's. `None` is endless.
     pub(crate) wait: Option<Duration>,
     /// The voters that may begin a recovery before `wait` has passed, with their shorter wait
     /// (docs/design/outage.md).
@@ -79,8 +79,8 @@ pub(crate) struct Offer {
 }
 
 /// A pause of the renewals, in which only the invited processes may add themselves to the
-/// applicants. At a slow anchor, their writes would otherwise lose against every renewal, or win
-/// and cost the leader its permit.
+/// applicants. Without the pause, an applicant's compare-and-set at a slow anchor would lose
+/// against every renewal, or would make a renewal fail and cost the leader its permit to serve.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Invitation {
     /// The longest time for which the renewals pause, in whole seconds.
@@ -175,7 +175,8 @@ impl Record {
         self.lineages.iter().take(self.generations).position(|listed| *listed == lineage)
     }
 
-    /// Returns whether a new cluster may take the place of the record after its wait.
+    /// Returns whether the record describes no living cluster, so that a new one may be founded
+    /// after the wait. An automatic recovery must first make the record vacant with a mark.
     pub(super) fn is_vacant(&self) -> bool {
         match self.state {
             State::Blank | State::Rescuing { .. } | State::Closed => true,
