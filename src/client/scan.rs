@@ -31,10 +31,10 @@ use crate::{
 /// requested as they are needed, and each waits for at most the request timeout. The scan ends
 /// after an error.
 ///
-/// The member keeps the snapshot until the scan is dropped, or no page was read for 60 s. All
-/// snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond that, it drops
-/// those of finished scans, and then the least recently used. A member without the snapshot, such
-/// as the next one after a failover, rebuilds it from its history.
+/// The member keeps the snapshot until no page was read for 60 s, or the scan is dropped before its
+/// last page. All snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond
+/// that, it drops those of finished scans, and then the least recently used. A member without the
+/// snapshot, such as the next one after a failover, rebuilds it from its history.
 ///
 /// The scan fails with [`OpError::ScanExpired`] if its snapshot must be rebuilt and the history no
 /// longer reaches back to it, if the scan fails over to a member of an earlier release, or if the
@@ -199,8 +199,8 @@ impl PageSource {
     /// Determines the page that follows `page`, which has just arrived. If the reader is waiting,
     /// this requests that page at once, so that the request does not wait for the reader's thread.
     fn page_after(self: &Arc<Self>, page: &mut ScanPage) -> NextPage {
-        // `resume` is the name after which the next page starts. The last page has none, and with
-        // it the member releases the snapshot by itself.
+        // `resume` is the name after which the next page starts. The last page has none. When it
+        // serves that page, the member counts the scan as finished, so no `EndScan` is needed.
         self.is_open.store(page.head.resume.is_some(), Ordering::Relaxed);
         match page.head.resume.take() {
             Some(after) if self.is_awaited.swap(false, Ordering::Relaxed) => self.request(after),

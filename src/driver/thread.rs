@@ -37,8 +37,8 @@ pub struct Driver {
     client: Client,
     /// `None` once the threads have been stopped.
     threads: Option<Threads>,
-    /// The flag that keeps the log from starting further jobs after [`stop`](Self::stop), when the
-    /// caller may reopen the store. The successive hosts of a `Member` need none, because their
+    /// The flag that keeps the log from starting further disk work after [`stop`](Self::stop), when
+    /// the caller may reopen the store. The successive hosts of a `Member` need none, because their
     /// data directory stays locked for as long as a log has it open.
     is_closed: Option<ClosedFlag>,
 }

@@ -73,7 +73,8 @@ impl Settings {
         self.founders.iter().map(|address| self.founder_id(address)).collect_set()
     }
 
-    /// Returns whether `address` is known to lead to this instance without a probe.
+    /// Returns whether `address` is known to lead to this instance without a probe. No other
+    /// process can be at the address of an in-process instance, so any address counts as its own.
     pub(super) fn is_bound_to(&self, address: &str) -> bool {
         if self.is_in_process {
             return true;

@@ -335,8 +335,9 @@ fn make_tail_durable(
     file.sync_data().map_err(|error| WalError::io("sync", &path, error))
 }
 
-/// Drops the segments covered by the snapshot, which has just been verified. Otherwise a member
-/// that always restarts before its background verification would never drop any.
+/// Drops the segments covered by the snapshot, which has just been verified. A running member drops
+/// them only after it has verified a new snapshot in the background. One that always restarts
+/// before that would otherwise never drop any.
 ///
 /// If the last segment has no batch yet, its predecessor is kept, because it holds the hard state
 /// and the local record.

@@ -10,7 +10,9 @@
 //! [`ConnectionId`], `queue` is the id of the gateway, and `number` is the gateway's number for its
 //! client. The gateway gets each response as a `GatewayEvent::Guest` with that number.
 //!
-//! Invariant: each request that expects a response gets exactly one, unless its gateway has ended.
+//! Invariant: each request that expects a response gets exactly one, unless its gateway has ended,
+//! or the request needs a session that its client does not have here. That client gets
+//! `GatewayAnswer::Over` instead, on which the ZooKeeper gateway closes the connection.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -675,7 +677,7 @@ fn session_refusal(error: SubmitError) -> Box<GatewayAnswer> {
     Box::new(GatewayAnswer::Session(Err(Error::Submit(error))))
 }
 
-/// Returns the response to a request from a client that has no session here.
+/// Returns the message that a client without a session here gets in place of a response.
 fn no_session() -> Box<GatewayAnswer> {
     Box::new(GatewayAnswer::Over(Detach::Moved))
 }

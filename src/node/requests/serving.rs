@@ -12,13 +12,14 @@ use crate::{
 };
 
 impl Node {
-    /// Returns the lineage of the tree, and the earlier lineages whose history it continues.
+    /// Returns the lineage of the tree, and its predecessors, newest first.
     pub(crate) fn lineages(&self) -> (Lineage, &[Lineage]) {
         (self.namespace.lineage(), &self.namespace.ancestry().predecessors)
     }
 
-    /// Returns the number of predecessors whose tree the cluster continues, which is 0 if it began
-    /// with an empty tree. Returns `None` unless it was founded with automatic recovery.
+    /// Returns how many of the newest predecessors have passed their tree on to this cluster. A
+    /// cluster that began with an empty tree has inherited from none, even if it has predecessors.
+    /// Returns `None` unless the cluster was founded with automatic recovery.
     pub(crate) fn inherited_lineages(&self) -> Option<u32> {
         self.namespace.ancestry().inherited
     }

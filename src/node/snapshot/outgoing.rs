@@ -36,9 +36,9 @@ pub(crate) struct Outgoing {
     progress_tick: u64,
     /// The last tick at which the snapshot was offered to the peer.
     offered_tick: u64,
-    /// Whether Raft is waiting for this snapshot. The log after the snapshot is retained while it
-    /// is, up to a deadline. Afterwards the transfer can be resumed only if the log still starts
-    /// early enough.
+    /// Whether Raft is waiting for this snapshot. While Raft waits, the log after the snapshot is
+    /// retained. The wait ends if the transfer stalls, or if that log grows too large. The transfer
+    /// can then be resumed only if the log still has all entries after the snapshot.
     pub(crate) is_awaited_by_raft: bool,
 }
 

@@ -98,9 +98,10 @@ impl Protocol {
             return;
         }
         let Some(record) = self.register.record() else { return };
-        // An instance without data does not mark while it hears a leader, because it could not
-        // found beside that leader. The record may also be a copy from another environment, and
-        // must then stay unchanged so that the instance can report that cause.
+        // An instance without data does not mark while it hears a leader, because it would
+        // have to leave the founding to that cluster's members, which have data. The record may
+        // also be a copy from another environment, and must then stay unchanged so that the
+        // instance can report that cause.
         if self.own_rank(record, facts).is_none() && facts.leader_of(record.lineage()).is_some() {
             return;
         }
@@ -176,7 +177,7 @@ impl Protocol {
 
         // The probes are out of date after a short pause of this process, so better data counts for
         // a while after it was heard. Under an idle record, one poll interval is enough, because
-        // the last voter shows by its renewals that it lives.
+        // the last voter, although it serves nothing, renews that record for as long as it lives.
         let remembered_for = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
         let hears_better_data =
             self.better_data_heard_at.is_some_and(|at| facts.now < at + remembered_for);
@@ -227,8 +228,8 @@ impl Protocol {
             return Decision::step(Step::Retire);
         }
         // This member has long had no quorum, so it moves to the record's cluster once that admits
-        // it. `None` says that it is no former member of that cluster, and so needs proof that the
-        // cluster uses this anchor.
+        // it. The argument `None` says that this is no former member of that cluster, and so needs
+        // proof that the cluster uses this anchor.
         if member.is_isolated {
             if self.joinable_cluster(None, facts).is_some() {
                 return Decision::step(Step::Retire);

@@ -107,7 +107,7 @@ struct Supervisor {
     relay: Relay,
     /// A request to stop (SIGTERM, SIGINT or SIGQUIT) that was not forwarded, because the job has
     /// probably received it directly, with the time of that decision. It is sent after all if the
-    /// command outlasts the grace period or the lease.
+    /// command still runs `grace` after that decision, or when the lease is running out.
     withheld: Option<(Signal, Duration)>,
     /// Whether `INVOCATION_ID` is set, as systemd does for each service.
     is_under_systemd: bool,
@@ -198,11 +198,11 @@ impl Supervisor {
     fn enforce_deadlines(&mut self) {
         let has_passed = |start: Duration, time| now().saturating_sub(start) >= time;
         let has_grace_lasted = |time| self.grace_start.is_some_and(|start| has_passed(start, time));
-        // The time from `grace_start` until the remaining processes get SIGTERM. After SIGINT, or
-        // while a request to stop awaits its decision, they get half the grace period, because
-        // SIGTERM could abort their cleanup. SIGTERM is still needed, because a shell makes its
-        // background jobs ignore SIGINT. Otherwise there is only a short delay, because the command
-        // may have exited on a signal to all processes that has yet to reach this one.
+        // The time from `grace_start` until the remaining processes get SIGTERM. It is usually
+        // just long enough for a signal to all processes, on which the command may have exited, to
+        // reach the supervisor too. After SIGINT, or while a request to stop awaits its decision,
+        // it is half the grace period, because SIGTERM could abort their cleanup. They still need
+        // SIGTERM then, because a shell makes its background jobs ignore SIGINT.
         let terminate_after = if self.interrupted || self.relay.is_stop_pending() {
             self.grace / 2
         } else {

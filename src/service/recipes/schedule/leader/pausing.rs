@@ -1,7 +1,8 @@
 //! A leader's handling of a pause (docs/design/schedules.md, "Pauses").
 //!
-//! Times that were due before a pause still run after it. A resumption therefore stays in its znode
-//! until the leader has dealt with those times, and has skipped the ones within the pause.
+//! Times that were due before a pause still run after it, except one whose job has already failed.
+//! A resumption therefore stays in its znode until the leader has dealt with those times, and has
+//! skipped the ones within the pause.
 //!
 //! The *leader* is the instance that has won the schedule's election, and its *record* is the
 //! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
