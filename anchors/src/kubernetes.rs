@@ -78,8 +78,8 @@ impl KubernetesLease {
     /// the client for nothing else, and turn off [`Config::default_retry`]:
     ///
     /// - A shared client has a pool of idle connections. If they die silently, as when a load
-    ///   balancer fails, each of them costs a call of 5 s. That pauses a cluster with
-    ///   `recover_after`.
+    ///   balancer fails, each of them makes one call hang until the member drops it after 5 s. The
+    ///   record is not renewed meanwhile, which pauses a cluster with `recover_after`.
     /// - By default, kube repeats a throttled request until the member drops the call. The member
     ///   then reports a timeout in place of the status 429.
     pub fn new(client: Client, name: impl Into<String>) -> Self {

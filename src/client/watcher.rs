@@ -94,8 +94,8 @@ impl Watcher {
     /// Requests a progress notification: a [`Changes`] without events, delivered after all pending
     /// events.
     ///
-    /// The request is dropped while the host's inbox is full. Wait for the notification with a
-    /// timeout, and ask again.
+    /// The request is dropped while the host's queue of calls is full. Wait for the notification
+    /// with a timeout, and ask again.
     #[doc(alias = "request_progress")]
     pub fn ask_progress(&self) {
         self.mailbox.call(Call::Progress(self.id));
@@ -113,8 +113,8 @@ impl Watcher {
     /// Drops the znodes of the [view](Self::view), which then has only its zxid and lineage.
     ///
     /// Otherwise a watch in a member's process keeps the tree of its first moment in memory, which
-    /// costs a full copy once all znodes have changed. [`into_stream`](Self::into_stream) does this
-    /// too.
+    /// costs a full copy once all znodes have changed. [`into_stream`](Self::into_stream) also
+    /// drops the znodes.
     #[must_use]
     pub fn without_view(mut self) -> Self {
         self.view = View::absent(self.view.lineage(), self.view.zxid());

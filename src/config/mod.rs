@@ -455,9 +455,10 @@ impl ConfigBuilder {
     /// Each member enforces the limit independently. It measures time in ticks, starting when the
     /// session attaches.
     ///
-    /// A session gets at most `burst` operations per tick, so a `burst` below two ticks' worth
-    /// lowers the sustained rate. For remote clients, allow a second's worth: each refusal costs
-    /// them a round trip.
+    /// A session's allowance is refilled at each tick, but never above `burst`. A `burst` below one
+    /// tick's worth of `per_second` therefore lowers the sustained rate, and so can one below two
+    /// ticks' worth if requests or ticks come unevenly. For remote clients, allow a second's worth,
+    /// because they learn of each refusal only after a round trip.
     pub fn session_rate(mut self, per_second: u32, burst: u32) -> Self {
         self.config.session_rate = Some(SessionRate { per_second, burst });
         self

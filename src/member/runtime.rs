@@ -223,7 +223,7 @@ impl Runtime {
     }
 }
 
-/// The longest time between two turns.
+/// The longest time between two turns while the controller is not idle.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two turns while the controller is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);

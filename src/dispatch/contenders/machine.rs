@@ -42,6 +42,8 @@ impl Machine {
             Self::Contender(_) | Self::Orphan(..) => {
                 // Progress notifications advance the position of an idle watch, so that a remote
                 // client can resume the watch on another member without needing old history.
+                // They only save the read that follows a watch which cannot be resumed, so an
+                // orphan, which does not know its client, can do without them.
                 let is_remote = match self {
                     Self::Contender(contention) => contention.session.client().is_remote(),
                     _ => false,

@@ -92,7 +92,7 @@ impl Host {
     /// threads to close the storage, whereas [`close`](Self::close) returns without waiting. To use
     /// threads of the application instead, see
     /// [`HostBuilder::disk_jobs`](super::HostBuilder::disk_jobs). This method has no effect on a
-    /// host that has that option or a transport.
+    /// host that has that option, or on one with a transport, whose `Driver` starts a disk thread.
     ///
     /// # Errors
     ///

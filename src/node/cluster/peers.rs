@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The reason why [`Node::step`] rejected a frame. The frame had no effect.
+/// The reason why [`Node::step`] rejected a frame. The frame's content was not applied.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum StepError {
@@ -81,8 +81,9 @@ pub enum StepError {
 impl Node {
     /// Processes a frame from another member.
     ///
-    /// An invalid frame is rejected and counted, and has no other effect. The caller only needs to
-    /// log the error.
+    /// An invalid frame is rejected and counted, and its content is not applied. The node may still
+    /// answer the sender, and a frame from an existing cluster can keep an empty node from
+    /// bootstrapping. The caller only needs to log the error.
     ///
     /// # Errors
     ///

@@ -4,8 +4,9 @@
 //! limit. The link then sends them again at an even rate. Each refusal lowers that rate, and time
 //! without one raises it.
 //!
-//! A refusal costs two round trips in which nothing is accepted, so the pace should cause few
-//! refusals.
+//! A refusal costs two round trips in which nothing is accepted: one until the link learns of it,
+//! and one until the requests sent meanwhile have been answered. The pace should therefore cause
+//! few refusals.
 //!
 //! The *backlog* is the session's requests that wait in the link, and the *pace* is the rate at
 //! which they are sent.
@@ -212,7 +213,8 @@ impl Link {
             self.send_request(number);
             throttle.last_paced = number;
         }
-        // If a close waits in the backlog, the handles no longer renew the session.
+        // If a close waits in the backlog, the handles no longer renew the session, so the link
+        // must, or the session could expire before the backlog has been sent.
         self.keep_alive_until_close(session);
         self.throttles.insert(session, throttle);
     }
