@@ -9,7 +9,7 @@
 //! 3. [`deploying`]: the three ways to deploy. With an anchor, continue with [`anchors`].
 //! 4. [`jobs`]: what happens to your work in a crash or a shutdown.
 //! 5. [`securing`]: secrets and certificates. This page is built with the feature `tls`.
-//! 6. [`storage`], with founders: disks, sizing and restores.
+//! 6. [`storage`], if you deploy with founders: disks, sizing and restores.
 //!
 //! # Other pages
 //!

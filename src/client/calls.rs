@@ -203,8 +203,8 @@ macro_rules! calls {
             self.read_as(op, consistency, pick!(Owned(owned) => owned))
         }
 
-        /// Returns the number of a znode's descendants, and whether there are more than
-        /// [`ReadOp::DESCENDANTS_MAX`].
+        /// Counts a znode's descendants, up to [`ReadOp::DESCENDANTS_MAX`]. Returns the count, and
+        /// whether there are more descendants than were counted.
         #[doc(alias = "getAllChildrenNumber")]
         pub fn descendants(
             &self,
@@ -226,9 +226,10 @@ macro_rules! calls {
         /// one that lasts. A remote client has no view, and uses [`scan`](Self::scan).
         ///
         /// If `from` is no longer in the history, the call fails with
-        /// [`SubmitError::Compacted`](crate::node::SubmitError::Compacted). A watch that falls
-        /// behind later ends with [`WatchEnd::Compacted`](crate::node::WatchEnd::Compacted). Both
-        /// are transient: read the tree again, and watch from there.
+        /// [`SubmitError::Compacted`](crate::node::SubmitError::Compacted). A running watch that
+        /// falls behind the history ends with
+        /// [`WatchEnd::Compacted`](crate::node::WatchEnd::Compacted). Both are transient: read the
+        /// tree again, and watch from the zxid of that read.
         ///
         /// Only changes of readable znodes are reported: see [`Watch`](crate::node::Watch).
         #[doc(alias("addWatch", "subscribe"))]

@@ -51,7 +51,8 @@ impl Budget {
         self.used[stage as usize] += work;
     }
 
-    /// Ends `stage` for this turn, although the budget may have room.
+    /// Ends `stage` for this turn, although the budget may have room. For example, a read that has
+    /// paused within a page closes its stage, so that writes are applied before the page continues.
     pub(crate) fn close(&mut self, stage: Stage) {
         self.is_closed[stage as usize] = true;
     }

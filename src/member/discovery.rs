@@ -226,7 +226,8 @@ pub(super) fn report_silence(check: &mut BootstrapCheck, settings: &Settings, pe
     check.set_unanswered(pending, silent);
 }
 
-/// Returns a warning for a founder that other machines can reach, although it names none of them.
+/// Returns a warning if this instance listens for other machines, although all its founders and
+/// seeds are loopback addresses.
 pub(super) fn loopback_warning(settings: &Settings) -> Option<String> {
     let is_exposed = !settings.listen.ip().is_loopback();
     if !is_exposed || !settings.addresses().all(|address| is_loopback(address)) {
@@ -272,8 +273,8 @@ impl Discovery<'_> {
     pub(super) fn decide(&self) -> Decision {
         match find_cluster(self.settings, self.peers, self.now) {
             // A member names no lineage and no members until its node's first status. This instance
-            // waits for them, because if it applied without a lineage, any cluster of this name
-            // could add it.
+            // waits for them, because if it asked to join without naming a lineage, any cluster of
+            // this name could add it.
             Ok(Some(cluster)) if cluster.lineage.is_none() && cluster.members.is_empty() => {
                 Decision::Wait("waiting for a member of the cluster that is starting".to_owned())
             }

@@ -17,8 +17,8 @@ use crate::{
 impl Service {
     /// Writes `data` to `path`, creating the znode and its parents if they do not exist.
     ///
-    /// The value stays until it is deleted, even if the znode began as a container that a lock
-    /// created as its parent. An existing ephemeral or TTL znode keeps its lifetime.
+    /// The value stays until it is deleted, even if the znode began as a container that was created
+    /// as the parent of a lock. An existing ephemeral or TTL znode keeps its lifetime.
     ///
     /// This call queues the write. The queued writes of a service, its clones and its
     /// [`Term`](super::Term)s are applied in order, at most once each. Dropping the result does not
@@ -50,9 +50,9 @@ impl Service {
     /// Like [`put`](Self::put), but the cluster deletes the value once it has not been written for
     /// `ttl`, whether or not this process is running. It replaces any earlier value and lifetime.
     ///
-    /// The value lasts for at least `ttl` from this call, as measured by the leader's clock. That
-    /// time stands still while the cluster is down or has no leader, so an outage prolongs the life
-    /// of the value.
+    /// The value lasts for at least `ttl` from this call, as measured by the leader's clock. The
+    /// TTL does not count down while the cluster is down or has no leader, so an outage prolongs
+    /// the life of the value.
     ///
     /// A later `put` keeps the TTL, and restarts it. A znode is not deleted while it has children,
     /// and the parents that this creates stay.
@@ -115,7 +115,7 @@ impl Service {
     /// [`put`](Self::put) does.
     ///
     /// An ephemeral znode that it creates ends with the current session, and is not created again.
-    /// Use [`register`](Self::register) for that.
+    /// Use [`register`](Self::register) for a znode that is created again in each new session.
     ///
     /// # Errors
     ///

@@ -34,9 +34,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// The library chooses the keys, which are below 2^63. It versions and checksums the records, and
 /// replays them when the member starts. A record holds one log entry or one chunk of a snapshot.
-/// Most are below 65 KiB, but a transaction is never split, so **a record can have 64 MiB and 1 KiB
-/// with the default limits**. A store that cannot hold that must declare its
-/// [limit](Self::record_bytes_max).
+/// Most are below 65 KiB, but a transaction is never split, so **with the default limits a record
+/// can have 64 MiB plus 1 KiB**, where 64 MiB is `Limits::pending_bytes_max`. A store that cannot
+/// hold such a record must declare its [limit](Self::record_bytes_max).
 ///
 /// Only one process may use a store at a time, and the implementation must enforce that, for
 /// example with a file lock. Never restore a store from a copy, because the member would forget the
@@ -65,11 +65,11 @@ pub trait Store: Send + 'static {
 
     /// Returns the size of the largest record that the store accepts. Default: no limit.
     ///
-    /// It must exceed [`Limits::pending_bytes_max`], [`Limits::entry_bytes_max`] and
-    /// [`Limits::message_bytes_max`] by 1 KiB, or the member does not start. Lower those limits on
-    /// **all** members, because each stores the transactions that the others accept. With the
-    /// default size of a znode, the lowest `pending_bytes_max` is 1,114,111, which is that size
-    /// plus 64 KiB.
+    /// It must exceed each of [`Limits::pending_bytes_max`], [`Limits::entry_bytes_max`] and
+    /// [`Limits::message_bytes_max`] by at least 1 KiB, or the member does not start. If you lower
+    /// those limits to fit, do so on **all** members, because each stores the transactions that the
+    /// others accept. `pending_bytes_max` cannot be lower than the largest value of a znode
+    /// (`payload_bytes_max`) plus 64 KiB, which by default makes 1,114,111 bytes.
     ///
     /// [`Limits::pending_bytes_max`]: crate::Limits::pending_bytes_max
     /// [`Limits::entry_bytes_max`]: crate::Limits::entry_bytes_max
@@ -80,8 +80,8 @@ pub trait Store: Send + 'static {
 
     /// Returns the most bytes of keys and records that one commit may put. Default: no limit.
     ///
-    /// Larger writes are split, and so are those above 8 MiB. A record is never split, so this
-    /// value less 256 bytes also limits [records](Self::record_bytes_max).
+    /// The library divides a write into several commits if it exceeds this value or 8 MiB. A record
+    /// is never split, so this value less 256 bytes also limits [records](Self::record_bytes_max).
     fn commit_bytes_max(&self) -> usize {
         usize::MAX
     }

@@ -3,7 +3,8 @@
 //! The reader slices frames out of large blocks without copying them, and the writer gathers many
 //! frames into a few slices. Both work on any `Read` or `Write`.
 //!
-//! Invariant: above `EAGER_BYTES`, the allocation for a frame is at most twice the bytes received.
+//! Invariant: above `EAGER_BYTES`, the buffer for a frame is at most twice the bytes received, plus
+//! `READ_BYTES_MIN`.
 //!
 //! An empty frame is a *liveness probe*, which shows that the sender is still running.
 
@@ -227,7 +228,8 @@ fn length_crc(length: u32) -> u32 {
 
 /// The length (4 bytes) and its CRC (4 bytes), both little-endian.
 pub(super) const PREFIX_BYTES: usize = 8;
-/// The size of one read, and the most memory that a retained small frame can pin.
+/// The size of a block, excluding `READ_BYTES_MIN`, unless a frame needs a larger one. A read
+/// fills at most one block, and a retained frame, however small, keeps its whole block in memory.
 const BLOCK_BYTES: usize = 64 << 10;
 /// The least free space that is worth a read system call.
 const READ_BYTES_MIN: usize = 4 << 10;

@@ -49,9 +49,9 @@ pub(crate) struct OwnerReport {
     pub(crate) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(crate) is_record_stale: bool,
-    /// The latest commit in the anchor's record, and the record's *offer*. A log that ends before
-    /// that commit gets no vote. The offer is the number that one of two voters must claim to win a
-    /// tie-break.
+    /// The latest committed log entry that the anchor's record has named, and the record's *offer*.
+    /// A candidate whose log ends before that entry gets no vote. The offer is the number that one
+    /// of two voters must claim to win a tie-break.
     pub(crate) recorded: Recorded,
 }
 

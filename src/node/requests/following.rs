@@ -78,10 +78,12 @@ impl Node {
             // previous leader's permit to serve.
             self.find_unapplied_cluster_wait();
             self.inherit_permit();
-            // The first leader of a new cluster activates the newest rules with its first entry.
+            // The first leader of a new cluster activates the newest rules in its first entry.
             self.tick_releases();
-            // The ids of the members' stores must be proposed before any other command. In a
-            // restored cluster, that first entry also advances the zxid by the wall clock.
+            // This puts the ids of the members' stores at the front of that entry. They must
+            // precede all other commands, because the first id starts the lineage. In a restored
+            // cluster, it also advances the zxid by the wall clock, so that two restores of one
+            // backup issue different fencing tokens.
             self.pin_members();
         } else {
             // Only a leader answers the rounds of other members.
@@ -134,8 +136,9 @@ impl Node {
             self.forward_outbox(leader);
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
-            // Under automatic recovery, the request also carries this voter's promise, which
-            // extends the leader's permit to serve. A round is deferrable if no read waits for it.
+            // Under automatic recovery, the request also carries this voter's *promise* that it has
+            // restarted its wait for a recovery, which extends the leader's permit to serve. A
+            // round is deferrable if no read waits for it.
             let promise = self.promises.latest();
             self.send(leader, Body::ReadIndex { context, is_deferrable, promise });
         }

@@ -184,8 +184,8 @@ impl Node {
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         // Even without reads, a member needs rounds to show that its tree is recent, and to carry
-        // its promises to the leader. Under automatic recovery, those extend the leader's permit to
-        // serve (docs/design/outage.md).
+        // its *promises* to the leader. With each, a voter restarts its wait for an automatic
+        // recovery, so that the leader's permit to serve can be extended (docs/design/outage.md).
         let needs_confirmation =
             self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)
@@ -244,9 +244,9 @@ impl Reads {
             let count = match flow {
                 Flow::Session(session) => self.of_session(session),
                 // Sessionless reads are counted by flow only while they are deferred. The others
-                // leave within a round trip. If none is deferred, all reads count against this
-                // flow, which therefore cannot use the reserve that small flows have beyond the
-                // limit.
+                // leave within a round trip. If none is deferred, the share of this flow is unknown
+                // and may be all reads. The flow then cannot use the reserve that small flows have
+                // beyond the limit.
                 _ if self.has_deferred() => self.deferred.len_of(flow),
                 _ => self.count,
             };
@@ -456,7 +456,8 @@ impl Reads {
     }
 
     /// Returns whether a read is ready, or waits only for a zxid up to `zxid`. Linearizable reads
-    /// that still wait for their log index are not considered.
+    /// that still wait for their log index are not considered: the caller asks in order to answer
+    /// reads before a session's next write, which a linearizable read need not precede.
     pub(crate) fn has_ready(&self, zxid: Zxid) -> bool {
         !self.ready.is_empty() || self.at_zxid.range(..=zxid.as_u64()).next().is_some()
     }

@@ -65,7 +65,7 @@ impl Draft {
     ///
     /// An entry for a claim or a failure that is over misleads no reader, so its removal does not
     /// count. The end of a run or a stall does count, because its entry would claim that it still
-    /// goes on.
+    /// goes on. `ttl` is not compared, because it is the same in all drafts of one session.
     pub(super) fn is_worth_writing(&self, stored: &Self) -> bool {
         self.held_since.keys().any(|claim| !stored.held_since.contains_key(claim))
             || self.finished_at.keys().any(|claim| !stored.finished_at.contains_key(claim))

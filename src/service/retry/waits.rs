@@ -100,7 +100,8 @@ impl Waits {
     }
 
     /// Returns whether a call waits for another holder, or has been waiting for the cluster since
-    /// `time` or earlier.
+    /// `time` or earlier. The reporter thus ignores a call that has only just begun, and may yet be
+    /// granted or refused at once.
     pub(in crate::service) fn has_waiter_since(&self, time: Duration) -> bool {
         self.calls.lock().values().any(|call| call.has_waited_since(time))
     }
@@ -152,8 +153,9 @@ impl Waits {
         let error = job.error_since(since).or_else(|| client.shared().retried.since(since));
         // A lock does not wait for a drain or a full disk to end, so neither explains its wait.
         let obstacle = if job.is_lock { None } else { service.fitness.obstacle(&job.path) };
-        // The causes are tried in this order: the member is still starting, a drain or a full disk,
-        // the latest error, and a suspended lease.
+        // The causes are tried in this order: the member is still starting, an obstacle, the latest
+        // error, and a suspended lease. `check` skips drained jobs, so the obstacle is a full disk,
+        // or a drain that has only just begun.
         if let Some(why) = client.shared().start.waits_for() {
             self.warn(client, job, Cause::Transient, &Error::NotStarted { why });
         } else if let Some(obstacle) = obstacle {

@@ -100,7 +100,8 @@ impl RunAttempt {
     /// Ends the term `run` at its timeout, and then gives up the `leadership`. Returns the task
     /// that does so, which is cancelled when it is dropped, or `None` if the policy has no timeout.
     ///
-    /// This runs on the host, because the job may block the thread of the leader.
+    /// The job may block the thread of the leader. The task therefore runs on the host, and gives
+    /// up the leadership so that another instance can continue the schedule.
     pub(super) fn enforce_timeout(
         &self,
         service: &Arc<Inner>,
@@ -176,5 +177,6 @@ fn release(service: &Arc<Inner>, leadership: Arc<JobGuard>) {
     }
 }
 
-/// The start of the znode's data. The due time and the number of attempts follow it.
+/// The start of the znode's data. The due time follows it, and then the number of attempts without
+/// the latest one.
 const MARKER: &str = "quorate:attempts ";
