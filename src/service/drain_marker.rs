@@ -79,7 +79,8 @@ impl Markers {
     /// Calls `report` with whether this instance must give up `job`, and again after each change.
     ///
     /// If the markers cannot be followed, the job counts as not drained. Such a failure could
-    /// otherwise keep every job from running.
+    /// otherwise keep every job from running. In contrast, if a marker exists and the check of its
+    /// authority fails, the previous result stands until a retry succeeds.
     pub(super) async fn follow(
         &self,
         client: &Client,

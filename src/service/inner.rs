@@ -165,8 +165,9 @@ impl Inner {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {
                 // `delays_shutdown` is true for every lock except those within a run with a long
-                // notice. Those stay until that run ends. If it has ended already, the lock is a
-                // `HeldLock` that has outlived it, and must end now.
+                // notice, which stay until that run ends. A lock whose run has ended already
+                // (`outlives_outer_jobs`) is a `HeldLock` that the run has left behind, and must
+                // end now.
                 Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
                 Role::Leadership | Role::Membership | Role::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.

@@ -72,10 +72,12 @@ pub struct ListenerOptions {
     /// use, a new connection is closed unless it sends a four-letter word. The member logs a
     /// warning.
     ///
-    /// The last sixteenth of both limits is only for IP addresses that have fewer connections than
-    /// there are free places, so that a host that leaks connections cannot lock out the others.
+    /// The last sixteenth of this limit, and of the open files that connections may use, is a
+    /// reserve. An IP address can use it only while it has fewer connections than there is still
+    /// room for, so that a host that leaks connections cannot lock out the others.
     pub connections_max: usize,
-    /// The maximum number of open connections from one IP address, with the same effect.
+    /// The maximum number of open connections from one IP address. Beyond it, a new connection from
+    /// that address is closed unless it sends a four-letter word, and the member logs a warning.
     /// ZooKeeper calls this `maxClientCnxns` and defaults to 60. Default: 10,000.
     #[doc(alias = "maxClientCnxns")]
     pub connections_of_address_max: usize,

@@ -67,7 +67,7 @@ impl Node {
     /// Tells the node that the record names the process with `boot_nonce` as the winner of `offer`.
     #[cfg(feature = "tcp")]
     pub(crate) fn win_offer(&mut self, offer: OfferId, boot_nonce: u64) {
-        // The call may have been meant for a previous node of this process.
+        // The call may have been meant for an earlier node of the same `Member`.
         if boot_nonce == self.admission.incarnation().boot.nonce {
             self.consensus.set_won_offer(offer);
             self.drain.is_due = true;
@@ -169,8 +169,9 @@ impl Node {
     /// Returns whether the record may still have the offer that was confirmed with `partner`.
     ///
     /// If not, a restarted partner is accepted like any other voter, or the two would wait for each
-    /// other forever. That is safe: no process can win that offer now, and if one has won it
-    /// earlier, the record has its commit, without which no member leads.
+    /// other forever. That is safe: no process can win that offer any more. If one has won it, the
+    /// write that replaced the offer has also recorded an entry that the winner has committed
+    /// since, and a member whose log lacks that entry cannot lead.
     fn is_offer_in_record(&self, partner: Partner) -> bool {
         match self.ties.recorded_offer {
             RecordedOffer::Unknown => true,

@@ -6,11 +6,12 @@
 //! write being durable. This file also has the ways in which a node stops.
 //!
 //! A *drain* is the series of calls of [`Node::ready`] until it returns `None`. A *barrier* is a
-//! write, such as a vote, that blocks the node until it is durable. A write is *held* if the batch
-//! has outputs, and is returned by the next call. The *local record* is the part of the store that
-//! is not replicated, and has the identities of this member and its peers. An *early* request waits
-//! until this member knows the cluster's rules and limits. A batch goes *ahead* if its messages and
-//! its write are passed to the caller before the committed entries are applied.
+//! write, such as a vote, that blocks the node until it is durable. A write is *held* from its
+//! assembly until it is *issued* to the caller: in the same call, or in the next one if the batch
+//! has outputs. The *local record* is the part of the store that is not replicated, and has the
+//! identities of this member and its peers. An *early* request waits until this member knows the
+//! cluster's rules and limits. A batch goes *ahead* if its messages and its write are passed to the
+//! caller before the committed entries are applied.
 //!
 //! A *quarantined* member has a state that differs from that of most voters, and neither votes nor
 //! serves until that state is replaced.
@@ -87,7 +88,8 @@ impl Node {
         self.collect_write(raft);
 
         let outputs = self.take_outputs();
-        // Outputs depend only on durable state, so they need not wait for the next fsync.
+        // Outputs depend only on durable state, so they need not wait for the next fsync. They are
+        // returned without the write, which a caller might otherwise persist first.
         let write = if outputs.is_empty() { self.disk.issue_held(tick) } else { None };
         // A boot must be recorded durably before it sends any message.
         let may_send = self.admission.may_send();
@@ -128,7 +130,7 @@ impl Node {
         // A leader of two voters logs which processes may win the next tie-break. Neither voter can
         // go on alone until that entry is applied, so it precedes all other proposals.
         self.confirm_offer();
-        // The change is one of the membership, which was requested on this member.
+        // A membership change that was requested on this member goes to the leader.
         self.send_pending_change();
         self.lead();
         self.forward_to_leader();
@@ -445,8 +447,9 @@ impl Node {
         // durable, but not installed yet.
         let staged = self.transfers.incoming.is_some()
             && write.snapshot.iter().any(|step| matches!(step, SnapshotWrite::Finish { .. }));
-        // `write` has no Raft state yet. A message can depend on any of its contents, so it is a
-        // barrier. The exception is this member's own snapshot, whose entries the log still has.
+        // Raft's state is added below. A message can depend on anything that `write` has so far, so
+        // any such content makes it a barrier. The exception is this member's own snapshot, whose
+        // entries the log still has.
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot) || self.admission.needs_barrier();
         let record = self.admission.take_record();

@@ -85,7 +85,8 @@ impl Presence {
         let path = members.join(&format!("{hash}-instance"))?;
         let found = attempt.inner().read(path.clone()).await?;
         let mut znode = PresenceZnode { path, failures: 0, process, service: attempt.inner().id };
-        // The failures that the predecessor had counted, if there is one. It has now failed too.
+        // The failures that the predecessor had counted, if there is one. That count lacks the
+        // predecessor's own failure, which has left the znode behind.
         let mut earlier_failures =
             found.as_ref().and_then(|(data, _)| znode.earlier_failures(data));
         if Mutant::TrustsRestarts.active() {
@@ -192,8 +193,8 @@ pub(super) async fn end_probations(
         for write in writes {
             match write.await {
                 Err(error) if !error.is_no_node() => retrier.retry(error).await?,
-                // The write has succeeded, or the znode is gone because its member has left or is
-                // proven.
+                // The write has succeeded, or the znode is gone: its member has left, or the
+                // planner has deleted it because the probation was already over.
                 _ => {}
             }
             recheck_after = RECHECK_DELAY;
