@@ -43,7 +43,7 @@ const SNAPSHOT_GAP: Duration = Duration::from_secs(10);
 /// The least time between snapshots if the application has chosen `snapshot_log_bytes`. It is long,
 /// so that the configured size usually decides.
 const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
-/// The `history_bytes_max` of a new cluster whose limits are not configured, which saves memory.
-/// The default itself is higher, because founders of all releases must produce the same bootstrap
-/// snapshot (docs/design/releases.md, "Limits").
+/// The value to which the first leader of a new cluster lowers `history_bytes_max`, to save memory,
+/// unless the limits are configured. The default itself stays higher, because founders of all
+/// releases must produce the same bootstrap snapshot (docs/design/releases.md, "Limits").
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;

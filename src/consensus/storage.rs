@@ -263,10 +263,11 @@ fn bytes_of(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD
 }
 
-/// The maximum number of memberships that are kept in the history. A snapshot from before the
-/// oldest one can no longer be installed on a peer, which then gets a newer snapshot.
+/// The maximum number of memberships that are kept in the history. A peer installs a snapshot with
+/// the membership at its index, so if that has been dropped, the peer needs a newer snapshot.
 const MEMBERSHIPS_MAX: usize = 1024;
-/// The number of entries below which a shrinking tail keeps its allocation.
+/// The least length that `compact` assumes for the tail when it looks for excess capacity. An
+/// allocation for up to four times this number of entries is thus kept, however short the tail is.
 const CAPACITY_KEPT: usize = 2_048;
 
 #[cfg(test)]

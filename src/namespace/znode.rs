@@ -83,11 +83,13 @@ pub(super) struct Special {
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
     /// The start of the lifetime on the replicated clock: for a container, the deletion of its last
-    /// child; otherwise the last change to the data. It is 0 for a transient container, unless that
-    /// has since become an ordinary one.
+    /// child; otherwise the last change to the data. It is 0 for a transient container. If a
+    /// command empties more of those than it may remove, it sets this time for the rest, which then
+    /// have a grace period like ordinary containers.
     pub(super) since_us: u64,
     /// Whether the znode is a *transient* container, which is removed together with its last child
-    /// instead of after a grace period. Invariant: only a container has this flag.
+    /// instead of after a grace period. The flag stays when `since_us` is set, so only
+    /// `skips_grace` tells whether that still applies. Invariant: only a container has this flag.
     pub(super) is_transient: bool,
 }
 

@@ -103,8 +103,8 @@ impl HostSignal {
         self.request_turn();
     }
 
-    /// Returns whether `stop` was called. The stop is permanent: no other host then takes over this
-    /// host's handles.
+    /// Returns whether `stop` was called. A `Member` can replace a host that has ended, and the new
+    /// host takes over its handles. After `stop`, the handles are closed for good instead.
     pub(crate) fn is_stopped(&self) -> bool {
         self.is_stopped.load(SeqCst)
     }

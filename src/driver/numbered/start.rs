@@ -42,9 +42,9 @@ pub enum StartCause {
 pub struct Deployment {
     /// Whether the server listens for other servers.
     pub has_peer_address: bool,
-    /// Whether the server must not be a founder: it is told to join, is an observer (ZooKeeper's
-    /// term for a server without a vote), has been removed, or has data of ZooKeeper that an empty
-    /// cluster would hide.
+    /// Whether the server must not found a new cluster: it is told to join, is an observer
+    /// (ZooKeeper's term for a server without a vote), has been removed, or has data of ZooKeeper
+    /// that an empty cluster would hide. This has no effect on a store that has data.
     pub joins: bool,
 }
 

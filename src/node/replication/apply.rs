@@ -72,13 +72,14 @@ impl Node {
         }
         let election_ticks = u64::from(self.config.election_ticks);
         // A read round asks the leader for its commit index. A forwarded write takes as many round
-        // trips, plus a commit, so it gets twice the time of the last round. The limit keeps one
-        // slow round from delaying a resend for long.
+        // trips, plus a commit, so it is not resent before twice the time of the last round. The
+        // limit keeps one slow round from delaying a resend for long.
         let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election_ticks);
         Some(ResendTiming {
             first_ticks: election_ticks,
             answer_ticks,
-            // The start of the last answered round. Commands sent before it are no longer queued.
+            // The start of the last answered round. That round took the same link to the leader, so
+            // a resend need not wait for a queue of earlier copies to leave that link.
             confirmed_tick: self.reads.rounds.confirmed_tick(),
             tick_interval: self.config.tick_interval,
         })

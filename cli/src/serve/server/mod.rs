@@ -63,8 +63,8 @@ pub(crate) struct Observation<'a> {
 /// The default name of a cluster of servers.
 pub(crate) const CLUSTER: &str = "zookeeper";
 
-/// Serves until `stop` is set, or until the member fails or is removed. Call [`process::prepare`]
-/// first.
+/// Serves until `stop` is set, or until a member has failed or was removed and the supervisor lets
+/// no other follow it. Call [`process::prepare`] first.
 ///
 /// `observe` receives the status of the member regularly, and `None` when the member is closed.
 pub(crate) fn run(

@@ -158,13 +158,15 @@ impl<'a> History<'a> {
         self.known_error.observe(&self.tree);
         if let Some((_, digest)) = self.snapshot_end.take_if(|(end, _)| *end == zxid) {
             self.record(self.tree.digest().matches(digest));
-            // The tree was ahead of the logged digests until here, so the amount by which they are
-            // off may have changed unnoticed.
+            // ZooKeeper's bug shifts the logged digests by an amount that `known_error` learns by
+            // comparing them with the tree. The tree was ahead of them until here, so that amount
+            // may have changed unnoticed.
             self.known_error.restart();
         } else if let Some(digest) = logged {
             let epoch = zxid & !COUNTER_MASK;
-            // `known_error` may excuse a new difference only if the previous digest has matched,
-            // and was of the same epoch.
+            // A new amount would excuse any difference, even a lost transaction. `known_error`
+            // therefore accepts one only if the previous digest has matched, and was of the same
+            // epoch, within which the zxids would have shown a gap.
             let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at >= epoch);
             let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
             self.record(is_equal);
