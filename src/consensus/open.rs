@@ -128,7 +128,8 @@ pub(crate) struct RestoredLog {
     pub(crate) snapshot: SnapshotMeta,
     /// Contiguous entries, starting directly after the snapshot or overlapping it.
     pub(crate) entries: Vec<LogEntry>,
-    /// `false` if recovery truncated a corrupt tail that may have been acknowledged.
+    /// `false` if the log may lack entries that this member has acknowledged, as when recovery has
+    /// cut off a corrupt end of the log on disk.
     pub(crate) may_vote: bool,
 }
 

@@ -6,7 +6,8 @@
 //! state machine.
 //!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
-//! lower number only disappear, so a stale listing shows too many of them and never too few.
+//! lower number only disappear, so a stale listing shows too many of them and never too few. The
+//! exception is a downgrade of Curator's read-write lock (see `handle_queue_page`).
 //!
 //! An *attempt* lasts from a call of `contend` until the contender's znode is deleted. Each attempt
 //! has a new random id in the name of its znode. A session *moves* when it gets another attachment:
@@ -590,8 +591,8 @@ impl Contender {
         let Some(own) = &self.own else { return };
         listing.add_page(own.path.name(), zxid, names);
         // The listing goes on with the next page, or starts over if it may have missed the holder.
-        // A writer of Curator can replace its znode with a reader's between two pages, so that
-        // neither page shows it.
+        // A Curator client downgrades its write lock by replacing its znode with a reader's znode
+        // of the same number. If it does so between two pages, they may show neither znode.
         if (more && !names.is_empty()) || listing.restart_to_confirm(own.path.name()) {
             return;
         }

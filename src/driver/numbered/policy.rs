@@ -121,8 +121,12 @@ pub(super) fn next_change(status: &Status, peers: &Peers) -> Option<Change> {
 ///
 /// An old voter is removed before the new member is promoted. With both as voters, a second failure
 /// of that server would count twice. The order is reversed only if nothing but the old voter shows
-/// that the new member should vote: the configuration does not list the server, the server was once
-/// added as an observer, or `new` is its first id.
+/// that the new member should vote, so that it could stay a learner after the removal:
+///
+/// - The configuration does not list the server as a voter.
+/// - The server was once added as an observer.
+/// - `new` is the server's first id (its number), and not a randomly drawn one. A learner with such
+///   an id normally counts as added by an operator, who must also promote it.
 fn next_replacement_step(
     status: &Status,
     peers: &Peers,

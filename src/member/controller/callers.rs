@@ -54,8 +54,9 @@ impl Controller {
         let is_listed = self.peers.introductions().any(|known| {
             known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
-        // A caller that has probed this instance's founder address is accepted too. That name may
-        // have moved here, while all other configured addresses are empty or down.
+        // A caller that has probed this instance's founder address is accepted too. That address
+        // may have passed from a lost member to this instance. If no member responds at any other
+        // configured address, such a call is the only way to find the cluster.
         if is_listed || self.is_called_as_founder(peer) {
             self.allow_cluster_of(peer);
         }
@@ -77,8 +78,9 @@ impl Controller {
         self.settings.founders.iter().any(|founder| {
             let is_addressed = match &caller.vacancy {
                 Some(vacancy) => vacancy == founder,
-                // `vacancy` is the founder address that the caller has probed. Releases before 0.6
-                // do not send it, so it is enough that they list this founder.
+                // `vacancy` is the founder address that the caller has probed, unless a running
+                // member holds that address. Releases before 0.6 do not send the field, so it is
+                // enough that they list this founder.
                 None => caller.founders.contains(founder),
             };
             // `includes_itself` holds if this instance's own probe of that address has reached it.
@@ -97,8 +99,8 @@ impl Controller {
         }
 
         // The directory remembers the instance's last cluster. An instance that has given up its
-        // store returns to its cluster, or to the cluster that has replaced that one in a rescue,
-        // and so lists it in `succeeded`.
+        // store returns to its cluster, or to the cluster that has replaced that one in a rescue.
+        // A member of such a replacement lists the old lineage in `succeeded`.
         let is_former = self
             .directory
             .lineage()

@@ -30,9 +30,8 @@ use crate::{
 pub(super) struct SendWindow {
     /// The requests that wait for room. Their flows take turns.
     waiting: FairQueue<ClientMessage>,
-    /// The watches that report only the changes after the member has received them. They go before
-    /// all requests in `waiting`, because they would miss the changes of a later write that passed
-    /// them.
+    /// The unsent watches that start only when they reach the member. They go before all requests
+    /// in `waiting`, because such a watch would miss the changes of a later write that overtook it.
     new_watches: VecDeque<ClientMessage>,
     /// The requests in flight, by number. A request stays until its response arrives, even if it
     /// has timed out.
@@ -353,7 +352,7 @@ fn is_list(what: &ClientPayload) -> bool {
 }
 
 /// Returns whether this is a watch that has neither a starting zxid nor initial content, and so
-/// reports only the changes after the member has received it.
+/// reports only the changes that are applied after the watch has reached the member.
 fn starts_on_arrival(what: &ClientPayload) -> bool {
     matches!(what, ClientPayload::Watch { watch, content: false, .. } if watch.from.is_none())
 }

@@ -255,7 +255,7 @@ fn serve(host: &mut LinkLoop, context: &HostContext, mut event_loop: EventLoop, 
 }
 
 /// The state that the client's loop shares with its service on the event loop. Both run on one
-/// thread.
+/// thread, so the mutex and the atomic are needed only because a `net::Service` must be `Send`.
 struct Shared {
     sockets: Mutex<Sockets>,
     /// Whether a socket has had an event, or the service was woken, since the client's last turn.
