@@ -89,8 +89,8 @@ impl AclCommand {
     }
 
     /// Sets the ACL of the znode itself. The same transaction creates the znode if it is missing,
-    /// and makes an empty container persistent. Returns whether the znode may have children, or
-    /// `None` if it has changed since it was read.
+    /// and makes a container without data persistent. Returns whether the znode may have children,
+    /// or `None` if it has changed since it was read.
     fn set_own(&self, client: &Client, acl: &Acl) -> Result<Option<bool>, Failure> {
         let path = &self.path;
         // `get_acl` is the only read that the `ADMIN` permission allows. The caller may lack
@@ -100,13 +100,12 @@ impl AclCommand {
             Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => None,
             Err(error) => return Err(error.into()),
         };
-        // A put creates a missing znode, and makes an empty container persistent. Its guard keeps
-        // it from erasing data that another client has written since the read.
+        // A put creates a missing znode, and makes a container persistent. Its guard keeps it from
+        // erasing data that another client has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // An empty container, such as the path of a lock, is deleted with its ACL once it has
-            // no children. A container with data is left alone, because the put would erase the
-            // data.
+            // A container, such as the path of a lock, would be deleted with its ACL once it has no
+            // children. One with data stays a container, because the put would erase the data.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }

@@ -3,8 +3,9 @@
 //! These rules only choose a change. The node refuses any change that would cost the quorum. See
 //! docs/design/instances.md, "Reconciling the voters".
 //!
-//! A member **claims** a founder address while its own probes of that address reach itself. A
-//! **stand-in** is a voter without such a claim, which votes in place of a missing founder.
+//! A member **claims** a founder address while its own probes of that address reach itself. A dead
+//! member keeps its last claim. A **stand-in** is a voter without a claim, which votes in place of
+//! a missing founder.
 //!
 //! The **founders** are the configured addresses at which the voters should run. A **candidate** is
 //! a healthy learner whose claim the leader's own probes confirm. Two members **overlap** if they
@@ -188,7 +189,8 @@ impl<'a> Membership<'a> {
 
     /// Returns a healthy learner that could vote once the voter `dead` has been removed.
     fn next_stand_in(&self, dead: Option<NodeId>) -> Option<&MemberState<'a>> {
-        // Only founders may end the wait after a restore: a second restore can find learners too.
+        // Only founders may end the wait after a restore. Two restores of one backup could each
+        // find other learners, but only one can have a majority of the founders.
         if self.awaits_restored_voters {
             return None;
         }
@@ -256,7 +258,7 @@ impl<'a> Membership<'a> {
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
 
-        // Only founders may end the wait after a restore: a second restore can find learners too.
+        // Only founders may end the wait after a restore (see `next_stand_in`).
         // The leaving voter must also be synced, because a promotion beside a voter that is down
         // endangers the quorum (see `replace_dead_voter`).
         if self.awaits_restored_voters
@@ -337,7 +339,7 @@ const VERIFIED_MIN: Duration = Duration::from_millis(500);
 /// vote. It is longer than `VERIFIED_MIN`, because the cluster is in no hurry then.
 const STABLE_CLAIM_MIN: Duration = Duration::from_secs(4);
 /// The silence after which a member whose address another member holds is removed. It is twice the
-/// longest probe.
+/// 1.5 s that a probe can take (docs/design/instances.md, "Time limits").
 const REPLACED_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The silence after which a voter without a founder address is replaced by a healthy learner.
 /// In a full cluster, a learner is also removed after this silence.

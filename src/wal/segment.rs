@@ -58,7 +58,8 @@ pub(super) struct Batch {
     pub(super) hard_state: Option<HardState>,
     pub(super) local: Option<Bytes>,
     /// Whether the node wrote the local record in this batch, rather than it being carried over.
-    /// After recovery has cut off a damaged tail, only a new local record knows of that loss.
+    /// After recovery has cut off a damaged tail, the manifest remembers that loss, which keeps the
+    /// member from voting, until a new local record takes that over. A carried one is too old.
     pub(super) local_is_new: bool,
 }
 

@@ -55,12 +55,14 @@ impl Administration {
         self.reconfigs.begin(0, Reconfig::new(&request, Identities::superuser(), until));
     }
 
-    /// Like [`Listener::set_servers`](super::Listener::set_servers).
+    /// Like [`Listener::set_servers`](super::Listener::set_servers), replaces the addresses to
+    /// publish in `/zookeeper/config`.
     pub(crate) fn set_servers(&self, servers: BTreeMap<NodeId, ServerAddress>) {
         self.znodes.servers().lock().known = servers;
     }
 
-    /// Like [`Listener::servers`](super::Listener::servers).
+    /// Like [`Listener::servers`](super::Listener::servers), returns the addresses that were last
+    /// read from `/zookeeper/config`. They may differ from those given to `set_servers`.
     pub(crate) fn servers(&self) -> BTreeMap<NodeId, ServerAddress> {
         self.znodes.servers().lock().found.clone()
     }

@@ -6,7 +6,8 @@
 //! closure either runs all queued jobs, and is then the *writer*, or runs one background task.
 //!
 //! Invariants: at most one closure has the log. Only the host's thread spawns closures. The storage
-//! closes when the host is gone and its last closure has ended, never on the host's thread.
+//! closes when the host is gone and its last closure has ended. That happens on the host's thread
+//! only if the executor refuses the closure that closes it.
 
 use std::{
     collections::VecDeque,
@@ -177,6 +178,7 @@ impl Spawned {
     }
 
     /// Spawns a background task. If too many are outstanding, runs it here and returns its result.
+    /// That blocks the loop, but bounds the queue of tasks and the memory that they hold.
     pub(super) fn run_task(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
         if self.state().outstanding_tasks >= TASKS_MAX {
             return task.run();

@@ -2,7 +2,7 @@
 //! their latest result. This file does no I/O. It returns each [`Call`], and gets the [`Reply`].
 //!
 //! One call is in flight at a time. Each read allows one write, so the interval of the reads also
-//! limits the writes.
+//! limits the writes. A *turn* is one round of the caller's decisions, which `next_call` ends.
 //!
 //! The *anchor* stores one *record* outside the cluster. A *renewal* is a write that changes the
 //! record's `renewal` number, and shows that the cluster is alive. A cluster may be replaced once
@@ -217,8 +217,8 @@ impl Register {
     pub(super) fn amend(&mut self, record: Record) -> bool {
         // An *invitation* in the record pauses the renewals for a new instance. A record without
         // one may be that of a cluster on release 0.7, which never pauses. The longest delay after
-        // a lost race must then span that cluster's read and write, or this instance would stay in
-        // step with them and lose every time.
+        // a lost race must then span that cluster's read and write. Otherwise a renewal would fall
+        // between this instance's read and its write in every try.
         let mut retry_slot = RETRY_SLOT;
         if record.invitation.is_none() {
             retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
@@ -427,8 +427,8 @@ impl Register {
                 reading.renewal_seen_at = last.renewal_seen_at;
                 // While the anchor may have been down, a living cluster could not renew the record.
                 // Any answer, even to a write that has lost a race, shows that the anchor was up.
-                // After a gap, the time without a renewal starts again, except under automatic
-                // recovery.
+                // After a failed read, or more than `CALL_TIMEOUT` without an answer, the time
+                // without a renewal starts again, except under automatic recovery.
                 let answered_at =
                     if self.read_error.is_none() { self.answered_at } else { last.received_at };
                 let gap = now.saturating_sub(answered_at);
@@ -483,8 +483,8 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of calls from which the speed of the anchor is judged. With fewer, an anchor whose
 /// calls vary would often seem fast.
 const MEASURED_CALLS: usize = 16;
-/// The time for which a voter whose write has failed does not offer to lead. A follower writes
-/// nothing, so it would never find out that the anchor accepts its writes again.
+/// The time for which a voter whose write has failed does not offer to lead. The failure must
+/// expire, because a follower writes nothing, and so has no successful write that would clear it.
 const WRITE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
 /// The shortest time between a read and one that [`Register::read_soon`] asks for.
 const READ_GAP_MIN: Duration = Duration::from_millis(200);

@@ -22,8 +22,8 @@ pub(in crate::node) struct Clock {
     pub(in crate::node) now: Now,
     /// The number of ticks so far. Timeouts are measured in ticks.
     pub(in crate::node) tick: u64,
-    /// The last log index at the latest tick. A new entry since then keeps the node from sleeping
-    /// through the next tick.
+    /// The last log index at the latest tick. An idle host may defer ticks, but not the first one
+    /// after a new entry, which may have renewed a lease (see `idle_ticks`).
     pub(in crate::node) last_index: u64,
     /// The time up to which elapsed time has been counted against leases. A host keeps it within
     /// one tick of the arrival of any input, so it can be later than `now`.
@@ -74,7 +74,7 @@ impl TickSchedule {
 }
 
 /// The number of calls with the same time after which a clock counts as stopped. A bare node has no
-/// other clock to compare it with. A loop that ticks once per interval gets there within a minute.
+/// other clock to compare it with. A loop that ticks at the default interval gets there in 50 s.
 const REPEATS_MAX: u64 = 1_000;
 
 impl Clock {

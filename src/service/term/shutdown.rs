@@ -98,7 +98,8 @@ impl Term {
             return;
         }
         let Some(service) = self.0.service.upgrade() else { return };
-        // `check_cut_off` needs the same lock, so a term that has been cut off cannot gain notice.
+        // `check_cut_off` runs under the same mutex, and only during a shutdown, in which `delay`
+        // fails. A term that has been cut off therefore cannot gain notice.
         let mut shutdown = self.0.shutdown.lock();
         if shutdown.skips_notice && self.0.ended.get().is_none() {
             // This fails if the shutdown has already begun, and the term then still skips notice.
