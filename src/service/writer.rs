@@ -47,7 +47,8 @@ impl Writer {
     }
 
     pub(super) fn delete_tree(&self, path: &str) -> Completion<Deletion> {
-        // Unlike the deletion below, this one goes on if its result is dropped.
+        // `Service::delete_tree` promises to go on if its result is dropped, whereas
+        // `Service::delete_in_steps` promises to cancel the remaining steps.
         with_path(path, |path| self.client().run(Deletion::of_tree(path, self.submitter())))
     }
 

@@ -39,8 +39,8 @@ pub(crate) struct ProbeOutcome {
     /// All socket addresses of the name. Empty if the lookup has failed, or if the application
     /// opens the connections itself (`streams.rs`).
     pub(crate) sockets: Vec<SocketAddr>,
-    /// The socket address that was probed, or `None` if the name has none. The name may no longer
-    /// resolve to it.
+    /// The socket address that was probed, or `None` if the name has none. It can be missing from
+    /// `sockets`, if the name was looked up again while the probe was in flight.
     pub(crate) socket: Option<SocketAddr>,
     pub(crate) result: Result<Answer, ProbeError>,
 }
@@ -69,7 +69,8 @@ pub(crate) struct ProbeError {
     /// The member at the address, if it does not support discovery, as in release 0.1.
     pub(crate) member: Option<NodeId>,
     /// Whether a process of this cluster has responded at the address, but authentication has
-    /// failed. That process may have the cluster's data.
+    /// failed. A peer checks the cluster's id before the secret, so such a failure suggests that
+    /// the id has matched. That process may have the cluster's data.
     pub(crate) is_running: bool,
 }
 

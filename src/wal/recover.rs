@@ -9,10 +9,10 @@
 //! therefore proves that batch `n` was durable. If batch `n` is then invalid, it is corrupt, and
 //! recovery fails with a typed error.
 //!
-//! Only the last batch can be torn. It is certainly torn if one of its sectors was never written.
-//! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
-//! batch may have been acknowledged. It is truncated (*cut*) too, and `is_cut_ambiguous` reports
-//! this.
+//! Only the last batch can be torn. It counts as torn if one of its sectors was never written,
+//! unless the watermark shows that it was synced. If all its sectors were written but the checksum
+//! fails, or if a sector has an invalid stamp, the batch may have been acknowledged. It is
+//! truncated (*cut*) too, and `is_cut_ambiguous` reports this.
 //!
 //! The *watermark*, an LSN that is recorded outside the segments after each sync, can prove that a
 //! batch was durable although it looks torn or was never written.
@@ -71,13 +71,15 @@ pub(super) struct Recovered {
     /// Whether the truncated batch may have been acknowledged.
     pub(super) is_cut_ambiguous: bool,
     /// Whether the node has written its local record since the truncation that the manifest records
-    /// in `tail_cut_lsn`. A member must not vote after such a loss, and from that write on, the
-    /// local record remembers the loss in place of the manifest.
+    /// in `tail_cut_lsn`. That truncation may have lost an acknowledged batch, so the member must
+    /// not vote yet. From that write on, the local record remembers the loss in place of the
+    /// manifest.
     pub(super) local_after_cut: bool,
 }
 
 /// Reads all segments listed in the manifest. `watermark` is the LSN of a batch that is known to
-/// have been durable, or 0. The entries that leave `window` are passed to `released`.
+/// have been durable, or 0. `window` keeps the newest entries in memory, and the older ones that
+/// leave it are passed to `released`.
 pub(super) fn recover(
     fs: &dyn Fs,
     dir: &std::path::Path,
@@ -395,7 +397,7 @@ impl Reader {
     }
 
     /// Counts the records in the segment from its readable batch headers, without verifying the
-    /// batches.
+    /// batches. A record is an entry, a hard state or a local record.
     fn records(&self, sequence: u64) -> Result<usize, WalError> {
         let mut records = 0;
         let mut at = SECTOR as u64;

@@ -37,7 +37,8 @@ pub enum GatewayRequest {
     /// [`OpError::Moved`](crate::OpError::Moved) if another client has attached it meanwhile. Once
     /// the member has sent [`GatewayAnswer::Over`], however, the request counts as that of a new
     /// client, and takes the session back. An adapter must therefore wait for the response before
-    /// it sends the client's next write, and discard that write on `Over`.
+    /// it sends the client's next write, and discard that write on `Over`. Otherwise the write
+    /// could follow those of the session's other owner.
     Attach {
         /// The session.
         session: SessionId,
@@ -88,8 +89,9 @@ pub enum GatewayAnswer {
     Over(Detach),
     /// Whether automatic recovery may [replace](crate::member::Builder::recover_after) this cluster
     /// with another. The replacement can come as soon as the session may have expired. While this
-    /// is `true`, send the client nothing that lets it trust its session beyond the last
-    /// [`Renewed`](Self::Renewed). Assume `false` until this is first sent.
+    /// is `true`, send the client nothing that lets it trust its session beyond the time in the
+    /// last [`Renewed`](Self::Renewed). For a ZooKeeper client, that includes the response to a
+    /// ping. Assume `false` until this is first sent.
     Replaceable(bool),
 }
 

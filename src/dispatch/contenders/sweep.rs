@@ -1,12 +1,13 @@
 //! Periodic checks that make up for events which an ACL hides, and retries of refused deletes.
 //!
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
-//! whether it still exists. Observers check the znode that they watch in the same way. A contender
-//! whose delete was denied or refused, which is called an *orphan*, tries it again.
+//! whether it still exists. The observers of an election check the znode that they watch in the
+//! same way. A contender whose delete was denied or refused, which is called an *orphan*, tries it
+//! again.
 //!
-//! A *sweep* is one pass over all of these. Each is a state machine that a *runner* drives. A
-//! runner in `Runners::dirty` has its actions performed, and its state published, by the next
-//! `Runners::pump`.
+//! A *sweep* is one pass over all waiters, observers and orphans. Each of those is a state machine
+//! that a *runner* drives. A runner in `Runners::dirty` has its actions performed, and its state
+//! published, by the next `Runners::pump`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -41,7 +42,8 @@ impl Sweep {
         let needs_checks = match machine {
             Machine::Contender(contention) => contention.contender.predecessor().is_some(),
             Machine::Orphan(..) | Machine::Observer(..) => true,
-            // This is a copy of a queue that contenders share. Their own checks find its errors.
+            // This is a copy of a queue that contenders share. If it misses a deletion, the check
+            // of a waiter corrects it, in `watched_znode_read`.
             Machine::Queue(..) => false,
         };
         if needs_checks {

@@ -52,9 +52,9 @@ impl AppliedLog {
         Self { applied: snapshot_index, snapshot_index, schedule, ..Self::default() }
     }
 
-    /// Makes a snapshot due as soon as an entry has been applied, even one that the current
-    /// snapshot covers. This is needed if the disk lacks the snapshot that `snapshot_index` names,
-    /// or holds a state that has been replaced.
+    /// Makes a snapshot due, even if no entry has been applied since the current one. This is
+    /// needed if the disk lacks the snapshot that `snapshot_index` names, or holds a state that has
+    /// been replaced.
     pub(in crate::node) fn demand_snapshot(&mut self) {
         // A snapshot starts only if the applied index is beyond `snapshot_index`.
         self.snapshot_index = 0;

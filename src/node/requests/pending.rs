@@ -11,8 +11,8 @@
 //! A session is *attached* to the member that serves it, and each new attachment has a higher
 //! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
 //! each flow gets a fair share of the capacity. Requests to open sessions have a flow of their own
-//! for each sender, `Flow::Openings`. The *window* limits the commands that have been sent and not
-//! yet applied.
+//! for each sender, `Flow::Openings`. The *window* limits the commands that have been sent and have
+//! not yet appeared in the log.
 
 #[cfg(feature = "driver")]
 mod openings;
@@ -73,7 +73,8 @@ pub(crate) struct PendingCommands {
     /// Sessions whose commands in flight must be resent.
     pub(in crate::node) resend: BTreeSet<SessionId>,
     /// Sessions of which only the newest command in flight must be resent. A large backlog is more
-    /// likely queued than lost, and the answer to that one copy shows which it is.
+    /// likely queued than lost, and that one copy shows which it is: if earlier commands were lost,
+    /// applying it reports a gap in the sequence numbers.
     resend_newest: BTreeSet<SessionId>,
     /// The commands that have not been sent to the current leader. The queue may also have the keys
     /// of commands that are no longer pending.
@@ -431,8 +432,9 @@ impl PendingCommands {
     /// Removes an applied session command, and returns its response.
     ///
     /// Returns `None` if the client has already been given a timeout. Also returns `None`, and
-    /// removes nothing, unless `seq` is the oldest pending command of this attachment. Older ones
-    /// are pending if they were applied as part of an installed snapshot.
+    /// removes nothing, unless `seq` is the oldest pending command of this attachment. Commands
+    /// before `seq` can still be pending if an installed snapshot includes them, because those are
+    /// answered only once the watches have caught up.
     pub(crate) fn answer_seq(
         &mut self,
         session: SessionId,
@@ -521,8 +523,9 @@ impl PendingCommands {
         }
     }
 
-    /// Resolves the sessionless commands sent before a snapshot was installed, after the session
-    /// commands have been answered. It is unknown whether the snapshot includes them.
+    /// Resends or fails the sessionless commands that were sent before a snapshot was installed,
+    /// because it is unknown whether the snapshot includes them. Call this after the session
+    /// commands have been answered.
     pub(crate) fn answer_installed(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
         let Some(last) = self.last_ticket_before_snapshot.take() else {
             return;

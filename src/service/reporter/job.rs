@@ -189,8 +189,8 @@ impl RunningJob {
         self.term.session().id == session.id()
     }
 
-    /// Adds the times at which the job began and stalled to `draft`. A job that has neither waited
-    /// nor lasted adds nothing, and so costs no write.
+    /// Adds the times at which the job began and stalled to `draft`. A job that has not waited for
+    /// its claim, and ends within `AGE_PRECISION`, adds nothing, and so costs no write.
     pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
         // The record identifies a claim by the czxid of its znode, which is also its fencing token.
         let claim = self.term.ownership().token();

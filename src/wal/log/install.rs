@@ -140,7 +140,8 @@ impl Wal {
             self.manifest = before;
             self.last_index = last_index;
             // An error on the directory itself comes from its sync, after the rename. The new
-            // manifest is then already in place.
+            // manifest is then already in place. Only a shortage needs this flag, because any other
+            // error poisons the log, which then does no further work.
             self.staged_may_be_listed |= error.is_shortage_at(&self.dir);
             return Err(error);
         }
@@ -179,8 +180,8 @@ impl Wal {
             Err(error) if error.is_passing() => {
                 // Space, descriptors or memory are lacking. Roll back, and mark the snapshot as
                 // unverified, because its next verification calls this function again.
-                // `chores_paused` delays that verification until the next scrub, or until a file
-                // has been removed.
+                // `chores_paused` delays that verification until the next scrub (a search for bit
+                // rot), or until a file has been removed.
                 self.manifest = before;
                 self.garbage_after_manifest.truncate(garbage_before);
                 self.is_snapshot_verified = false;

@@ -100,8 +100,9 @@ struct RemoteClient {
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// The responses to admin requests that are still being sent.
     chunks: HashMap<u64, Chunks, FixedState>,
-    /// The zxids of the latest snapshots in which the client has begun a scan of several pages. The
-    /// client may release only these snapshots.
+    /// The zxids of the latest snapshots in which the client has begun a scan of several pages. A
+    /// snapshot here is a view of the tree that the node keeps for the later pages. The client may
+    /// release only these snapshots.
     scanned: BTreeSet<Zxid>,
 }
 

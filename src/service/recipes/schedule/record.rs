@@ -15,7 +15,7 @@
 //! machines. A *function* is the application's closure that yields the due times of a schedule.
 //!
 //! A *change* replaces the due times with those of another schedule, as a deployment can
-//! (`changes`). The *anchor* is the record outside the cluster that carries a short form of this
+//! (`changes`). The *anchor* is the storage outside the cluster that carries a short form of this
 //! record to the next tree, if all members are lost (`carrying`).
 //!
 //! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
@@ -23,10 +23,10 @@
 //! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
 //! remembers that the times from the end of the gap to 15:10 must not run again.
 //!
-//! `max_delay` is the lateness beyond which a schedule skips a due time, and `look_back` is the
-//! period before its first call from which a new schedule starts. To *enter* an outcome is to add
-//! it to the `Outcomes`. A *requested run* is an extra run that an operator has asked for, apart
-//! from the regular run of its due time.
+//! `max_delay` is the lateness beyond which a schedule skips a due time, and a new schedule starts
+//! `look_back` in the past. The *call* is the application's call that runs the schedule. To *enter*
+//! an outcome is to add it to the `Outcomes`. A *requested run* is an extra run that an operator
+//! has asked for, apart from the regular run of its due time.
 
 mod carrying;
 mod changes;
@@ -599,8 +599,8 @@ impl Record {
             // compute them, so it names the whole period.
             Some(listed_until + 1..=limit)
         } else if self.outcomes.is_rollback {
-            // The change undoes an earlier one, whose schedule has made no run. All times of the
-            // restored schedule in between are missed.
+            // The change undoes an earlier one, whose schedule has made no run. The times of the
+            // restored schedule from `last` to the change have thus not run, and are missed.
             schedule.times_between(listed_until, limit)
         } else if self.outcomes.has_dropped_run {
             // The change has lost one run, whose old time had not come and whose new time had
