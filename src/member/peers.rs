@@ -2,7 +2,8 @@
 //!
 //! An address is a `host:port`, whose name may resolve to several socket addresses. Each of those
 //! is probed, and their results are combined into one [`ProbeResult`]. A process is identified by
-//! its nonce, because an empty instance has no member id, and a copy has that of its original.
+//! its nonce, because an empty instance has no member id, and one that runs on a copied store has
+//! the id of the original.
 //!
 //! A *probe* is one request and response, in which two instances exchange *introductions*:
 //! descriptions of themselves and their cluster. The *nonce* is a random number that each process
@@ -161,7 +162,8 @@ impl Peers {
         let mut earliest = Duration::MAX;
         for (address, interval) in intervals {
             let Some(probe) = self.probes.get(address) else { continue };
-            // A probe in flight needs no timer, because its result wakes the controller.
+            // A probe in flight needs no timer, because its result wakes the controller. If the
+            // transport has dropped the probe, a periodic turn repeats it after its deadline.
             if probe.deadline.is_some() {
                 continue;
             }
@@ -186,7 +188,8 @@ impl Peers {
         }
     }
 
-    /// Records that a probe has ended without a result that is of use.
+    /// Ends a probe without recording its result, which is outdated if the name no longer resolves
+    /// to the probed socket address.
     pub(super) fn end_probe(&mut self, address: &str) {
         if let Some(probe) = self.probes.get_mut(address) {
             probe.deadline = None;

@@ -128,9 +128,9 @@ impl Handshakes {
             log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
-        // If the kernel's accept queue (the backlog) is no longer than the limit on handshakes, a
-        // connection waits for about one handshake. In a longer queue, every initiator could time
-        // out before its turn.
+        // The length of the backlog follows the limit on handshakes, so that a connection waits
+        // there for about the duration of one handshake. In a much longer queue, every initiator
+        // could time out before it is accepted.
         let backlog = i32::try_from(this.shared_max(options)).unwrap_or(i32::MAX);
         this.listener.set_backlog(backlog.clamp(BACKLOG_MIN, BACKLOG_MAX))?;
         Ok(this)

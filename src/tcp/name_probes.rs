@@ -7,9 +7,9 @@
 //! requests reach all present addresses of the name. Each request and each response carries the
 //! sender's *presence*: the encoded `PeerProbe` in which a node describes itself.
 //!
-//! A socket address is *settled* once it has answered, or has shown no sign of a process of this
-//! cluster. A member is *pending* until all addresses of its name are settled, and the bootstrap
-//! waits for it.
+//! A socket address is *settled* once it has answered with a presence, or has shown no sign of a
+//! process of this cluster. A member is *pending* until all addresses of its name are settled, and
+//! the bootstrap waits for it.
 
 use std::{collections::BTreeSet, mem, net::SocketAddr, sync::Arc, time::Duration};
 

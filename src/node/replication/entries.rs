@@ -161,9 +161,9 @@ impl Node {
         if index <= self.unapplied.restored_through {
             return true;
         }
-        // A `Host` takes a list of events that several watches share as it is. Without one, the
-        // list is copied for each watch within the budget, so applying waits for those copies
-        // instead of queuing further lists.
+        // Several watches can share one list of events, which a `Host` takes without copying it. A
+        // bare node must copy the list for each watch, within the budget of its turns, so applying
+        // waits for those copies instead of queuing further lists.
         let is_backed_up = !self.is_hosted && self.watches.sharing.has_queued();
         // After a snapshot, the events of its changes must precede the responses to later commands.
         if is_backed_up || self.watches.is_resuming() {

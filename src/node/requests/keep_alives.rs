@@ -33,9 +33,9 @@ pub(crate) struct KeepAlives {
     /// The scheduled resends, earliest first. Invariant: exactly the `resend_at` of each entry of
     /// `renewals` that has one. Checked by `check_invariants`.
     resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
-    /// The time within which a keep-alive commits, unless it is lost. The leader holds it for up to
-    /// one renewal interval, the time between its entries with keep-alives, and an election timeout
-    /// allows for the commit.
+    /// The time within which a keep-alive commits, unless it is lost: one renewal interval, for
+    /// which the leader may hold it, plus an election timeout for the commit. The renewal interval
+    /// is the time between the leader's entries with keep-alives.
     commit_timeout: Duration,
     /// Whether the cluster allows TTLs below its usual minimum, for a fast takeover. While it does
     /// not, keep-alives omit the request for such a TTL, because a member of an earlier release
@@ -115,8 +115,8 @@ impl KeepAlives {
         };
         renewals.number += 1;
         if renewals.uncommitted.len() == UNCOMMITTED_MAX {
-            // Keep the oldest, which gives the most conservative deadline, and the newest, which
-            // gives the latest deadline.
+            // The oldest is kept, so that the commit of a forgotten keep-alive still has an earlier
+            // time to count from. The newest ones are kept because they give the latest deadlines.
             renewals.uncommitted.remove(1);
         }
         renewals.uncommitted.push_back((renewals.number, now));
@@ -190,6 +190,9 @@ impl KeepAlives {
 
     /// Queues the newest uncommitted keep-alive of each session and lease for a new leader. `acked`
     /// returns the sequence number up to which a session's client has received its replies.
+    ///
+    /// Unlike the periodic resends, this has no age limit, because no keep-alive can commit while
+    /// there is no leader, however long that lasts.
     pub(crate) fn resend_uncommitted(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.uncommitted.back() {

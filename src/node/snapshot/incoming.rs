@@ -104,8 +104,8 @@ impl Incoming {
         let is_duplicate = chunk.offset < self.offset;
         self.record_arrival(is_duplicate, tick);
 
-        // An empty chunk would not advance the offset, unless it is the last one, with the
-        // checksum.
+        // An empty chunk does not advance the offset, so it must not count as progress. The last
+        // chunk is exempt, because its checksum completes the snapshot.
         let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
         if is_empty || is_duplicate || self.decoder.is_none() {
             return Received::NoProgress;

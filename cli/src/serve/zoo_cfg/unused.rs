@@ -37,8 +37,8 @@ impl ZooCfg {
             }
         }
         for (reason, keys) in keys_by_reason {
-            // The member port may still use such a key store or trust store, so the warning is
-            // limited to clients.
+            // This reason is given for the clients' key store and trust store. Without `sslQuorum`,
+            // the member port may use those files too, so the warning is limited to clients.
             let scope = if reason == NO_CLIENT_USE { " for clients" } else { "" };
             self.remarks.push(format!("warning: {}: ignored{scope}; {reason}", keys.join(", ")));
         }

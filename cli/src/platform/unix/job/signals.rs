@@ -110,7 +110,8 @@ impl Signals {
     }
 }
 
-/// Returns whether the signal asks the whole job to stop. Any other is meant for the command alone.
+/// Returns whether the signal asks the whole job to stop. Any other is forwarded to the command
+/// alone. That includes SIGHUP, even on a terminal, where it also asks the holder to stop.
 pub(super) fn is_stop_request(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }
