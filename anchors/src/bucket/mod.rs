@@ -30,8 +30,8 @@ use crate::link::Link;
 /// **A store that ignores conditions would allow two clusters.** Before its first call, the anchor
 /// therefore tests the store, with objects whose names are the path followed by `.probe`. If the
 /// store fails, all calls return [`ErrorKind::Unsupported`] without touching the record, and the
-/// member never starts. That test can miss a rare race, so also run [`check`](crate::check) against
-/// a server that only imitates one of the three clouds.
+/// member never starts. That test can miss a rare race. If your store is not one of the three
+/// clouds, but only imitates one, also test it with [`check`](crate::check).
 ///
 /// ```no_run
 /// # fn start() -> Result<(), Box<dyn std::error::Error>> {

@@ -148,11 +148,13 @@ impl Node {
     /// The bootstrap snapshot cannot have the shorter limit, because founders of all releases must
     /// agree on that snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
+        // Any other cluster keeps its limits. One that is restored or has an anchor starts under
+        // later rules than the first.
         let is_new = self.is_leader()
             && self.namespace.lineage() == Lineage::NONE
             && self.namespace.release() == Release::FIRST;
-        // A configured limit is kept. So is the old default if a founder runs a release before 0.4,
-        // which introduced the shorter one.
+        // A configured limit is kept. The shorter history is the default only of 0.4 and later, so
+        // it applies only if all founders run such a release.
         if !is_new
             || self.config.is_history_configured
             || !self.members_before(Release::V0_4).is_empty()

@@ -147,8 +147,8 @@ pub struct Status {
     pub(crate) promotable: BTreeSet<NodeId>,
     /// The members whose servers have been added as observers, whatever a configuration lists.
     pub(crate) added_as_observers: BTreeSet<NodeId>,
-    /// Whether this member replaces a voter, and has yet to be promoted, or the old id of its
-    /// server still votes.
+    /// Whether this member's replacement of a voter is incomplete: either this member has yet to be
+    /// promoted, or the old id of its server still votes.
     pub(crate) awaits_promotion: bool,
     /// The `applicants` whose servers have been removed from the cluster.
     pub(crate) removed_applicants: BTreeSet<NodeId>,

@@ -347,8 +347,8 @@ impl Link {
 
     /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
-        // If the watch stands for a claim, the handles were not told of its session's renewals
-        // during the replay, which might have shown the claim's removal.
+        // If the watch stands for a claim, its session's renewals were withheld from the handles,
+        // because the replay might still have shown that the claim was removed.
         self.release_renewals(number);
         if self.lagging_watches.remove(&number) && !self.is_catching_up() {
             self.send_all();
@@ -585,6 +585,8 @@ impl Link {
             SubmitError::Compacted { resume_at, .. } if state.is_established => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
             }
+            // This is a bug in the member's run loop, and says nothing about the watch. Over a
+            // connection, that error is decoded as `Refused`, and so takes the next arm.
             SubmitError::Misuse(_) => self.leave("it rejected a watch"),
             error => match error.disposition() {
                 Disposition::Retry | Disposition::Permanent if !state.is_established => {

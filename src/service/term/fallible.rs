@@ -12,9 +12,9 @@ impl Term {
     /// partition under a failure policy discards it, and a schedule does not accept a job that
     /// returns a `Result`. With this adapter, a
     /// [failure policy](crate::Service::with_failure_policy) reports the error together with its
-    /// sources, and restarts the job. Without a policy, and under a lock, the call fails with
-    /// [`Error::JobFailed`](crate::Error::JobFailed). An error is only logged if the job was
-    /// interrupted before, that is, if it has seen its notice or has lost its term.
+    /// sources, and restarts the job. If there is no policy, or the job is that of a lock, the call
+    /// that runs the job fails with [`Error::JobFailed`](crate::Error::JobFailed). If the job has
+    /// already seen its notice or lost its term, the error is logged and has no such effect.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

@@ -185,16 +185,18 @@ impl Term {
     /// have returned with half of its work done: its output is discarded, and an at-least-once run
     /// is repeated. For a log line, print the term with `{:?}`, which shows the notice without any
     /// effect. A [guard](super::HeldLock) or a [candidate](super::Candidate) has no output to
-    /// discard, so this call does not affect it. A job within which the guard was acquired does
-    /// count as interrupted, once it releases or drops that guard.
+    /// discard, so this call does not affect it. But if the guard was acquired within a job, and
+    /// has seen that job's notice, the job counts as interrupted once it releases or drops the
+    /// guard.
     ///
     /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
     /// the job gets notice: at a [shutdown](super::Service::close), before a
     /// [partition](super::Service::partitions) moves, and when an instance is drained or cannot
     /// write. The job of a lock also gets the notice of the job within which it runs.
     ///
-    /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if that has called this
-    /// method or [`stopping`](Self::stopping) before.
+    /// A shutdown gives a job of [`lead`](super::Service::lead) notice only if the job has called
+    /// this method or [`stopping`](Self::stopping) before. Otherwise the term ends as soon as the
+    /// job holds no lock, because waiting for such a job would only delay the handover.
     #[doc(alias = "is_revoked", alias = "is_cancelled")]
     pub fn is_stopping(&self) -> bool {
         self.note_notice_check();
@@ -226,7 +228,8 @@ impl Term {
     /// async one is otherwise dropped at its next `.await`.
     ///
     /// A [failure policy](super::Service::with_failure_policy) reports the error and restarts the
-    /// job. Without one, and under a lock, the call fails with [`Error::JobFailed`].
+    /// job. If there is no policy, or the job is that of a lock, the call that runs the job fails
+    /// with [`Error::JobFailed`].
     ///
     /// If the job was interrupted before, that has probably caused the error, which is then only
     /// logged. [`fail_on_error`](Self::fail_on_error) calls this for a job that uses `?`.

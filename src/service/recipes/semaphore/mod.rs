@@ -229,8 +229,8 @@ impl Semaphore {
         let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
         let (_, claim) = (&mut *claiming).await?;
         let claim = claim.ok_or(Error::PlaceLost)?;
-        // A job checks only one znode of its claim. It would otherwise run on after losing another
-        // permit.
+        // A job checks only one znode of its claim. `require_all` makes the loss of any other
+        // permit end the claim too, so that the job does not run on with too few.
         claim.require_all();
         Ok(claim)
     }
@@ -311,8 +311,8 @@ impl Semaphore {
                 stored = self.znodes.definition.data();
             } else {
                 // The stored limit differs from the expected one, or a znode is missing. `ensure`
-                // is the last resort, because the cluster keeps the containers that it creates for
-                // a grace period, even if they are unused.
+                // is the last resort, because it creates containers that the cluster keeps for a
+                // grace period, even if they are unused.
                 stored = self.znodes.definition.ensure(service).await?;
             }
         }
