@@ -186,9 +186,10 @@ impl Call {
     /// blocked host, which is a host that takes no input because it waits for its disk or has no
     /// node.
     pub(crate) fn times_out(&self) -> bool {
-        // A call that is exempt from the bound must not be lost by a timeout either. Of the others,
-        // contenders and observers wait without a timeout, a failed `Gateway` call would end all
-        // clients of that gateway, and no caller waits for the result of `Progress`.
+        // A call that a full mailbox may not reject (see `is_bounded`) must not be lost by a
+        // timeout either. Of the others, contenders and observers wait without a timeout, a failed
+        // `Gateway` call would end all clients of that gateway, and no caller waits for the result
+        // of `Progress`.
         let has_no_timeout = matches!(
             self,
             Self::Contend { .. } | Self::Observe { .. } | Self::Gateway { .. } | Self::Progress(_)

@@ -46,8 +46,9 @@ impl Parameters {
     pub(crate) fn renewal_us_for(&self, shortest_us: Option<u64>) -> u64 {
         let Some(shortest_us) = shortest_us else { return self.renewal_us };
         // An ordinary session can be below `ttl_us_min` too, if that limit was raised after the
-        // session had opened. A TTL of at least four renewal intervals, which is the default
-        // minimum, therefore does not count as short.
+        // session had opened, and it needs no faster renewals. A TTL therefore counts as short only
+        // if it is also below four renewal intervals. Four is the ratio of the default minimum TTL
+        // (2 s) to the default renewal interval (500 ms).
         let is_short = shortest_us < self.ttl_us_min.min(4 * self.renewal_us);
         if !is_short {
             return self.renewal_us;

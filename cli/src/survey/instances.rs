@@ -132,7 +132,8 @@ impl Instances {
         if claim.is_placeholder() {
             return "(being evicted)".to_owned();
         }
-        // A claim has its data only if nothing else names its owner.
+        // The survey reads the data of a holder's znode only if its session has no record. The data
+        // is then shown as a hint to the owner.
         let data =
             claim.data.as_ref().map(|data| format!(" \"{}\"", format::text(data, NAME_CHARS)));
         self.label(claim.session) + &data.unwrap_or_default()

@@ -19,8 +19,9 @@ pub(in crate::member) struct ClusterView {
     pub(in crate::member) members: Vec<MemberView>,
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
-    /// Whether two voters would survive the loss of either. That needs a working anchor, an
-    /// offer of a tie-break in its record, and the rules of release 0.8.
+    /// Whether two voters would survive the loss of either. That needs a working anchor, the rules
+    /// of release 0.8, and an *offer* in the anchor's record: a number that only one voter can
+    /// claim, in order to go on alone.
     pub(in crate::member) breaks_ties: bool,
 }
 
@@ -72,8 +73,9 @@ impl ClusterView {
     /// of the replacement would leave only two of four voters up, which are no quorum.
     fn demote_absent_voter(&self) -> Option<Change> {
         let absent = self.voters().find(|voter| voter.absent_for >= VOTER_ABSENCE_MAX)?;
-        // The absent voter is a surplus one, or blocks a healthy voter that wants to leave, because
-        // those that remain must be a quorum.
+        // The absent voter is in the way if there are too many voters, or if a voter wants to
+        // leave. Of three voters, a healthy one could not leave while another is absent, because
+        // the one healthy voter that remained would be no quorum of two.
         let is_in_the_way =
             self.voters().count() > VOTERS || self.voters().any(|voter| voter.leaves);
         let is_replaceable = self.candidate().is_some();

@@ -13,8 +13,9 @@
 //! *heals* if it does so by itself after losing its store.
 //!
 //! Founders normally *listen* for an existing cluster for a few seconds. The option `found_at_once`
-//! skips that search, and `never_found` forbids a bootstrap. A restore *supersedes* another cluster
-//! that has no leader, because that cluster may be the one that the restore replaces.
+//! skips that search, and `never_found` forbids a bootstrap. A founder that restores a backup
+//! does not wait for another cluster that has no leader, because that may be the remainder of the
+//! cluster that the restore replaces. The restore then *supersedes* that cluster.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -128,7 +129,8 @@ impl Admission {
     #[cfg(any(test, feature = "tcp"))]
     pub(in crate::node) fn suspend_bootstrap(&mut self, is_suspended: bool) {
         self.bootstrap.is_suspended = is_suspended;
-        // The next tick or frame renews the permit.
+        // The permit is cleared for either value of `is_suspended`. The next tick or frame decides
+        // again, and grants the permit if both the owner and the check allow it.
         self.identity.set_permitted(false);
     }
 
@@ -214,7 +216,8 @@ impl Admission {
         if let Some(recorded) = recorded_store {
             if recorded != self.identity.own.store && self.verify_rejecter(cx, from, store, out) {
                 // The sender knows this id with another store, and `verify_rejecter` has found that
-                // its word counts. This member has therefore lost its disk, and stops.
+                // this member must stop for that sender's rejection. It ends as a member that has
+                // lost its disk.
                 self.end_wiped(cx, recorded, out);
             }
         }
@@ -270,9 +273,9 @@ impl Admission {
         }
     }
 
-    /// Records that `from` treats this server as its peer, without proof that `from` has data. It
-    /// may have addressed another id of this server, which only members know. Such a contact
-    /// delays the bootstrap for one listening period.
+    /// Records that `from` treats this server as its peer, without proof that `from` has data. For
+    /// example, `from` has addressed another id of this server, which only an existing cluster
+    /// would know. Such a contact delays the bootstrap for one listening period.
     pub(super) fn note_unverified_contact(&mut self, cx: &Context<'_>, from: NodeId) {
         if self.identity.awaits_bootstrap() && !self.identity.is_of_backup() {
             self.bootstrap.check.contacted(&Name::Member(from), Report::Unknown, uptime(cx));
@@ -315,9 +318,9 @@ impl Admission {
             return true;
         }
         // If all other servers have taken new ids since their bootstrap, no founder is left to
-        // report a different list. Such a cluster shows as a member at a configured address that is
-        // no founder. Its bootstrap can have included this store only if this store has pinned
-        // every founder.
+        // report a different list. The sign of such a cluster is that a configured address leads to
+        // a member whose id is not that of a founder. The cluster's bootstrap can have included
+        // this store only if this store has pinned every founder.
         let founders = self.identity.awaited_founders();
         let is_left_out = founders.iter().any(|id| self.identity.pin(*id).is_none());
         is_left_out && self.reached_members(cx).iter().any(|(id, _)| !self.identity.is_founder(*id))
@@ -380,10 +383,10 @@ impl Admission {
         self.log_new_objection(cx.config, previous_wait.as_ref());
 
         if !cx.config.found_at_once {
-            // A founder *confirms* that it has seen this one agree to the bootstrap. It may have
-            // done so long before this one has finished listening, and have met a cluster since.
-            // Its confirmation therefore counts only while it keeps sending. `found_at_once` skips
-            // the listening, and so leaves no such gap.
+            // A peer *confirms* that it has seen this founder agree to the bootstrap. The peer may
+            // have done so long before this founder has finished listening, and have met a cluster
+            // since. A confirmation therefore counts only while the peer keeps sending.
+            // `found_at_once` skips the listening, and so leaves no such gap.
             for founder in self.identity.awaited_founders() {
                 if !cx.is_responsive(founder) {
                     self.identity.withdraw_confirmation(founder);
@@ -556,7 +559,8 @@ fn process_id(store: StoreId) -> ProcessId {
     ProcessId(u128::from_le_bytes(*store.as_bytes()))
 }
 
-/// The interval at which an empty founder has the transport probe all names. A load balancer
-/// shows itself only over many connections.
+/// The interval at which an empty founder has the transport probe all names. It is short, because a
+/// load balancer at a founder's address is detected only once different processes have answered
+/// there, which can take many connections.
 #[cfg(feature = "driver")]
 const FOUNDER_PROBE_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,9 +1,10 @@
 //! The node's view of its disk: the next write, the writes in flight, and the disk usage.
 //!
 //! Writes become durable in the order in which they were issued, and each is confirmed with a
-//! token. The node is blocked, and accepts no input, in three cases: a barrier is in flight (a
-//! write such as a vote, on which any later step could depend), too many writes are in flight, or a
-//! write takes too long (docs/design/run-loop.md, "Writes behind the loop").
+//! token. The node is blocked, and accepts no input, while a barrier is in flight (a write such as
+//! a vote, on which any later step could depend), too many writes are in flight, or a write takes
+//! too long (docs/design/run-loop.md, "Writes behind the loop"). The driver can also keep the node
+//! blocked, with `is_withdrawn`.
 //!
 //! A write is *collected* during a drain, *held* until the outputs before it have been returned,
 //! and then *issued* to the caller. A snapshot is *staged* while it is being written and is not yet
@@ -58,8 +59,8 @@ pub(in crate::node) struct Disk {
     /// While the node is blocked, the times at which this was first and last observed.
     blocked: Option<(Duration, Duration)>,
     /// Whether the node stays blocked even if its stalled write completes. The driver sets this
-    /// when the member has been allowed to stop because of its disk, so that no other voter counts
-    /// on it again.
+    /// when the member has been allowed to stop because of its disk, so that the member does not
+    /// take part again if the disk recovers.
     pub(in crate::node) is_withdrawn: bool,
 }
 
@@ -143,8 +144,8 @@ impl Disk {
     /// Consumes a token, and returns the effects of its write. Fails unless that is the oldest
     /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
-        // A token that is dropped without `spend` stops the node that has issued it. Here that is
-        // another node, which would otherwise wait for this token forever.
+        // The token of another node is dropped without `spend`. That stops the node that has issued
+        // it, which would otherwise wait for the token forever.
         if (token.node, token.boot) != self.owner {
             self.blocked = None;
             return Err(Misuse::ForeignToken);
@@ -231,9 +232,10 @@ impl Disk {
 
     /// Returns the ticks after which a write counts as stalled, and blocks the node.
     ///
-    /// A write that starts a segment or completes a snapshot needs several fsyncs, which is no
-    /// stall on a disk that is always slow. A disk whose commits all take an election timeout gets
-    /// no such allowance, because its member should not lead.
+    /// The limit is an election timeout, plus an allowance that grows with the usual time of a
+    /// commit. A write that starts a segment or completes a snapshot needs several fsyncs, so it
+    /// can take longer than an election timeout on a slow disk that has not stalled. A disk whose
+    /// commits all take an election timeout gets no allowance, because its member should not lead.
     pub(in crate::node) fn stall_ticks(&self) -> u64 {
         // A commit seems short if the node's ticks stopped meanwhile, so the median is used as the
         // usual time, and not the minimum.

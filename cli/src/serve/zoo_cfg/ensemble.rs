@@ -54,7 +54,8 @@ impl ZooCfg {
     }
 
     /// Returns the id that selects this server's line: `--id` if a line has it, and otherwise
-    /// `myid`. A server that has joined under another `--id` thus keeps the line of its `myid`.
+    /// `myid`. A server whose `--id` has no line still runs under that id, but takes its ports from
+    /// the line of its `myid`.
     fn own_id(&self, servers: &Servers, is_standalone: bool) -> Result<NodeId, String> {
         let flag = self.options.id;
         if let Some(id) = flag.filter(|id| servers.is_empty() || servers.contains_key(id)) {
