@@ -433,7 +433,8 @@ enum Detail {
 /// Appends the line for one connection.
 fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     let traffic = &socket.traffic;
-    // A connection without a session is never reported as throttled, even if it takes no input.
+    // A connection without a session may take no input because it waits for its session, or for the
+    // response to a four-letter word. That is not throttling.
     let is_unthrottled = socket.connection.session().is_none() || socket.connection.wants_input();
     // ZooKeeper prints the socket's interest set here, which is 1 while it is being read.
     let interest = u8::from(is_unthrottled);

@@ -188,6 +188,7 @@ fn data_of(znode: &Znode) -> &[u8] {
 /// Reads the data of the claims whose holders have no session record with their name. Other
 /// libraries often store a host name there.
 pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances) {
+    // The data of a schedule's claim is a message to the other candidates, and names no host.
     let holders = jobs.iter_mut().filter(|job| !matches!(job.kind, Kind::Schedule(_)));
     let holders = holders.flat_map(|job| &mut job.holders);
     let unnamed: Vec<&mut Claim> =

@@ -135,6 +135,8 @@ impl Queue {
     /// Gives the loop back to its original thread after a stalled write, if that thread is idle
     /// again. The result is then `None`, and this thread must call [`work`](Self::work). Otherwise
     /// the result is the loop, which this thread goes on running.
+    ///
+    /// Allocators keep memory for each thread, so the tree takes less if one thread modifies it.
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         // The other thread is still in its stalled write.

@@ -28,8 +28,11 @@ use crate::{
     wire::{FRAME_BYTES_MAX, Fragment, FrameError},
 };
 
-/// The split frames that a node sends and receives. Pieces carry no member ids, so this type knows
-/// its peers only by their addresses in the transport.
+/// The split frames that a node sends and receives.
+///
+/// Pieces carry no member ids, so each `NodeId` here is an *address*: the name that the transport
+/// has for a peer. That is the peer's member id, or its server number if the transport names
+/// servers by number (see `numbered`).
 #[derive(Debug)]
 pub(in crate::node) struct Fragments {
     outgoing: Outgoing,
@@ -62,6 +65,8 @@ impl Fragments {
         message: Bytes,
         out: &mut Vec<Message>,
     ) -> Result<Option<Bytes>, FrameError> {
+        // Whole frames count too: any later message suggests that a missing piece is lost, and not
+        // merely slow.
         self.incoming.note_arrival(from);
         match Fragment::decode(&message)? {
             None => Ok(Some(message)),
@@ -111,8 +116,9 @@ fn transfer_ticks(bytes: usize) -> u64 {
 const BYTES_MAX: usize = FRAME_BYTES_MAX / 2 * 3;
 /// The bound on the number of retained, of incomplete and of recently completed frames.
 const FRAMES_MAX: usize = 1_024;
-/// The time for which an unused frame is kept: 2 s, which allows for several requests on a long
-/// link. Its sender keeps a large one longer.
+/// The time for which the receiver keeps a frame that gets no new piece, and the sender one that
+/// gets no request: 2 s, which allows for several requests on a long link. The sender keeps a frame
+/// longer if its transfer takes longer on the slowest link.
 const RETAINED_TICKS: u64 = 40;
 /// The number of pieces in the first request. A frame with no more pieces is always sent in a
 /// burst.

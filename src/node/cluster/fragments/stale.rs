@@ -8,6 +8,10 @@
 //!
 //! Frame ids count up within a *boot*, one run of the sender. The newest id is sampled once per
 //! `RETAINED_TICKS`, so all ids below the sample before the last are older than that.
+//!
+//! The sender may still retain such a frame, if it is very large or its pieces are being requested.
+//! A stale id therefore only keeps a piece from beginning a frame. A frame that the receiver has
+//! already begun still gets its pieces.
 
 use super::{FRAMES_MAX, RETAINED_TICKS};
 use crate::{
@@ -26,7 +30,7 @@ struct NewestIds {
     newest: u64,
     /// The newest id at the start of the current period of [`RETAINED_TICKS`].
     last_sample: Option<u64>,
-    /// The newest id at the start of the period before it. The sender has forgotten earlier ids.
+    /// The newest id at the start of the period before it. Earlier ids are stale.
     stale_below: Option<u64>,
     /// The tick of the last frame. The least recently used boot is evicted first.
     used_tick: u64,

@@ -13,8 +13,8 @@
 //!
 //! The leader replaces the second `-` of its id with `+` if the runs are long, and with `=` if they
 //! are short, so that all candidates know whether the schedule is *heavy*: its last run took 5 s or
-//! more, and it is balanced separately from short ones (`share.rs`). The length stays the same,
-//! because a full quota refuses a write that grows.
+//! more. Heavy schedules are spread over the hosts separately from the others (`share.rs`). The
+//! sign replaces a character, because a full quota refuses a write that makes the data longer.
 //!
 //! The *leader* here is the candidate that has won the schedule's election, and not the Raft
 //! leader. A znode is a candidate's if its name ends with a `sequence` number, and the lowest
@@ -63,7 +63,8 @@ struct CandidateData<'a> {
 pub(super) struct Successor {
     /// The time on its clock, in milliseconds since the Unix epoch.
     pub(super) time: u64,
-    /// Its first due time after `time`: 0 if its times have ended, and `None` from release 0.4.
+    /// Its first due time after `time`: 0 if its times have ended, and `None` if the candidate runs
+    /// release 0.4.
     pub(super) next_due: Option<u64>,
 }
 

@@ -6,12 +6,14 @@
 //! before its start, and has no outcome yet. A *requested* run is an extra one that an operator has
 //! asked for.
 //!
-//! The znode also has some flags of the schedule's record, because the record's other znodes must
-//! keep the format of release 0.5. Most are about a *change* of the due times
-//! (`record/changes.rs`). A change replaces the *old* times with *new* ones, and is in progress
-//! until the overdue old times have run. A time is *at-least-once* if it is recorded only after its
-//! run, and so may get several attempts. The `runs` that some functions take are the schedule's
-//! separate list of recent attempts.
+//! The schedule's *record* (`record.rs`) is its stored progress: the last due time that it has
+//! passed, a bounded list of the next ones, and these outcomes. The znode of the outcomes also has
+//! some flags of the record, because the record's other znodes must keep the format of release 0.5.
+//! Most flags are about a *change* of the due times (`record/changes.rs`). A change replaces the
+//! *old* times with *new* ones, and is in progress until the overdue old times have run.
+//!
+//! A time is *at-least-once* if it is recorded only after its run, and so may get several attempts.
+//! The `runs` that some functions take are the schedule's separate list of recent attempts.
 //!
 //! All times are in milliseconds since the Unix epoch.
 
@@ -35,12 +37,13 @@ pub(super) struct Outcomes {
     /// The latest at-least-once time that was started. If that time is skipped later, its outcome
     /// is `GivenUp`, because `Missed` would claim that the job has not run.
     pub(super) attempted: AttemptCount,
-    /// Whether the job has failed or timed out in an attempt at that time.
+    /// Whether the job has failed or timed out in an attempt at the `attempted` time. The end of a
+    /// pause gives up such a time, but not one whose run was only interrupted.
     pub(super) has_attempt_failed: bool,
     /// The time of the latest restore. If an earlier due time is skipped, its outcome is `Unknown`,
     /// because the restore may have lost its run.
     pub(super) restored_at: u64,
-    /// Whether the old times of a changed schedule had more overdue than the record could list.
+    /// Whether more old times may have been overdue at a change than the record's list holds.
     pub(super) has_unlisted_times: bool,
     /// Whether the change in progress loses a run. For example, a daily time that is moved from
     /// 10:00 to 8:00 at 9:00 comes too late for the new time of that day, and cancels the old one.
