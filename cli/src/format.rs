@@ -17,7 +17,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     duration.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-/// Formats a duration in its largest unit of which it has at least two, rounded down.
+/// Formats a duration in its largest unit of which it has at least two, rounded down. The only
+/// exception is `1s`, because milliseconds are shown only below a second.
 pub(crate) fn duration(duration: Duration) -> String {
     match duration.as_secs() {
         0 => format!("{}ms", duration.as_millis()),

@@ -28,7 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct CopyCheck {
     pub(super) id: NodeId,
-    /// The lineage in the store's snapshot.
+    /// The lineage in the store's snapshot, which the controller compares with an anchor's record.
     pub(super) lineage: Lineage,
     /// The addresses at which the original would run.
     pub(super) addresses: BTreeSet<String>,
@@ -73,8 +73,8 @@ impl CopyCheck {
             return None;
         }
 
-        // The original gets 3 s to answer, as long as empty founders listen for an existing
-        // cluster. The argument 2 stands for any number of founders above one.
+        // The original gets 3 s to answer, which is the time for which empty founders listen for an
+        // existing cluster. The argument 2 stands for any number of founders above one.
         let deadline = now + listening_period(2);
         Some(Self { id, lineage, addresses, deadline, rescue: None })
     }

@@ -205,7 +205,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize =
 /// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room
 /// for the paths of any transaction that release 0.1 accepts: up to three for each guard and
 /// operation. A list operation has that many: its path, a prefix, and the name after which it
-/// starts.
+/// starts. Later releases can allow longer paths and more operations, but this bound on their total
+/// stays, because every member must be able to decode the command.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
     + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
 /// An upper bound on the encoding overhead of a field or a record.

@@ -46,7 +46,8 @@ impl SessionKey {
 pub(crate) struct SessionCell {
     pub(crate) id: SessionId,
     pub(crate) secret: Secret,
-    /// The TTL in force, which falls if the cluster grants the shorter one of `fast_takeover`.
+    /// The TTL in force. The option `fast_takeover` asks for a TTL below the usual minimum, which
+    /// the cluster may grant only after the session has opened. This value then falls.
     ttl_us: AtomicU64,
     /// The number of the current attachment. A remote client attaches again after each failover.
     pub(crate) epoch: AtomicU64,
@@ -66,6 +67,7 @@ pub(crate) struct SessionCell {
 }
 
 impl SessionCell {
+    /// Creates the state of a session whose lease lasts to `until`, a time on the client's clock.
     pub(crate) fn new(key: SessionKey, ttl: Duration, until: Duration) -> Self {
         Self {
             id: key.session,

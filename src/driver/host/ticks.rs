@@ -156,7 +156,7 @@ impl Host {
 }
 
 /// The most consecutive ticks that an idle host sleeps through, even if its heartbeats would allow
-/// more.
+/// more. This is enough to sleep from one heartbeat to the next at the default `heartbeat_ticks`.
 const DEFERRED_MAX: u32 = 2;
 /// The interval at which the transport is asked for the reachability of peers.
 const PEERS_INTERVAL: Duration = Duration::from_secs(1);

@@ -103,7 +103,8 @@ impl Controller {
         let Some(node) = &self.node else { return actions };
         // A new node is given its dials once it has reported a status. A restarted node gets them
         // at once, because it hears from its leader before that. Without a connection of its own,
-        // each of its replies would wait for up to a second.
+        // each of its replies would travel back on the leader's connection, and so would wait for
+        // up to a second, until the transport's next liveness probe.
         if node.status.is_none() && node.start != NodeStart::Resume {
             return actions;
         }

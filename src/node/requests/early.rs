@@ -46,7 +46,7 @@ struct EarlyRequest {
     source: Source,
     /// The size of the request's transaction, or 0 if it has none.
     bytes: usize,
-    /// The tick at which the request was submitted.
+    /// The tick at which the request arrived, from which its timeout is counted.
     tick: u64,
 }
 
@@ -170,9 +170,9 @@ impl Node {
         }
     }
 
-    /// Returns whether refusals by the applied state must wait, because this member has not caught
-    /// up since it started. A node without a `Host` always refuses at once, because no `Output` can
-    /// carry a later refusal.
+    /// Returns whether a request for which `is_refused_by_state` holds must wait, because this
+    /// member has not caught up since it started. A node without a `Host` refuses such a request at
+    /// once, because no `Output` can carry a later refusal. There, only missing rules cause a wait.
     fn defers_limit_checks(&self) -> bool {
         self.is_hosted && !self.freshness.has_been_current()
     }

@@ -35,7 +35,7 @@ pub(in crate::node) struct Schedule {
     pub(in crate::node) growth: Growth,
     /// The size of the last snapshot.
     pub(in crate::node) snapshot_bytes: usize,
-    /// Whether the next snapshot is due whatever the growth.
+    /// Whether the next snapshot is urgent, whatever the growth.
     is_demanded: bool,
     /// The tick at which the last snapshot was started or received.
     started_tick: u64,
@@ -62,7 +62,7 @@ impl Schedule {
         self.is_demanded |= self.has_outgrown_state(config);
     }
 
-    /// Makes the next snapshot due.
+    /// Makes the next snapshot urgent, so that it waits for neither the minimum gap nor a slot.
     pub(in crate::node) fn demand(&mut self) {
         self.is_demanded = true;
     }

@@ -72,7 +72,8 @@ impl DrainScope {
     }
 
     /// Returns whether a marker counts for a job with the ACL `job`: everyone who can place or
-    /// remove it must be able to contend for the job. `scope` is the ACL of the scope's
+    /// remove it must be able to contend for the job. A client that can only remove markers needs
+    /// only the permission to delete the job's claims. `scope` is the ACL of the scope's
     /// [znode](Self::znode).
     pub fn has_authority(scope: Option<&Acl>, job: &Acl) -> bool {
         match scope {

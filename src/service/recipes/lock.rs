@@ -37,9 +37,9 @@ impl Service {
     /// first waiter would always be dropped before it learns that the lock is its own, so that
     /// nobody would get the lock.
     ///
-    /// The lease is checked before each poll of the work and after the last. The release waits for
-    /// the service's earlier writes, so the next holder sees them, and then for at most the request
-    /// timeout.
+    /// The lease is checked before each poll of the work and after the last. The lock is released
+    /// after the service's earlier writes have completed, so the next holder sees them. The call
+    /// then waits for the release itself for at most the request timeout.
     ///
     /// The lock is not reentrant, and must not share its path with an election. For a guard in
     /// place of a closure, use [`Lock::acquire`].

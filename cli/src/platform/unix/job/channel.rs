@@ -41,7 +41,7 @@ pub(super) enum Message {
     /// discarded the stop signal, as it does when no shell could continue the holder.
     Resume { has_stopped: bool },
     /// From the holder: a process in its group has tried to use the terminal from the background,
-    /// so the supervisor must take the terminal from the command and give it back.
+    /// so the supervisor must take the terminal from the command and return it to that group.
     TerminalWanted,
     /// From the supervisor: the command runs in this process group.
     Started(Pid),
