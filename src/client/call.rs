@@ -215,11 +215,13 @@ impl Call {
     ///
     /// The exempt calls are those that their sender would never repeat. Losing one would leak a
     /// znode, a session or a watch, stall a watch, or leave a session with too long a TTL. A
-    /// rejected `Remote` call would end all connections of its transport.
+    /// rejected `Remote` call would end all connections of its transport. A rejected `Gateway` call
+    /// ends that gateway's clients too, but is bounded like the requests that it carries.
     pub(crate) fn is_bounded(&self) -> bool {
         // If `Flush` were rejected, a process would exit before it has sent its releases. A
-        // `Command` is how a `Member` tells its node of a tie-break or a conflict, which the node
-        // must not miss. A member sends only a few in each turn, so they need no bound.
+        // `Command` is how a `Member` tells its node of a tie-break or of a conflict with
+        // another cluster of the same name, which the node must not miss. A member sends only a few
+        // in each turn, so they need no bound.
         #[cfg(feature = "tcp")]
         if matches!(self, Self::Flush(_) | Self::Local(LocalCall::Command(_))) {
             return false;

@@ -115,8 +115,8 @@ impl OwnAddress {
         }
 
         // A leader of release 0.2 treats the announced `address` as the claim to a founder address,
-        // so no address is announced until this instance has found its founder address, or has
-        // probed them all.
+        // and would take an IP address for the end of that claim. No address is therefore announced
+        // until this instance has found its founder address, or has probed them all.
         let is_undecided = settings.founders.iter().any(|founder| peers.result(founder).is_none());
         if self.verified.is_none() && is_undecided {
             return Location { founder, ..Location::default() };
@@ -145,7 +145,8 @@ impl OwnAddress {
     /// Returns the IP addresses at which this instance may be reachable, the most likely first.
     fn ips(&self, settings: &Settings) -> Vec<IpAddr> {
         let mut ips: Vec<IpAddr> = self.source_ips.values().flatten().copied().collect();
-        // A sidecar proxy connects to its application from a loopback address.
+        // A sidecar proxy connects to its application from a loopback address, at which other
+        // machines cannot reach this instance, so such addresses go last.
         collections::sort_by_key(&mut ips, IpAddr::is_loopback);
         let own = match settings.anchor {
             // With an anchor, the builder has replaced an unspecified address by that of the

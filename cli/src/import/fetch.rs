@@ -37,6 +37,7 @@ pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result
     }
     let second = second?;
     if !revisions(&first?).eq(revisions(&second)) {
+        // `--to` copies into a running cluster, without this comparison of two passes.
         return Err("the source changed while it was read: stop its writers, or use --to".into());
     }
     Ok(second)

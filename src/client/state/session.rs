@@ -124,6 +124,7 @@ impl SessionCell {
             Detach::Expired => 2,
             Detach::Moved => 3,
             Detach::NodeEnded => 4,
+            // The cluster has lost changes that this remote client had seen.
             Detach::RolledBack => 5,
         };
         let _ = self.over.compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire);

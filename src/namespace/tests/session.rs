@@ -51,6 +51,8 @@ fn a_number_applies_once_and_in_order() {
     assert_eq!(fixture.ns.session(id).unwrap().acked, 3);
 }
 
+/// A write is refused for a full window, and then for an old epoch. Its retry under the same number
+/// succeeds, so neither refusal has left a gap in the numbers.
 #[test]
 fn moved_gap_and_a_full_window_consume_no_number() {
     let mut fixture = Fixture::with(Parameters { window_count_max: 2, ..parameters() });
@@ -162,7 +164,7 @@ fn an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session() {
 }
 
 /// The network decides which of two open requests is applied first, so neither may replace the
-/// identities of the other.
+/// identities of the other. Identities are compared as lists, so another order differs too.
 #[test]
 fn an_open_repeated_with_other_identities_is_refused() {
     let digest = |user: &&str| Identity::Digest(DigestId::new(user, "hash").unwrap());
@@ -288,6 +290,7 @@ fn a_keep_alive_shortens_only_a_session_with_the_least_ttl_and_only_once_that_is
     #[cfg(feature = "tcp")]
     {
         fixture.ns.apply(Command::CloseSession { session: sessions[1], epoch: 1, seq: 1 });
+        // A rescue waits for `longest_ttl`, so that the holders in the old cluster have stopped.
         assert_eq!(fixture.ns.longest_ttl().as_secs(), 2, "a rescue waits for that promise");
     }
 }

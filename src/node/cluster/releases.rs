@@ -1,10 +1,12 @@
 //! Tracking of the release that each member runs, and activation of a release's rules.
 //!
 //! The *rules* of a release are its version of the replicated state machine. They take effect at
-//! one log entry, and only once every member supports them. A cluster starts with the rules of the
-//! first release. If all founders support newer rules, the leader activates them with its first
-//! entry. In a running cluster, it activates them at an administrator's request, or once all
-//! members have supported them for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The
+//! one log entry, and only once every member supports them. Unless it is restored or has an
+//! anchor, a cluster starts with the rules of the first release. If all founders support newer
+//! rules, the leader activates them with its first entry.
+//!
+//! In a running cluster, the leader activates newer rules at an administrator's request, or once
+//! all members have supported them for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The
 //! upgrade can be rolled back until then. A release that does not change the state machine has the
 //! rules of its predecessor, so there is nothing to activate, and it can always be rolled back.
 
@@ -148,8 +150,8 @@ impl Node {
     /// The bootstrap snapshot cannot have the shorter limit, because founders of all releases must
     /// agree on that snapshot.
     fn founding_limits(&mut self) -> Option<Command> {
-        // Any other cluster keeps its limits. One that is restored or has an anchor starts under
-        // later rules than the first.
+        // This is narrower than the test for an immediate upgrade: a cluster that is restored or
+        // has an anchor starts under later rules than the first, and keeps its limits.
         let is_new = self.is_leader()
             && self.namespace.lineage() == Lineage::NONE
             && self.namespace.release() == Release::FIRST;

@@ -347,7 +347,7 @@ impl Watches {
     }
 
     /// Estimates the time that this member needs for the events of `txn`. Returns zero if there are
-    /// only a few.
+    /// only a few. Flow control counts this time towards the cost of the command.
     pub(crate) fn work_of(&self, txn: &Txn) -> Duration {
         if self.len() <= FEW_WATCHES {
             return Duration::ZERO;
@@ -426,7 +426,8 @@ impl Watches {
         self.cursors.len()
     }
 
-    /// Returns the first watch that is behind, and cannot catch up for lack of credit.
+    /// Returns the first watch that is behind, and cannot catch up for lack of credit. The node
+    /// reports such a watch as a mistake of the application (`Mistake::NoCredit`).
     pub(crate) fn first_without_credit(&self) -> Option<WatchId> {
         let mut cursors = self.cursors.iter();
         cursors.find(|(_, cursor)| cursor.lags && cursor.watch.credit == 0).map(|(id, _)| *id)
@@ -576,6 +577,7 @@ impl Cursor {
 
     /// Sends a requested progress notification, if the watch is up to date and has credit.
     fn send_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) {
+        // The mutant's "mark" is this notification.
         let lags = self.lags && !Mutant::MarkTooEarly.active();
         if !self.progress_requested || lags || self.watch.credit == 0 {
             return;

@@ -82,7 +82,7 @@ struct InFlightWrite {
 pub(in crate::node) struct Effects {
     /// The node accepts no input until the write is durable.
     pub(in crate::node) barrier: bool,
-    /// The write extends or installs this member's own snapshot, which does not block the node.
+    /// The write extends or installs this member's own snapshot, which needs no barrier.
     pub(in crate::node) own_snapshot: bool,
     /// Raft must be notified once the write is durable.
     pub(in crate::node) raft: bool,
@@ -145,7 +145,8 @@ impl Disk {
     /// write in flight.
     pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
         // The token of another node is dropped without `spend`. That stops the node that has issued
-        // it, which would otherwise wait for the token forever.
+        // it, which would otherwise wait for the token forever. No write of this node has
+        // completed, so if it is still blocked, only the measurement of `blocked_for` restarts.
         if (token.node, token.boot) != self.owner {
             self.blocked = None;
             return Err(Misuse::ForeignToken);
@@ -192,7 +193,8 @@ impl Disk {
         self.in_flight.clear();
     }
 
-    /// Fails if the node cannot accept input now.
+    /// Fails if the node cannot accept input now. `WriteOut` means that a write is outstanding,
+    /// whose token the node needs first.
     pub(in crate::node) fn check(&self, tick: u64) -> Result<(), Misuse> {
         if self.is_token_dropped() {
             return Err(Misuse::TokenDropped);

@@ -148,6 +148,7 @@ fn a_leader_that_restarts_is_replaced_without_a_hint() {
 #[test]
 fn a_leader_that_false_hints_have_deposed_serves_no_stale_read() {
     let (mut cluster, leader, others) = elected(3);
+    // Raft's messages would tell the old leader of the new term, so they are lost.
     cluster.lose = Box::new(move |frame| {
         [frame.from, frame.to].contains(&leader) && matches!(frame.body, Body::Raft(_))
     });

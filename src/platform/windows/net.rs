@@ -79,13 +79,16 @@ pub(crate) fn send(mut socket: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result
     socket.write_vectored(slices)
 }
 
+/// Writes the last bytes before a close. This is a plain write, whereas the Unix version lets the
+/// bytes share a packet with the FIN.
 pub(crate) fn send_last(mut socket: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     socket.write(bytes)
 }
 
 /// `mio` reports new data only after a read has returned `WouldBlock`.
 pub(crate) const SHORT_READ_MEANS_EMPTY: bool = false;
-/// An outgoing connection counts as established only after its first event.
+/// Whether a non-blocking connect is complete once `peer_addr` succeeds. Here, an outgoing
+/// connection counts as established only after its first event.
 pub(crate) const PEER_MEANS_CONNECTED: bool = false;
 /// `WSAEAFNOSUPPORT`.
 pub(crate) const NO_ADDRESS_FAMILY: i32 = 10_047;

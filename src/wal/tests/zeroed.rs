@@ -21,6 +21,7 @@ impl Store {
     fn new() -> Self {
         let store = Self(tempfile::tempdir().expect("a directory"));
         let (mut wal, _) = store.open().expect("a new store");
+        // Each batch has one entry, of term 1.
         for index in 1..=15 {
             wal.persist(&entries(index..=index, 1)).expect("an entry");
         }
@@ -39,7 +40,7 @@ impl Store {
 
 const SEGMENT: &str = "wal-0000000000000001.log";
 
-/// Storage rule S4.
+/// Storage rule S4: zeros end the log only if no watermark lies beyond them.
 #[test]
 fn a_zeroed_last_block_is_corruption() {
     // The second block, and then the whole segment.
@@ -51,7 +52,7 @@ fn a_zeroed_last_block_is_corruption() {
     }
 }
 
-/// Storage rule S5.
+/// Storage rule S5, which suspends a member's vote after an ambiguous truncation.
 #[test]
 fn a_zeroed_last_batch_is_an_ambiguous_truncation() {
     let store = Store::new();
@@ -75,6 +76,9 @@ fn a_watermark_from_another_store_is_ignored() {
     }
     // Other entropy gives the new store another id. 8192 is the size of a segment.
     let options = WalOptions { entropy: Some([8; 32]), ..options(8192) };
+    // The first open creates an empty store, and would fail if it believed the old watermark of 15
+    // batches. The write replaces that watermark, and the second open checks the log against the
+    // new one.
     for _ in 0..2 {
         let opened =
             Wal::open_with(Arc::new(OsFs), store.0.path(), cluster(), node(1), options.clone());

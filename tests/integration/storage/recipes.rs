@@ -65,7 +65,8 @@ pub(crate) async fn check_takeover(service: &Service) -> Result<(), Error> {
     service.write_lock("/recipes/shared").run(|_| async {}).await?;
 
     // `last` has the last due time, in big-endian milliseconds. With the writer's interval, the
-    // first run must be the one that follows it.
+    // first run must be the one that follows it, however old, because an at-least-once schedule
+    // catches up on missed runs.
     let last = service.get("/recipes/schedule/last").await?.expect("the time of the last run");
     let last_ms = u64::from_be_bytes(last[..].try_into().expect("8 bytes"));
     let interval = Duration::from_secs(2);

@@ -111,6 +111,7 @@ fn a_znode_named_zookeeper_below_a_chroot_is_copied_or_reported() {
     assert!(target.stat("/new/zookeeper/a").is_some());
     let reserved = "/zookeeper: the target keeps /zookeeper for itself";
     assert_contains(&copy(&from, &target.address()).unwrap_err(), reserved);
+    // An import from the same server into a new store is refused too.
     assert_contains(&Migration::new().import_from(&["--from", &from], &[]).unwrap_err(), reserved);
 }
 

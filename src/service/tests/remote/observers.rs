@@ -20,6 +20,7 @@ fn acl(rights: Rights) -> Acl {
 #[test]
 fn an_observer_notices_each_change_that_an_acl_has_hidden() {
     let mut out = RemoteClient::new();
+    // This waits for a Raft leader.
     out.testbed.leader();
     let admin = out.testbed.client(1).with_identities(Identities::superuser());
     let write = |out: &mut RemoteClient, ops: Vec<Op>| {
@@ -81,6 +82,7 @@ fn an_observer_notices_each_change_that_an_acl_has_hidden() {
 #[test]
 fn an_observer_of_a_quiet_election_makes_one_read_in_each_check() {
     let mut out = RemoteClient::new();
+    // This waits for a Raft leader.
     out.testbed.leader();
     for name in ["/led/c-latch-0000000001", "/vacant"] {
         out.wait(out.client.txn(Op::Put { path: path(name), data: "".into() }.into())).unwrap();

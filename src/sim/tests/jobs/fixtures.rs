@@ -36,6 +36,8 @@ pub(super) fn add_remote_client(fleet: &mut Fleet) -> usize {
 #[track_caller]
 pub(super) fn step<T>(fleet: &mut Fleet, call: &mut Polled<'_, T>) {
     assert!(call.poll().is_pending(), "the call has ended");
+    // The time need only cover one request, and its exact value is arbitrary. The call cannot go
+    // further until it is polled again.
     fleet.run_for(PROMPT / 2);
 }
 

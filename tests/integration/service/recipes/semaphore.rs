@@ -248,7 +248,8 @@ fn distant_waiters_time_out_pass_a_dead_waiter_and_follow_the_limit() {
             } else {
                 drop(holder);
             }
-            // No watch tells `z` of a stall or a raise. Its check, once a second, finds them.
+            // No watch tells `z` of a stall or a raise. Its check finds them, which a distant
+            // waiter makes once a second.
             sim.run_for(if case == "release" { SETTLE } else { 2 * SECOND });
             assert_eq!(granted(&mut sim, &log), "z", "{case}");
         }
