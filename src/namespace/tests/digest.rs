@@ -15,8 +15,8 @@ use testkit::length;
 
 use super::*;
 use crate::{
-    namespace::digest::Digest,
-    op::{Acl, Quota},
+    namespace::{digest::Digest, znode::Special},
+    op::{Acl, Grant, Principal, Quota, Rights},
 };
 
 /// The digest covers the tree, sessions, cached replies, the clock and the history.
@@ -83,6 +83,26 @@ fn the_digest_covers_everything() {
     assert!(fixture.plain(set("/none", "", None)).result.is_err());
     assert!(fixture.plain(Txn::all([set("/a", "", None), delete("/none", None)])).result.is_err());
     assert_eq!(fixture.ns.state.digest(), before);
+}
+
+/// Each case changes one attribute and nothing else, which no command can do.
+#[test]
+fn the_digest_covers_the_acl_and_the_transience_of_a_znode() {
+    let changes: [fn(&mut Special); 2] =
+        [|special| special.acl = None, |special| special.is_transient = true];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut fixture = Fixture::new();
+        let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::READ }]).unwrap();
+        fixture.plain(create("/a", "", CreateMode::Container));
+        fixture.plain(Op::SetAcl { path: path("/a"), acl, version: None }).result.unwrap();
+        let before = fixture.ns.state.digest();
+        fixture.ns.state.tree.change("/a", |znode| {
+            znode.value = znode.value.with(|value| {
+                change(std::sync::Arc::make_mut(value.special.as_mut().unwrap()));
+            });
+        });
+        assert_ne!(fixture.ns.state.digest(), before, "case {case}");
+    }
 }
 
 /// Pins the digest values. A release that computes them differently must increment the version.

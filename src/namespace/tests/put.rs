@@ -117,6 +117,18 @@ fn new_znodes_inherit_the_acl_of_the_nearest_ancestor() {
 }
 
 #[test]
+fn a_put_needs_the_right_to_create_at_the_nearest_ancestor() {
+    let mut fixture = Fixture::new();
+    fixture.plain(put("/p", "")).result.unwrap();
+    let acl = world(Rights::READ);
+    fixture.plain(Op::SetAcl { path: path("/p"), acl, version: None }).result.unwrap();
+    for at in ["/p/a", "/p/a/b"] {
+        let refused = fixture.refused(put(at, "x"));
+        assert_eq!(refused, OpError::NoAuth { path: path("/p"), right: Rights::CREATE });
+    }
+}
+
+#[test]
 fn quotas_count_the_missing_parents_and_refuse_the_whole_put() {
     let mut fixture = Fixture::new();
     let quota = Some(Quota { nodes_hard: Some(3), bytes_hard: Some(4), ..Quota::default() });

@@ -187,6 +187,15 @@ mod tests {
     }
 
     #[test]
+    fn a_create_below_an_absent_path_leaves_it_known_to_other_threads() {
+        let mut seen = SeenPaths::default();
+        seen.record_stat("/p", None);
+        assert!(!seen.restores("/p", Duration::ZERO));
+        seen.record_conflict("/p", Duration::ZERO);
+        assert!(seen.restores("/p", Duration::ZERO));
+    }
+
+    #[test]
     fn a_path_that_has_appeared_is_not_restored_much_later() {
         let mut seen = SeenPaths::default();
         seen.record_stat("/p", None);

@@ -138,6 +138,8 @@ fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
     // for good at an error. `response` asserts that the listing succeeds, and that the response can
     // be decoded.
     world.response(client, &list(true), |_| ());
+    let without_stat = Request::GetChildren(WatchedRequest { path: "/locks/a", watch: true });
+    world.response(client, &without_stat, |_| ());
     world.acquire();
     let children_changed = 4;
     assert_eq!(world.events(client), [(children_changed, "/locks/a".to_owned())]);
