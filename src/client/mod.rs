@@ -123,7 +123,7 @@ pub use crate::task::Clock;
 /// | [`create`](Self::create) | fails if the znode exists | returns `false` |
 /// | [`create`](Self::create) | fails without the parent | creates the parents |
 /// | [`delete`](Self::delete) | fails on a missing znode | succeeds |
-/// | [`delete_tree`](Self::delete_tree) | is atomic, up to a size limit | splits a larger deletion |
+/// | [`delete_tree`](Self::delete_tree) | is atomic, up to a size limit | splits a larger one |
 ///
 /// Each read of a client takes a [`Consistency`], while `get`, `list` and `scan` of a service are
 /// always linearizable.

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | files | PEM, with the certificate first, followed by any intermediates |
 //! | keys | unencrypted; ECDSA with P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits |
-//! | certificates | X.509 version 3, which OpenSSL before 3.2 creates only if you add an extension |
+//! | certificates | X.509 version 3, which OpenSSL before 3.2 creates only with an extension |
 //! | extended key usage of a member | none, or both `serverAuth` and `clientAuth` |
 //!
 //! A member verifies its own certificate at its start. If its peers would refuse it, the member

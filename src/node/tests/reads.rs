@@ -292,7 +292,7 @@ fn pages_whose_filter_matches_nothing_use_up_the_budget_of_a_drain() {
     for op in [ReadOp::List(list.clone()), ReadOp::Scan { list: Box::new(list), snapshot: None }] {
         let page = Read { caller: Caller::world(), op, consistency: Consistency::Local };
         let pages = [(); 100].map(|()| cluster.node(at).read(page.clone()).expect("taken"));
-        // The 100 pages examine 50,000 znodes, each charged as about 0.5 µs. That takes two drains
+        // The 100 pages examine 50,000 znodes, each charged as about 0.5 us. That takes two drains
         // of 16 ms.
         for is_complete in [false, true] {
             cluster.drain(at);

@@ -12,8 +12,8 @@
 //!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
 //! limit. At most a window of segments and one incomplete frame are buffered in each direction.
-//! `next_frame` asserts the order, `encode` asserts the size, and `check_invariants` checks the
-//! buffers.
+//! The order is asserted in `next_frame`, the size is asserted in `encode`, and the buffers are
+//! checked by `check_invariants`.
 
 mod client;
 mod packet;

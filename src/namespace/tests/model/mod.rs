@@ -49,7 +49,7 @@ pub(crate) fn run(input: &[u8]) {
     let mut random = Random::of(input);
     while !random.is_spent() {
         // Only one command in four begins an entry, so several share one. The largest advance of
-        // the clock, 120 µs, exceeds the `advance_us_max` of `tight`.
+        // the clock, 120 us, exceeds the `advance_us_max` of `tight`.
         if random.below(4) == 0 {
             let (advance_us, wall_ms) = (random.below(4) * 40, random.below(1000));
             model.begin_entry(advance_us, wall_ms);
