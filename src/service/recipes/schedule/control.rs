@@ -144,8 +144,9 @@ impl ScheduleControl {
 
     /// Ends a pause. The times within it are not run, and get the outcome
     /// [`Paused`](super::ScheduleOutcome::Paused). Times that were due before the pause still run,
-    /// unless they have already had an attempt, in which case they are given up. Resuming a
-    /// schedule that is not paused has no effect.
+    /// including one whose at-least-once run was only interrupted. The exception is a time whose
+    /// job has already failed or timed out, which is given up. Resuming a schedule that is not
+    /// paused has no effect.
     ///
     /// # Errors
     ///
