@@ -33,8 +33,9 @@ use crate::{
 ///
 /// The member keeps the snapshot until no page was read for 60 s, or the scan is dropped before its
 /// last page. All snapshots of a member hold at most about one copy of the tree plus 64 MiB; beyond
-/// that, it drops those of finished scans, and then the least recently used. A member without the
-/// snapshot, such as the next one after a failover, rebuilds it from its history.
+/// that, it drops those of finished scans, and then those whose next page is due first: 2 s after a
+/// first page, or 10 s after a later one. A member without the snapshot, such as the next one after
+/// a failover, rebuilds it from its history.
 ///
 /// The scan fails with [`OpError::ScanExpired`] if its snapshot must be rebuilt and the history no
 /// longer reaches back to it, if the scan fails over to a member of an earlier release, or if the
