@@ -44,8 +44,8 @@ use crate::{
 ///
 /// # Shutdowns and drains
 ///
-/// While the guard exists, a shutdown, a drain or a failure of the service never releases the lock
-/// before the end of the last lease that `Term::state` could report. A
+/// While the guard exists, the service never releases the lock before the end of the last lease
+/// that `Term::state` could report, even in a shutdown or a drain, or if it gives up its session. A
 /// [shutdown](super::Service::close) gives the guard notice, and ends its term 5 s later. If the
 /// guard is kept for another 5 s, the session is left to expire. A guard that lives as long as its
 /// process therefore delays every shutdown, so use a [`Candidate`](super::Candidate) for that.
