@@ -37,6 +37,8 @@ impl Tree {
             Some(Numbering::Signed) => Ok((numbered(prefix, sequence as i32)?, sequence + 1)),
             // As in ZooKeeper, non-sequential children also advance the counter.
             None => {
+                // The codec has validated the prefix of such a znode as a whole path, so this
+                // cannot fail. The error only avoids a panic while an entry is applied.
                 let path = prefix.to_path().ok_or_else(|| too_long(prefix.as_str()))?;
                 Ok((path, sequence + 1))
             }

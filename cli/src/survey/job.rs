@@ -49,11 +49,12 @@ pub(crate) enum Kind {
 }
 
 pub(crate) struct ScheduleState {
-    /// The due times that remain to be run, as far as the leader has listed them.
+    /// The next due times. Only the instance that runs the schedule can compute them, and it lists
+    /// a few in a znode.
     pub(crate) upcoming: Vec<u64>,
-    /// Oldest first.
+    /// The recent attempts to run the job, oldest first. A due time can have several, or none.
     pub(crate) runs: Vec<Run>,
-    /// The recent outcomes, oldest first.
+    /// The final outcomes of the recent due times, oldest first.
     pub(crate) entries: Vec<ScheduleEntry>,
     /// The time at which it was paused. Like all times here, it is in Unix milliseconds.
     pub(crate) paused_ms: Option<u64>,
@@ -79,7 +80,8 @@ pub(crate) struct Claim {
     pub(crate) running: Option<Duration>,
     /// The time for which the holder's job has blocked its task without yielding.
     pub(crate) stalled: Option<Duration>,
-    /// The start of the znode's data, if its session has published no record that names the owner.
+    /// The start of the znode's data. It is shown in place of the owner's name if the session has
+    /// not published that name in a znode of its own.
     pub(crate) data: Option<String>,
     /// Whether it stands in for a claim that is being evicted. Such a znode keeps the next holder
     /// out until the lease of the evicted one has run out.

@@ -16,7 +16,8 @@ use crate::{
 pub(in crate::node) struct OwnerInput {
     /// The owner's warnings, which the status passes on.
     pub(in crate::node) warnings: Vec<String>,
-    /// The owner's reason why the member cannot serve, which includes what its anchor will do.
+    /// The owner's reason why the member cannot serve. Unlike the node, the owner reads the anchor,
+    /// so this text can also say what will end the wait, such as a recovery.
     #[cfg(feature = "driver")]
     pub(in crate::node) explanation: Option<String>,
     /// Whether the leader seems to have stopped renewing the anchor's record, which under automatic

@@ -57,11 +57,13 @@ fn a_renewal_is_reported_once_and_only_when_all_claims_are_checked() {
     let (mut link, session) = link_with_session();
     let [released, first, second] = [(); 3].map(|()| hold(&mut link, session));
     move_session(&mut link, session);
-    // The renewal is held back for the three claims. Releasing one leaves two of them unchecked.
+    // The renewal is held back for the three claims. One is released while there is no connection,
+    // which leaves two of them unchecked.
     link.disconnected();
     link.unwatch(WatchId(released));
     assert!(!is_renewed(&mut link));
 
+    // This move brings a second renewal. Only one of the two may be reported in the end.
     move_session(&mut link, session);
     tell(&mut link, first, PRESENT);
     assert!(!is_renewed(&mut link));
