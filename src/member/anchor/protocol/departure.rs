@@ -118,6 +118,8 @@ impl Protocol {
         // node, and one that has `CaughtUp` has the tree. `wait` limits the wait for the successor,
         // and `patience` the whole stop.
         let (wait, patience) = match member.successor {
+            // This process stops after its ordinary patience, so it must close the cluster by then.
+            Successor::Joined if !self.waits_for_successor => (Duration::MAX, ordinary),
             Successor::Joined | Successor::CaughtUp => (Duration::MAX, longest),
             Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
                 (Duration::ZERO, ordinary)

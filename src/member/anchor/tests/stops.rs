@@ -406,3 +406,21 @@ fn without_the_wait_the_last_voter_closes_once_its_node_has_applied_its_log() {
     voter.protocol.set_suspended(Duration::ZERO);
     assert_eq!(voter.turn(), Some(Step::Retire));
 }
+
+/// The process stops after its patience in any case. If the record were not closed by then, a
+/// cluster that cannot idle would need a rescue.
+#[test]
+fn the_last_voter_closes_within_its_patience_beside_a_successor_that_never_catches_up() {
+    // The closing begins after three quarters of the ordinary or of the longest patience.
+    for (waits_for_successor, closes_after) in [(false, 30), (true, 225)] {
+        let mut voter = Instance::voter_with_leader(Some(1)).recovering(waits_for_successor);
+        voter.member().is_last_voter = true;
+        voter.member().status.release = Release::V0_7;
+        voter.member().successor = Successor::Joined;
+        voter.protocol.leave(Patience::DEFAULT, voter.now);
+        voter.run(closes_after - 1);
+        assert!(!voter.protocol.is_closing(), "{waits_for_successor}");
+        assert_eq!(voter.protocol.is_awaited(voter.now), waits_for_successor);
+        assert_eq!(voter.run(2), Some(Step::Retire), "{waits_for_successor}");
+    }
+}
