@@ -208,7 +208,9 @@ impl Deployment {
         self.without_recovery(|world| {
             world.delete_the_record_now();
             world.crash(1, Duration::ZERO);
-            world.expect_grant(seconds(15))?;
+            // The crashed process may have held the lock, which then stays until its session ends.
+            let ttl = world.pods[&1].application.borrow().ttl;
+            world.expect_grant(ttl + seconds(5))?;
             world.wait_for_confirmation()
         })
     }
