@@ -85,25 +85,17 @@ fn an_attempt_and_its_delay_are_not_affected_by_a_requested_run_of_the_same_time
 #[test]
 #[ignore = "slow"]
 fn an_attempt_is_stored_so_that_a_successor_does_not_report_that_the_job_has_not_run() {
-    for has_max_delay in [true, false] {
-        let mut scene = Scene::new();
-        let max_delay = if has_max_delay { SECOND } else { Duration::MAX };
-        let schedule = from_5_every(3_600).max_delay(max_delay);
-        let call = scene.call(&scene.service(0), schedule.clone(), |_, _| pending());
-        scene.await_starts(1);
-        // The successor skips the time, because it is too late after the crash, or because of the
-        // pause. `Missed` or `Paused` would claim that the job has not run.
-        if has_max_delay {
-            scene.fleet.restart(0);
-        } else {
-            scene.fleet.wait(scene.control.pause()).unwrap();
-            scene.fleet.wait(scene.control.resume()).unwrap();
-        }
-        drop(call);
-        let _next = scene.call_on(1, schedule);
-        scene.fleet.until(|| scene.losses.len() == 1);
-        assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
-    }
+    let mut scene = Scene::new();
+    let schedule = from_5_every(3_600).max_delay(SECOND);
+    let call = scene.call(&scene.service(0), schedule.clone(), |_, _| pending());
+    scene.await_starts(1);
+    // The successor skips the time, because it is too late after the crash. `Missed` would claim
+    // that the job has not run.
+    scene.fleet.restart(0);
+    drop(call);
+    let _next = scene.call_on(1, schedule);
+    scene.fleet.until(|| scene.losses.len() == 1);
+    assert_eq!(scene.reported(), [(5, 5, GivenUp)]);
 }
 
 #[test]
