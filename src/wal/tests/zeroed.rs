@@ -99,3 +99,18 @@ fn a_zeroed_last_block_is_not_detected_if_the_watermark_is_lost_too() {
     // The first block holds the segment's header and seven batches.
     assert_eq!(restored.entries.len(), 7);
 }
+
+/// A segment's header is written together with its first batch, so without the watermark its loss
+/// would look like a torn write of that batch.
+#[test]
+fn a_zeroed_header_before_the_only_batch_of_a_segment_is_an_ambiguous_truncation() {
+    let store = Store::new();
+    let (mut wal, _) = store.open().expect("the store");
+    // The first segment is full, so this batch begins the second.
+    wal.persist(&entries(16..=16, 1)).expect("an entry");
+    drop(wal);
+    store.zero("wal-0000000000000002.log", 0, 512);
+    let (_, restored) = store.open().expect("only the last batch is gone");
+    assert!(restored.tail_cut);
+    assert_eq!(restored.entries.len(), 15);
+}
