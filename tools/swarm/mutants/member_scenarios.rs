@@ -12,7 +12,7 @@ use quorate::{
     recipes::State,
     service::operating::{Eviction, evict},
     sim::{Builder, Cluster, Violation},
-    tree::{CreateMode, List},
+    tree::{CreateMode, List, Op, Txn},
 };
 
 /// Checks that a write that was applied is never reported as having had no effect, even if its
@@ -145,6 +145,41 @@ pub(super) fn interrupt_snapshot_transfer(seed: u64) -> Result<(), Violation> {
         return Err(cluster.violation(SETUP, "the leader changed during the transfer"));
     }
     cluster.run_until(WAIT_MAX, |cluster| cluster.agree(&[leader, follower]).then_some(()))
+}
+
+/// Checks that a value that was put into a container outlasts the container's grace period
+/// (docs/design/tree.md, "Put and delete if present").
+///
+/// The swarm puts values only into the containers of recipes. Those are transient, so they have no
+/// grace period, and stay once they have a value.
+pub(super) fn put_into_container(seed: u64) -> Result<(), Violation> {
+    let (mut cluster, [leader, ..]) = start(Cluster::builder().seed(seed))?;
+    let client = cluster.client(leader).expect("no member crashes");
+    let written = path("/written");
+    let unwritten = path("/unwritten");
+    for container in [&written, &unwritten] {
+        // The grace period begins with the deletion of the last child.
+        let child = path(&format!("{container}/child"));
+        let mut write = client.create(container, "", CreateMode::Container);
+        succeed(&mut cluster, "creating a container", || write.try_take())?;
+        let mut write = client.create(&child, "", CreateMode::Persistent);
+        succeed(&mut cluster, "creating its child", || write.try_take())?;
+        let mut write = client.delete(&child, None);
+        succeed(&mut cluster, "deleting its child", || write.try_take())?;
+    }
+    let mut put = client.txn(Txn::new(Op::Put { path: written.clone(), data: "value".into() }));
+    succeed(&mut cluster, "the put", || put.try_take())?;
+
+    cluster.run_for(Limits::default().container_grace + WAIT_MAX)?;
+    let view = cluster.view(leader).expect("no member crashes");
+    if !matches!(view.stat(&unwritten), Ok(None)) {
+        return Err(cluster.violation(SETUP, "the container without a value was not deleted"));
+    }
+    if !matches!(view.stat(&written), Ok(Some(_))) {
+        let why = format!("the value of {written} disappeared without a delete");
+        return Err(cluster.violation("durability", why));
+    }
+    Ok(())
 }
 
 /// Returns a builder for a cluster in which a member soon needs a snapshot if it lags.

@@ -45,6 +45,7 @@ pub(super) enum Directed {
     UnansweredWrite,
     IsolatedHolder,
     InterruptedTransfer,
+    WrittenContainer,
     MissedEvent,
     DelayedOpen,
     RepeatedMessages,
@@ -85,6 +86,7 @@ impl Scenario {
             Mutant::EndedNotDone => return Self::Directed(Directed::UnansweredWrite),
             Mutant::EvictsAtOnce => return Self::Directed(Directed::IsolatedHolder),
             Mutant::TransferNotResumed => return Self::Directed(Directed::InterruptedTransfer),
+            Mutant::PutKeepsContainer => return Self::Directed(Directed::WrittenContainer),
             Mutant::AnsweredBeforeWatch => return Self::Directed(Directed::MissedEvent),
             Mutant::SecretKept => return Self::Directed(Directed::DelayedOpen),
             Mutant::ReusesTokens => return Self::Directed(Directed::RepeatedMessages),
@@ -172,6 +174,7 @@ impl Directed {
             Self::InterruptedTransfer => {
                 member_scenarios::interrupt_snapshot_transfer(seed).map_err(describe)
             }
+            Self::WrittenContainer => member_scenarios::put_into_container(seed).map_err(describe),
             Self::MissedEvent => remote_scenarios::read_after_missed_event(seed),
             Self::DelayedOpen => remote_scenarios::delay_first_open(seed),
             Self::RepeatedMessages => remote_scenarios::repeat_messages_after_restart(seed),
