@@ -80,7 +80,7 @@ impl Instance {
 
     /// Gives the instance a new protocol, with a `recover_after` of 20 s in its own options.
     fn recovering(mut self, waits_for_successor: bool) -> Self {
-        let anchor = Some(crate::member::AnchorSettings {
+        let anchor = Some(crate::member::settings::AnchorSettings {
             ip: [10, 0, 0, 1].into(),
             machine: None,
             recover_after: RecoveryWait::new(RecoveryWait::MIN),
