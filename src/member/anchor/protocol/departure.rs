@@ -111,23 +111,26 @@ impl Protocol {
         if member.successor == Successor::CaughtUp && self.is_idling() {
             return false;
         }
+        let may_stay_longer = self.may_stay_longer(Some(member));
         let Some(departure) = &mut self.departure else { return false };
         let Patience { ordinary, longest } = departure.patience;
+        // A closing that is planned for after the end of the process would leave the record open.
+        let process_limit = if may_stay_longer { longest } else { ordinary };
         // The closer a successor is to having the tree, the longer it is waited for. One that is
         // `Waiting` answers probes but belongs to no cluster yet, one that has `Joined` runs a
         // node, and one that has `CaughtUp` has the tree. `wait` limits the wait for the successor,
         // and `patience` the whole stop.
         let (wait, patience) = match member.successor {
-            // This process stops after its ordinary patience, so it must close the cluster by then.
-            Successor::Joined if !self.waits_for_successor => (Duration::MAX, ordinary),
-            Successor::Joined | Successor::CaughtUp => (Duration::MAX, longest),
+            // If the process stops earlier, the open record lets this successor keep the tree.
+            Successor::CaughtUp => (Duration::MAX, longest),
+            Successor::Joined => (Duration::MAX, process_limit),
             Successor::Missing | Successor::Waiting if !self.waits_for_successor => {
                 (Duration::ZERO, ordinary)
             }
             // This successor may never join, for example because it belongs to another environment.
             // It gets only the ordinary patience, less the quarter for the closing. That wait
-            // restarts while there is no leader, so the whole stop may still take `longest`.
-            Successor::Waiting => (ordinary / 4 * 3, longest),
+            // restarts while there is no leader, so the whole stop may still take longer.
+            Successor::Waiting => (ordinary / 4 * 3, process_limit),
             Successor::Missing => (SUCCESSOR_WAIT.min(ordinary / 2), ordinary),
         };
         // While the node is `Suspending`, it has been asked to idle but has not confirmed that, and
@@ -141,18 +144,26 @@ impl Protocol {
         departure.closes
     }
 
+    /// Returns whether a successor can keep this process beyond its ordinary patience. `member` is
+    /// `None` unless the node of this instance is a member.
+    fn may_stay_longer(&self, member: Option<&MemberFacts<'_>>) -> bool {
+        // Without disk space, this instance could neither add a successor nor found a cluster.
+        let is_disk_full = member.is_some_and(|member| member.status.disk.is_full);
+        self.waits_for_successor && self.space_shortage.is_none() && !is_disk_full
+    }
+
     /// Returns whether an instance that stays is going to get its tree from this one.
     fn has_waiting_successor(&self, facts: &Facts<'_>) -> bool {
         let Some(record) = self.register.record() else { return false };
         let Some(own_rank) = self.own_rank(record, facts) else { return false };
-        // Without disk space, this instance could neither add a successor nor found a cluster.
-        if !self.waits_for_successor || self.space_shortage.is_some() {
+        let member = match &facts.standing {
+            Standing::Member(member) => Some(member),
+            _ => None,
+        };
+        if !self.may_stay_longer(member) {
             return false;
         }
-        if let Standing::Member(member) = &facts.standing {
-            if member.status.disk.is_full {
-                return false;
-            }
+        if let Some(member) = member {
             if member.status.working_leader() == Some(member.status.id) {
                 // An idle node resumes only after a write to the anchor. While the anchor fails, it
                 // can therefore hand nothing over.

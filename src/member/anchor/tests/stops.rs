@@ -424,3 +424,32 @@ fn the_last_voter_closes_within_its_patience_beside_a_successor_that_never_catch
         assert_eq!(voter.run(2), Some(Step::Retire), "{waits_for_successor}");
     }
 }
+
+/// No successor extends the stop of an instance without disk space, so its closing cannot wait for
+/// the longest patience.
+#[test]
+fn a_last_voter_without_disk_space_closes_in_time_unless_a_successor_has_the_tree() {
+    let shortage = crate::member::anchor::SpaceShortage { free_bytes: 1, needed_bytes: 2 };
+    let successors =
+        [Successor::Missing, Successor::Waiting, Successor::Joined, Successor::CaughtUp];
+    for successor in successors {
+        for (is_full, shortage) in [(true, None), (false, Some(shortage))] {
+            // A stalled leader commits nothing, which restarts the wait for a successor.
+            for is_stalled in [false, true] {
+                let case = format!("{successor:?}, full: {is_full}, stalled: {is_stalled}");
+                let mut voter = Instance::voter_with_leader(Some(1));
+                voter.member().is_last_voter = true;
+                voter.member().successor = successor;
+                voter.member().status.disk.is_full = is_full;
+                voter.member().status.is_stalled = is_stalled;
+                voter.protocol.set_space_shortage(shortage);
+                voter.protocol.leave(Patience::DEFAULT, voter.now);
+                voter.run(19);
+                assert!(!voter.protocol.is_closing(), "{case}");
+                voter.run(12);
+                assert!(!voter.protocol.is_awaited(voter.now), "{case}");
+                assert_eq!(voter.protocol.is_closing(), successor != Successor::CaughtUp, "{case}");
+            }
+        }
+    }
+}
