@@ -23,6 +23,8 @@ swarm() {
     "$program" --seeds 240
     # This seed has found a registration with two znodes.
     "$program" --from 27002026 --seeds 1 --keep-going 1
+    # In this seed, a paused candidate wins its term after a later leader has committed entries.
+    "$program" --from 4272143994295 --seeds 1 --keep-going 1
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
     "$program" --anchored --seeds 500

@@ -1,4 +1,9 @@
 //! Leader completeness: committed entries are in the log of every later leader.
+//!
+//! "Later" refers to the term in which an entry was committed, and not to the entry's own term or
+//! to the time. A paused candidate can count its votes after the leader of a higher term has
+//! committed entries that the candidate lacks. The candidate then leads its old term, in which no
+//! quorum follows it.
 
 use std::collections::BTreeMap;
 
@@ -48,13 +53,14 @@ impl Completeness {
 #[cfg(test)]
 mod tests {
     use super::{super::*, *};
+    use crate::sim::check::committed::Terms;
 
     #[test]
     fn an_incomplete_leader_is_detected() {
         let mut committed = Committed::default();
         // Member 1 has committed the entries 1 and 2 in term 2.
         for index in 1..=2 {
-            committed.commit(id(1), index, 2).expect("the first time");
+            committed.commit(id(1), index, Terms { appended: 2, committed: 2 }).unwrap();
         }
         // Member 3 leads term 4. Its log ends at `last_index`, and entry 2 has `term`, if it is in
         // memory. The zeros are its commit and applied indexes, which the check ignores.
@@ -66,5 +72,23 @@ mod tests {
         assert!(elected(2, Some(1)).is_err());
         assert!(elected(1, None).is_err());
         assert!(elected(9, None).is_ok(), "compacted");
+    }
+
+    #[test]
+    fn a_leader_needs_only_the_entries_that_were_committed_before_its_term() {
+        let mut committed = Committed::default();
+        committed.commit(id(1), 1, Terms { appended: 2, committed: 2 }).unwrap();
+        // Member 2 learns of both commits only in term 4.
+        for index in 1..=2 {
+            committed.commit(id(2), index, Terms { appended: 2, committed: 4 }).unwrap();
+        }
+        for (term, needed_index) in [(3, 1), (5, 2)] {
+            for last_index in 0..=2 {
+                let seen = BasicStatus { leads: true, last_index, ..basic_status(term, 0, 0) };
+                let term_at = |index| (index <= last_index).then_some(2);
+                let result = Completeness::default().observe(id(3), &seen, &committed, term_at);
+                assert_eq!(result.is_ok(), last_index >= needed_index, "{term}, {last_index}");
+            }
+        }
     }
 }
