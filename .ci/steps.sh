@@ -228,8 +228,32 @@ has_passed() {
     done
 }
 
+# failure_excerpt STEP: prints the part of the step's log that says why the step has failed: the
+# failed tests with their panics, and Cargo's errors. Without any, prints the end of the log.
+failure_excerpt() {
+    local log=$state_directory/$1.log excerpt
+    excerpt=$(awk '
+        /^---- .* stdout ----$/ { in_failed_test = 1 }
+        /^test result: / { in_failed_test = 0; lines_left = 0 }
+        in_failed_test && /panicked at|^Error: / { lines_left = 8 }
+        /^error(\[.*\])?: / { lines_left = 4 }
+        (lines_left-- > 0 || /^test .* FAILED$/) && printed++ < 60
+    ' "$log")
+    if [ -z "$excerpt" ]; then
+        excerpt=$(tail -n 20 "$log")
+    fi
+    cut -c 1-300 <<<"$excerpt" | sed "s/^/$1: /"
+}
+
 print_results() {
     local format='%-15s %-24s %-18s %7s  %s\n' name
+    # A CI service may keep only the end of the output, and none of the logs.
+    for name in "${selected_steps[@]}"; do
+        if [[ ${step_result[$name]} == FAILED* ]]; then
+            echo
+            failure_excerpt "$name" | tee "$state_directory/$name.failure"
+        fi
+    done
     echo
     # shellcheck disable=SC2059 # the format is a constant
     {

@@ -29,6 +29,17 @@ edit() { ran edit; [ ! -e target/editing ] || echo more >>NOTES; }
 hang() { sleep 1000 & echo $! >target/child; wait; }
 leak() { sleep 1000 & echo $! >target/child; }
 ignore_signal() { trap '' TERM; hang; }
+failed_test() {
+    echo "thread 'wal::expected' panicked at src/wal.rs:1:1:"
+    echo "test wal::opens ... FAILED"
+    echo "---- wal::opens stdout ----"
+    seq 1000
+    echo "thread 'wal::opens' panicked at src/wal.rs:7:9:"
+    echo "the segment is missing"
+    echo "test result: FAILED. 0 passed; 1 failed"
+    seq 1000
+    false
+}
 cargo() { if [ "${!#}" = --list ]; then echo "wal::opens: test"; else ran tests; fi; }
 
 job first
@@ -45,6 +56,7 @@ step tool missing "a tool" "a remedy"
 step last ran last
 job special --on-request
 step edit --reads notes edit
+step failed-test failed_test
 step hang hang
 step leak leak
 step stubborn ignore_signal
@@ -122,6 +134,13 @@ prints "^faults +early +FAILED"
 prints "^faults +substitution +FAILED"
 prints "^faults +tool +FAILED"
 prints "^faults +last +passed"
+
+# The end of the output repeats why a step has failed, however much was printed in between.
+prints "^tool: missing: a tool"
+expect 1 "" failed-test
+prints "^failed-test: test wal::opens ... FAILED"
+prints "^failed-test: the segment is missing"
+! grep -q "^failed-test: .*wal::expected" target/output || fail "a harmless panic is repeated"
 
 # A pass does not count for inputs that changed while the step ran.
 cp NOTES target/notes
