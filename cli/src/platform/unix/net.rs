@@ -27,9 +27,17 @@ impl Connection {
 
     /// Waits for data until `deadline`.
     pub(crate) fn read(&self, buffer: &mut [u8], deadline: Instant) -> io::Result<usize> {
-        // A timeout of zero is an error, as it should be after the deadline.
-        self.socket.set_read_timeout(Some(deadline.saturating_duration_since(Instant::now())))?;
-        (&self.socket).read(buffer)
+        loop {
+            // A timeout of zero is an error, as it should be after the deadline.
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            self.socket.set_read_timeout(Some(timeout))?;
+            match (&self.socket).read(buffer) {
+                // Linux does not restart a read with a timeout after a signal or a pause of the
+                // process. Returning the error would drop the request.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
     }
 
     /// Makes reads return what has arrived, and then report the end of the input.

@@ -170,6 +170,26 @@ fn sighup_does_not_end_the_server() {
     assert!(server.wait().success());
 }
 
+/// On Linux, a read with a timeout fails with `EINTR` when its process continues after a pause.
+#[test]
+fn an_http_request_survives_a_pause_of_the_server() {
+    let servers = Servers::new();
+    let http = ports::port();
+    let server = start_limited(&servers, "true", http);
+    wait::until("the HTTP port", || is_alive(http));
+    let mut socket = connect(http);
+    socket.write_all(b"GET /alive HTTP/1.1\r\n").unwrap();
+    // The first pause may come before the server has begun to wait for the rest of the request.
+    for signal in [Signal::STOP, Signal::CONT].repeat(3) {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        server.signal(signal);
+    }
+    socket.write_all(b"\r\n").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response:?}");
+}
+
 #[test]
 fn a_closed_or_stalled_log_affects_neither_the_service_nor_the_exit() {
     let (stalled, _reader) = stalled_output();
