@@ -103,9 +103,13 @@ impl Secured {
 
     /// Waits until `name` has a claim at both jobs of `tenant`.
     fn await_instance(&self, tenant: &str, name: &str) {
-        wait::until("the instance", || {
-            self.names(&format!("/{tenant}")).matches(name).count() == 2
+        let subtree = format!("/{tenant}");
+        // `jobs` fails for a missing path, and only the tenant's first job creates this one.
+        wait::until("the tenant's subtree", || {
+            let output = self.command("admin", &format!("get {subtree}")).output();
+            output.expect("it runs").status.success()
         });
+        wait::until("the instance", || self.names(&subtree).matches(name).count() == 2);
     }
 
     /// Returns the names of the holders and waiters of the jobs at and below `path`.

@@ -478,8 +478,9 @@ fn those_that_hold_most_are_closed_when_all_hold_too_much() {
     assert_eq!(receive(&mut modest).len(), 16);
     let least = greedy.first_mut().expect("there are four");
     least.set_read_timeout(Some(Duration::from_millis(300))).expect("it can");
-    let waits = least.read(&mut [0; 1]).expect_err("nothing is said").kind();
-    assert!(matches!(waits, ErrorKind::WouldBlock | ErrorKind::TimedOut));
+    // Unlike `read`, `read_exact` tries again if a pause of the process interrupts the call.
+    let waits = least.read_exact(&mut [0; 1]).expect_err("nothing is said").kind();
+    assert!(matches!(waits, ErrorKind::WouldBlock | ErrorKind::TimedOut), "{waits:?}");
 }
 
 #[test]

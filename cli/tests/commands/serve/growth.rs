@@ -148,7 +148,14 @@ fn an_observer_is_promoted_by_removing_and_adding_its_number() {
     [1, 2].into_iter().for_each(|n| servers.start_with(n, &listed));
     servers.wait_for_mode(2, &["observer"]);
     assert!(!servers.reconfig("", "2").contains(&servers.peers[2]));
-    servers.wait_for_log(2, "waiting to be added as an observer");
+    // A server whose first admission was slow has logged the same wait before its removal.
+    wait::until_ok("the wait after the removal", || {
+        let log = servers.log(2);
+        match log.split_once("waiting to be added again") {
+            Some((_, later)) if later.contains("waiting to be added as an observer") => Ok(()),
+            _ => Err(log),
+        }
+    });
     // A removed server sets its store aside in this directory.
     assert!(servers.path("2/quorate/removed/MANIFEST").exists());
     let status = servers.run(1, &["get", "/zookeeper/config"]);
