@@ -221,6 +221,8 @@ mutants! {
     JoinsCopiedRecord, "joins-copied-record", "anchor", "any cluster in the record is joined";
     IgnoresSuccessor, "ignores-successor", "anchor", "a cluster that was replaced keeps running";
     ResumesUnasked, "resumes-unasked", "anchor", "a restart revives a cluster that was rescued";
+    TrustsAnyLeader, "trusts-any-leader", "anchor", "a leader that wakes up vouches for a restart";
+    RestartKeepsRescueTime, "restart-keeps-rescue-time", "anchor", "a restart races with a rescue";
     NeverRenews, "never-renews", "anchor", "the record keeps the addresses of the first members";
     LeavesBlankRecord, "leaves-blank-record", "anchor", "a deleted record is not written again";
     FoundsBeforeExpiry, "founds-before-expiry", "anchor", "a successor skips the record's wait";
@@ -232,6 +234,8 @@ mutants! {
     // Stops, and the positions of schedules.
     NeverIdles, "never-idles", "stopping", "a kill of the last instance needs a recovery";
     IdlesUnderLease, "idles-under-lease", "stopping", "an idle record ignores open sessions";
+    IdleRefusesClients, "idle-refuses-clients", "stopping", "a stop ends a remote client's lock";
+    ServesUnderShortLine, "serves-under-short-line", "stopping", "a new lease outlasts the line";
     ResumesWhileIdle, "resumes-while-idle", "stopping", "a node serves under an idle record";
     ResumesUnpaired, "resumes-unpaired", "stopping", "a kill in a handover needs a recovery";
     VotesWhileIdle, "votes-while-idle", "stopping", "a successor is elected under an idle record";
@@ -271,6 +275,8 @@ mutants! {
     DeposedLeaderRenews, "deposed-leader-renews", "outage", "an old list of voters is recorded";
     RenewalUndercutsPermit, "renewal-undercuts-permit", "outage", "the wait shrinks too early";
     FollowerAllowsRescue, "follower-allows-rescue", "outage", "a rescue outruns a permit";
+    CrashLoopExtends, "crash-loop-extends", "outage", "each brief return writes the longer wait";
+    LoserWrites, "loser-writes", "outage", "a member that is cut off makes renewals fail";
     NeverMakesRoom, "never-makes-room", "outage", "renewals keep a new instance from applying";
     // Tie-breaks, in the order of their rules.
     RestoresOffer, "restores-offer", "tie-break", "a deleted offer is written again";
@@ -283,9 +289,12 @@ mutants! {
     IgnoresLaterConfirmation, "ignores-later-confirmation", "tie-break", "two offers are both used";
     ConfirmsWhileAlone, "confirms-while-alone", "tie-break", "the winner confirms for the loser";
     TrustsRestartedPartner, "trusts-restarted-partner", "tie-break", "a copy votes beside a winner";
+    RestartKeepsWin, "restart-keeps-win", "tie-break", "a restarted winner blocks both voters";
+    LoserReplacesOffer, "loser-replaces-offer", "tie-break", "the loser erases its partner's win";
     IgnoresRecordedCommit, "ignores-recorded-commit", "tie-break", "an old store elects itself";
     ClosesBesideLoser, "closes-beside-loser", "tie-break", "a winner's stop ends the loser's tree";
     UnfitVoterRaces, "unfit-voter-races", "tie-break", "a voter that leaves may win at once";
+    ClaimsOnSlowDisk, "claims-on-slow-disk", "tie-break", "a slow disk that hangs takes the offer";
     StalledLeaderRenews, "stalled-leader-renews", "tie-break", "full disks prevent a recovery";
     KeepsDeadThirdVoter, "keeps-dead-third-voter", "tie-break", "a second loss stops three voters";
 }

@@ -1640,6 +1640,9 @@ pub struct PlaceRecord {
     /// Whether the sender has no connection to it. Only the leader sets this; added in 0.6.
     #[prost(bool, tag = "9")]
     pub unreachable: bool,
+    /// Whether the sender knows the instance as a member without a vote; added in 0.9.
+    #[prost(bool, tag = "10")]
+    pub learner: bool,
 }
 /// A client request. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

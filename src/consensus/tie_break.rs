@@ -215,19 +215,26 @@ impl Consensus {
     /// Returns the other voter, if the confirmation in force names this process and this member
     /// still needs that voter.
     pub(crate) fn partner(&self) -> Option<Partner> {
-        let confirmation = self.tie_break.confirmation?;
+        let confirmation = self.own_confirmation()?;
         let member = self.other_voter()?;
-        // Only the named process may claim the offer. Another process of this member may run on a
-        // rolled-back or copied store, which lacks entries that the named one has acknowledged.
-        let boot_nonce = confirmation.boot_nonce_of(self.id)?;
-        let is_named = boot_nonce == self.options.boot_nonce || Mutant::AnyProcessClaims.active();
         // `may_vote` is `false` if this member has lost the end of its own log. An overruled
         // partner is no longer needed.
-        if !is_named || !self.may_vote || self.tie_break.overruled.is_some() {
+        if !self.may_vote || self.tie_break.overruled.is_some() {
             return None;
         }
         let boot_nonce = confirmation.boot_nonce_of(member);
         Some(Partner { member, boot_nonce, offer: confirmation.offer })
+    }
+
+    /// Returns the confirmation in force, if it names this process. Unlike
+    /// [`partner`](Self::partner), it also does so while the partner is overruled.
+    pub(crate) fn own_confirmation(&self) -> Option<Confirmation> {
+        let confirmation = self.tie_break.confirmation?;
+        // Only the named process may claim the offer. Another process of this member may run on a
+        // rolled-back or copied store, which lacks entries that the named one has acknowledged.
+        let boot_nonce = confirmation.boot_nonce_of(self.id)?;
+        let is_named = boot_nonce == self.options.boot_nonce || Mutant::AnyProcessClaims.active();
+        if is_named { Some(confirmation) } else { None }
     }
 
     /// Returns whether this member leads, and its partner has learned that the confirmation which

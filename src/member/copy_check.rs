@@ -12,24 +12,18 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
+    anchor::StoreFacts,
     directory::Directory,
     peers::{Peers, Responder},
     rescue::Rescue,
     settings::Settings,
 };
-use crate::{
-    id::{Lineage, NodeId},
-    mutant::Mutant,
-    node::bootstrap_check::listening_period,
-    remote::STAGGER,
-};
+use crate::{mutant::Mutant, node::bootstrap_check::listening_period, remote::STAGGER};
 
 /// The check of a store whose node has not started yet.
 #[derive(Debug)]
 pub(super) struct CopyCheck {
-    pub(super) id: NodeId,
-    /// The lineage in the store's snapshot, which the controller compares with an anchor's record.
-    pub(super) lineage: Lineage,
+    pub(super) store: StoreFacts,
     /// The addresses at which the original would run.
     pub(super) addresses: BTreeSet<String>,
     /// The time after which an address counts as silent, even if its lookup hangs.
@@ -49,19 +43,18 @@ pub(super) enum Verdict {
 }
 
 impl CopyCheck {
-    /// Begins the check of the store of member `id`. Returns `None` if no check is needed: no other
-    /// process can have the addresses that are recorded for `id`, and the instance has no anchor.
+    /// Begins the check of `store`. Returns `None` if no check is needed: no other process can
+    /// have the addresses that are recorded for its member, and the instance has no anchor.
     /// With an anchor, the node must also wait until the anchor's record shows that its cluster
     /// still exists.
     pub(super) fn new(
-        id: NodeId,
-        lineage: Lineage,
+        store: StoreFacts,
         settings: &Settings,
         directory: &Directory,
         now: Duration,
     ) -> Option<Self> {
         let mut addresses = BTreeSet::new();
-        if let Some(location) = directory.get(id) {
+        if let Some(location) = directory.get(store.id) {
             addresses.insert(location.address.clone());
             // This is the entry in the list of founders that leads to the member, if any does.
             addresses.extend(location.founder.clone());
@@ -76,7 +69,7 @@ impl CopyCheck {
         // The original gets 3 s to answer, which is the time for which empty founders listen for an
         // existing cluster. The argument 2 stands for any number of founders above one.
         let deadline = now + listening_period(2);
-        Some(Self { id, lineage, addresses, deadline, rescue: None })
+        Some(Self { store, addresses, deadline, rescue: None })
     }
 
     /// Decides from the probes so far whether the store is a copy.
@@ -85,7 +78,7 @@ impl CopyCheck {
             // `may_share` is true unless the peer is known to have another lineage.
             let has_original = peers
                 .responders(address)
-                .any(|peer| peer.id == Some(self.id) && peer.may_share(directory.lineage()));
+                .any(|peer| peer.id == Some(self.store.id) && peer.may_share(directory.lineage()));
             if has_original && !Mutant::CopyStarts.active() {
                 return Verdict::Copy(address.clone());
             }

@@ -137,6 +137,8 @@ pub(super) struct PeerEntry {
     pub(super) location: Location,
     /// Whether the sender's node lists the peer as a member.
     pub(super) is_member: bool,
+    /// Whether that member has no vote. Releases before 0.9 never set this.
+    pub(super) is_learner: bool,
     /// Whether the peer is responsive and has caught up. Only a leader sets this.
     pub(super) is_synced: bool,
     /// Whether the sender has no connection to the peer. Only a leader sets this.
@@ -160,6 +162,11 @@ impl Introduction {
             (Some(theirs), Some(ours)) => theirs == ours,
             _ => true,
         }
+    }
+
+    /// With an anchor, returns the leader that the sender follows, unless that cannot commit.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        self.anchored.as_ref()?.leader
     }
 
     /// Returns whether the sender has entered itself among the applicants in its anchor.
@@ -316,6 +323,7 @@ impl PeerEntry {
             opening: self.location.boot,
             leaves: self.location.leaves,
             member: self.is_member,
+            learner: self.is_learner,
             synced: self.is_synced,
             unreachable: self.is_unreachable,
         }
@@ -334,6 +342,7 @@ impl PeerEntry {
             id,
             location,
             is_member: record.member,
+            is_learner: record.learner,
             is_synced: record.synced,
             is_unreachable: record.unreachable,
         })
@@ -370,6 +379,7 @@ mod tests {
             id,
             location: location("c:1"),
             is_member: true,
+            is_learner: true,
             is_synced: true,
             is_unreachable: true,
         };

@@ -166,7 +166,9 @@ mod world;
 
 #[cfg(feature = "tcp")]
 #[doc(hidden)]
-pub use anchored::{run_anchored, run_outages, run_recovery, run_stops, run_tie_breaks};
+pub use anchored::{
+    run_anchor_swarm, run_anchored, run_outages, run_recovery, run_stops, run_tie_breaks,
+};
 pub use application::{Application, Instance};
 pub use builder::Builder;
 pub use cluster::Cluster;

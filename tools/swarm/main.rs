@@ -9,7 +9,8 @@
 //! So does `--obstacles`, for jobs with a full quota or with round trips too long for their TTL,
 //! `--anchored`, for instances with an anchor, `--recovery`, for their automatic recovery,
 //! `--tie-breaks`, for their loss of one of two voters, `--outages`, for an anchor that is away or
-//! slow, and `--stops`, for the tree and the schedules when instances stop.
+//! slow, and `--stops`, for the tree and the schedules when instances stop. `--anchor-swarm`
+//! combines the options and the faults of those five at random.
 //!
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
@@ -159,7 +160,7 @@ fn list_failures(swarm: &Swarm, batch: &Batch) -> Result<(), String> {
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 25] = [
+const OPTIONS: [&str; 26] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -184,5 +185,6 @@ const OPTIONS: [&str; 25] = [
     "--recovery",
     "--tie-breaks",
     "--outages",
+    "--anchor-swarm",
     "--stops",
 ];

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Mutex};
 
 use quorate::sim::{
-    run_anchored, run_numbered, run_outages, run_recovery, run_stops, run_tie_breaks,
+    run_anchor_swarm, run_anchored, run_numbered, run_outages, run_recovery, run_stops,
+    run_tie_breaks,
     swarm::{run_obstacles, run_offender, run_schedules},
 };
 
@@ -58,7 +59,7 @@ fn run_schedules_on_both_kinds_of_cluster(seed: u64) -> Result<(), String> {
 /// The first seed that is far beyond those of `--stops`.
 const UNUSED_STOP_SEED: u64 = 1_000_000;
 
-pub(super) const MODES: [Mode; 9] = [
+pub(super) const MODES: [Mode; 10] = [
     Mode {
         flag: "--numbered",
         name: "numbered servers",
@@ -79,6 +80,13 @@ pub(super) const MODES: [Mode; 9] = [
         run_seed: run_anchored,
         is_default: false,
         keeps_going: false,
+    },
+    Mode {
+        flag: "--anchor-swarm",
+        name: "the anchor's rules together",
+        run_seed: run_anchor_swarm,
+        is_default: false,
+        keeps_going: true,
     },
     Mode {
         flag: "--recovery",

@@ -97,7 +97,7 @@ impl Host {
         // that are due, so those wait for the next tick.
         if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
             self.dispatcher.tick(&mut self.node);
-            self.server.tick(&self.node, now.mono);
+            self.server.tick(&mut self.node, now.mono);
         }
 
         self.update_peers(now.mono);

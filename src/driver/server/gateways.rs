@@ -160,6 +160,10 @@ impl Gateways {
         submitted
     }
 
+    pub(super) fn has_clients(&self) -> bool {
+        self.open.values().any(|gateway| !gateway.clients.is_empty())
+    }
+
     /// While the node has no leader, or has another reason to refuse clients, this refuses the
     /// clients that wait for a session. Another member may be able to serve them, and waiting here
     /// would use up their session's TTL.

@@ -127,7 +127,10 @@ impl Server {
     }
 
     /// Tells clients if this member cannot serve them, or if the members' addresses have changed.
-    pub(super) fn tick(&mut self, node: &Node, now: Duration) {
+    pub(super) fn tick(&mut self, node: &mut Node, now: Duration) {
+        if self.gateways.has_clients() || self.remote.has_clients() {
+            node.note_remote_client();
+        }
         self.gateways.tick(node);
         self.remote.tick(node, now);
     }

@@ -22,8 +22,6 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::member) struct Facts<'a> {
     pub(in crate::member) standing: Standing<'a>,
-    /// The member whose store the instance has, while that is [restarting](Standing::Restarting).
-    pub(in crate::member) restarting_id: Option<NodeId>,
     /// The address at which others reach this instance.
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.
@@ -47,12 +45,20 @@ pub(in crate::member) enum Standing<'a> {
     InTransition,
     /// No node runs. `former` is the last cluster of which the instance was a member.
     Outside { former: Option<Lineage> },
-    /// The store has the data of a member of this cluster, and its node has not started yet.
-    Restarting(Lineage),
+    /// The store has the data of a member, and its node has not started yet.
+    Restarting(StoreFacts),
     /// The node waits to be added to this cluster.
     Joining(Lineage),
     /// The node has the data of a member.
     Member(MemberFacts<'a>),
+}
+
+/// The contents of a store whose node has not started yet.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::member) struct StoreFacts {
+    pub(in crate::member) id: NodeId,
+    pub(in crate::member) lineage: Lineage,
+    pub(in crate::member) log_end: LogPosition,
 }
 
 /// The knowledge of an instance whose node is a member.
@@ -116,12 +122,14 @@ pub(in crate::member) enum Step {
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once it has confirmed that.
     Suspend,
+    /// Let the suspended node serve until this time, for which the record has been renewed.
+    ServeUntil(Duration),
     /// Let the suspended node promote its successor, which becomes its *partner*: the other of two
     /// voters.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,
-    /// Stop the instance, which has left.
+    /// Stop the instance, which has left. Its store stays as it is.
     Stop,
 }
 
@@ -192,7 +200,7 @@ impl Facts<'_> {
         self.peers
             .iter()
             .filter(|peer| peer.lineage == Some(lineage))
-            .find_map(|peer| peer.anchored.as_ref()?.leader)
+            .find_map(|peer| peer.leader())
     }
 
     /// Returns the best rank among the peers. A peer that is still starting, and has not announced

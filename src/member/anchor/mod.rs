@@ -14,7 +14,8 @@
 //!   leader and for the other instances.
 //! - `protocol/outage.rs` lets a leader serve through an outage of the anchor, while its voters
 //!   promise not to start a recovery. It also reports on such outages.
-//! - `protocol/invitation.rs` makes room between the renewals for the write of a new instance.
+//! - `protocol/restart.rs` keeps a restarted member from reviving a cluster that was replaced.
+//! - `protocol/invitation.rs` keeps the writes of other instances out of the way of the renewals.
 //! - `protocol/tie_break.rs` makes and claims the offer with which one of two voters goes on alone.
 //! - `protocol/departure.rs` has the times of an orderly stop, and `protocol/idling.rs` shortens
 //!   the wait for a new cluster if the last voter is killed while it waits for a successor.
@@ -41,16 +42,16 @@ mod votes;
 use std::{future::Future, io};
 
 pub(super) use self::{
-    facts::{Facts, KeptData, MemberFacts, Standing, Step, Successor},
+    facts::{Facts, KeptData, MemberFacts, Standing, Step, StoreFacts, Successor},
     protocol::{OUTAGE_MARGIN, Protocol, SpaceShortage, running_record},
     task::{AnchorTask, OnReply, UnspawnedTask},
-    votes::{ClusterView, MemberView, PROBATION},
+    votes::{ClusterView, MemberView},
 };
 pub(crate) use self::{
     protocol::Patience,
     record::{Record, State},
     register::{Call, Reply, Request},
-    votes::VOTERS,
+    votes::{PROBATION, VOTERS},
 };
 
 /// One small record with compare-and-set, through which instances without disks or stable names

@@ -40,17 +40,14 @@ mod outage;
 mod positions;
 mod recovery;
 mod renewal;
+mod restart;
 mod tie_break;
 
 use std::{iter, time::Duration};
 
 pub(crate) use self::departure::Patience;
 use self::{
-    departure::Departure,
-    idling::{Idling, is_idle_by},
-    outage::Outages,
-    renewal::Renewals,
-    tie_break::Claims,
+    departure::Departure, idling::Idling, outage::Outages, renewal::Renewals, tie_break::Claims,
 };
 pub(in crate::member) use self::{founding::SpaceShortage, renewal::OUTAGE_MARGIN};
 use super::{
@@ -116,6 +113,8 @@ pub(in crate::member) struct Protocol {
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
     proven_cluster: Option<Lineage>,
+    /// The time at which this process has resumed an existing store, if it has found one.
+    restarted_at: Option<Duration>,
     /// The last time at which the record's cluster was known to have a leader.
     leader_heard_at: Duration,
     /// The last cluster that was seen closed, and the time by which its leases have expired.
@@ -156,6 +155,7 @@ impl Protocol {
             founder_heard_at: None,
             contested_zxid: 0,
             proven_cluster: None,
+            restarted_at: None,
             leader_heard_at: Duration::ZERO,
             closed_until: None,
             space_shortage: None,
@@ -170,6 +170,7 @@ impl Protocol {
     /// Handles the reply to the call with this number.
     pub(in crate::member) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
         self.renewals.receive(number, &reply, now);
+        self.idling.receive(number, &reply);
         self.register.receive(number, reply, now);
     }
 
@@ -244,7 +245,7 @@ impl Protocol {
         let mut decision = match &facts.standing {
             Standing::InTransition => Decision::default(),
             Standing::Outside { former } => self.decide_as_outsider(*former, facts),
-            Standing::Restarting(lineage) => self.decide_as_restarted(*lineage, facts),
+            Standing::Restarting(store) => self.decide_as_restarted(*store, facts),
             Standing::Joining(lineage) => self.decide_as_applicant(*lineage, facts),
             Standing::Member(member) => self.decide_as_member(member, facts),
         };
@@ -313,8 +314,9 @@ impl Protocol {
     /// Decides for an instance whose node is a member.
     fn decide_as_member(&mut self, member: &MemberFacts<'_>, facts: &Facts<'_>) -> Decision {
         self.begin_idling(member);
-        if self.closes_now(member, facts.now) {
-            return Decision::step(Step::Retire);
+        self.track_remote_clients(member.status, facts.now);
+        if let Some(step) = self.end_as_last_voter(member, facts.now) {
+            return Decision::step(step);
         }
         let mut decision = self.decide_on_record(member, facts);
         if decision.step.is_none() {
@@ -331,9 +333,9 @@ impl Protocol {
             return decision;
         }
         let mut own = running_record(status);
-        own.members.clone_from(&member.addresses);
+        own.members = self.addresses_for_renewal(member);
         // The record keeps the latest commit, so that a store whose log ends before it cannot lead.
-        own.commit = Commit { term: status.commit_term, index: status.commit };
+        own.commit = last_commit(status);
         let Some(relation) = self.relation(&own.lineages) else { return Decision::default() };
         // The renewals of a cluster that cannot commit would prevent a recovery or a rescue.
         let has_leader = status.working_leader().is_some();
@@ -399,39 +401,6 @@ impl Protocol {
             Relation::Unrelated => {}
         }
         Decision::default()
-    }
-
-    /// Decides for a restarted member. Its node may start only if that cannot revive a cluster that
-    /// has been rescued.
-    fn decide_as_restarted(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
-        if self.relation(&[lineage]) == Some(Relation::Replaced) {
-            return Decision::step(Step::Retire);
-        }
-        // A read may be stale, but this instance's own write has compared with the latest record.
-        let is_confirmed =
-            self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
-        let is_running = facts.leader_of(Some(lineage)).is_some();
-        if is_confirmed || is_running || Mutant::ResumesUnasked.active() {
-            return Decision::step(Step::Resume);
-        }
-
-        // The member therefore writes the record, and resumes once that write has succeeded.
-        match self.register.record().cloned() {
-            // The record says that this member serves nothing, which ends when its node starts. The
-            // schedules may then run beyond the positions that the record has for them.
-            Some(mut record) if is_idle_by(&record, lineage, facts.restarting_id) => {
-                if !Mutant::RestartStaysIdle.active() {
-                    record.idle = None;
-                    record.put_positions_in_doubt();
-                }
-                self.register.replace(record)
-            }
-            // The write changes nothing, and must not count as a sign that the cluster is alive.
-            // Unlike `replace`, `amend` is no renewal.
-            Some(record) => self.register.amend(record),
-            None => self.register.replace(blank_record()),
-        };
-        Decision::wait(READING)
     }
 
     /// Decides for an instance whose node waits to be added to the cluster `lineage`.
@@ -503,7 +472,7 @@ impl Protocol {
     fn reason_not_admitted(&self, record: &Record, reading: &Reading, facts: &Facts<'_>) -> String {
         let members = record.members.join(", ");
         let is_renewed = facts.now < reading.renewal_seen_at + self.overdue_after(record);
-        let is_applying = !record.applicants.contains(&self.nonce) && self.may_apply(reading);
+        let is_applying = !record.applicants.contains(&self.nonce) && self.may_amend(record);
         if record.idle_wait().is_some() {
             self.lost_quorum_message()
         } else if is_renewed && is_applying {
@@ -511,10 +480,7 @@ impl Protocol {
              first, so check that this instance can connect to them"
                 .to_owned()
         } else if is_renewed {
-            format!(
-                "looking for the cluster at {members}: if this persists, check that this instance \
-                 can connect to these addresses, and has the same secret"
-            )
+            self.unreachable_cluster_message()
         } else if facts.leader_of(record.lineage()).is_some() {
             format!(
                 "the cluster at {members} runs, but does not renew this record, so it cannot admit \
@@ -540,15 +506,9 @@ impl Protocol {
                 None
             }
             // This instance was the last member, and the record does not say yet that the cluster
-            // has ended. If this instance has won a tie-break, the loser may still have the tree,
-            // so the record gets a mark instead of being closed. Once the mark is there, the kept
-            // data has no further use.
-            relation if own.state == State::Closed => {
-                let mark = self.mark_for_loser(&own);
-                if mark.is_some() && relation == Some(Relation::Rescuing) {
-                    return Some(Decision::step(Step::DiscardData));
-                }
-                self.register.replace(mark.unwrap_or(own));
+            // has ended.
+            _ if own.state == State::Closed => {
+                self.register.replace(own);
                 Some(Decision::wait("recording in the anchor that the cluster has closed"))
             }
             // The record knows nothing of the kept cluster. Unless this survivor writes that
@@ -629,8 +589,12 @@ impl Protocol {
         own.offer = self.offer_for_renewal(status);
         own.invitation = self.invitation_for_renewal(status, facts);
         // The line `idle` of the record says that the last voter is idling.
-        self.set_idle_line(&mut own, status);
+        self.set_idle_line(&mut own, status, facts.now);
         own.positions = self.positions_for_renewal(&own);
+        // Remote clients may run schedules, although the record is idle.
+        if self.idling.may_serve() {
+            own.put_positions_in_doubt();
+        }
         let record = self.register.record().expect("a missing record is outdated");
         // `generations` is the number of the record's newest lineages whose data counts in a
         // rescue, and is normally kept. The first renewal of a cluster that began empty instead
@@ -648,40 +612,11 @@ impl Protocol {
                 own.applicants.push(nonce);
             }
         }
-        self.register.replace(own)
-    }
-
-    /// Adds the address of this instance to the record if it has data, so that its peers and a
-    /// rescue find it.
-    fn add_own_address(&mut self, facts: &Facts<'_>) {
-        self.enter_in_record(false, facts);
-    }
-
-    /// Like [`add_own_address`](Self::add_own_address), and also adds this process to the
-    /// applicants. The cluster takes that as proof that the process has the same anchor.
-    fn apply_for_admission(&mut self, facts: &Facts<'_>) {
-        self.enter_in_record(true, facts);
-    }
-
-    /// Adds this instance's address if it has data, and its nonce if `applies` is set. That is one
-    /// write, which does not count as a renewal.
-    fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
-        let Some(reading) = self.register.reading() else { return };
-        let Some(record) = &reading.record else { return };
-        let mut amended = record.clone();
-        if applies && !record.applicants.contains(&self.nonce) {
-            self.wants_to_apply = true;
-            if self.may_apply(reading) {
-                self.add_application(&mut amended);
-            }
+        let is_sent = self.register.replace(own);
+        if is_sent {
+            self.note_idle_renewal(status, facts.now);
         }
-        if self.own_rank(record, facts).is_some() && !record.members.contains(&facts.address) {
-            // The address goes first, because a record that is too long leaves out the last ones.
-            amended.members.insert(0, facts.address.clone());
-        }
-        if amended != *record {
-            self.register.amend(amended);
-        }
+        is_sent
     }
 
     /// Polls the rescue in progress, and answers its requesters once it has an outcome.
@@ -709,7 +644,8 @@ impl Protocol {
         // New instances and a rescue find the members only at the addresses in the record.
         let is_behind = self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
-                && (record.state != State::Running || record.members != member.addresses)
+                && (record.state != State::Running
+                    || record.members != self.addresses_for_renewal(member))
         });
         let must_write =
             is_behind || self.must_make_offer(status) || self.must_invite(status, facts);
@@ -766,6 +702,14 @@ impl Protocol {
         )
     }
 
+    fn unreachable_cluster_message(&self) -> String {
+        format!(
+            "looking for the cluster at {}: if this persists, check that this instance can \
+             connect to these addresses, and has the same secret",
+            self.addresses().join(", ")
+        )
+    }
+
     fn split_brain_message(&self) -> String {
         format!(
             "possible split brain: the anchor names another cluster, at {}; stop all instances of \
@@ -780,6 +724,11 @@ impl Protocol {
 pub(in crate::member) fn running_record(status: &Status) -> Record {
     let lineages = iter::once(status.lineage).chain(status.predecessors.iter().copied());
     Record::new(State::Running, lineages.collect(), status.zxid.as_u64())
+}
+
+/// Returns the last entry that the member with this `status` knows to be committed.
+fn last_commit(status: &Status) -> Commit {
+    Commit { term: status.commit_term, index: status.commit }
 }
 
 /// Returns the record that stands in for a missing one, and starts the wait before a first

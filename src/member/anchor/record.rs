@@ -196,6 +196,14 @@ impl Record {
         if self.state == State::Running { self.idle } else { None }
     }
 
+    /// Adds `address` to the members, unless it is among them.
+    pub(super) fn list_address(&mut self, address: &String) {
+        if !self.members.contains(address) {
+            // The address goes first, because a record that is too long leaves out the last ones.
+            self.members.insert(0, address.clone());
+        }
+    }
+
     /// Marks the positions of all schedules as inexact, because the schedules may run, or may have
     /// run, beyond them.
     pub(super) fn put_positions_in_doubt(&mut self) {

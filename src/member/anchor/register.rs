@@ -261,6 +261,11 @@ impl Register {
         true
     }
 
+    /// Notes that no log which ends before `commit` may lead the cluster `lineage`.
+    pub(super) fn raise_floor(&mut self, lineage: Lineage, commit: Commit) {
+        self.latest_commit = Some((lineage, commit.max(self.latest_commit(lineage))));
+    }
+
     /// Keeps the right to write for the next turn. Returns `false` if no read has just finished.
     pub(super) fn postpone_write(&mut self) -> bool {
         self.is_write_postponed = self.may_write;
@@ -406,8 +411,7 @@ impl Register {
         if let Some(record) = &record {
             self.highest_zxid = self.highest_zxid.max(record.zxid);
             if let Some(lineage) = record.lineage() {
-                let commit = record.commit.max(self.latest_commit(lineage));
-                self.latest_commit = Some((lineage, commit));
+                self.raise_floor(lineage, record.commit);
             }
             self.activity.observe(record);
         }

@@ -182,9 +182,10 @@ impl ClusterView {
 
 /// The number of voters, if there are that many instances.
 pub(crate) const VOTERS: usize = 3;
-/// The time for which the second instance must run before it gets a vote, if ties cannot be broken.
-/// It allows for the start of an application, and is not derived from any timeout of the cluster.
-pub(in crate::member) const PROBATION: Duration = Duration::from_secs(60);
+/// The time after which a process counts as having survived the start of its application. Until
+/// then, the second instance gets no vote if ties cannot be broken, and a restarted leader outlasts
+/// no outage of the anchor. It is not derived from any timeout of the cluster.
+pub(crate) const PROBATION: Duration = Duration::from_secs(60);
 /// The absence after which a voter is demoted. It can be short, because a demoted member keeps its
 /// store and its sessions.
 const VOTER_ABSENCE_MAX: Duration = Duration::from_secs(5);

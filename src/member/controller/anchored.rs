@@ -64,7 +64,7 @@ impl Controller {
             // The record has the cluster's latest recorded Raft commit. A node that has not started
             // yet must know that commit before its first tick, so that it cannot lead with an
             // outdated store.
-            Lifecycle::Verifying(check) => Some(check.lineage),
+            Lifecycle::Verifying(check) => Some(check.store.lineage),
             _ => self.member_status().map(|status| status.lineage),
         };
         if let Some(lineage) = lineage {
@@ -116,6 +116,7 @@ impl Controller {
                 actions.push(Action::BreakTie { offer, boot_nonce });
             }
             Step::Suspend => actions.push(Action::Suspend),
+            Step::ServeUntil(until) => actions.push(Action::ServeUntil(until)),
             Step::AllowPartner => actions.push(Action::AllowPartner),
             Step::Unsuspend => actions.push(Action::Unsuspend),
             Step::DiscardData => actions.push(Action::DiscardData),
@@ -257,7 +258,7 @@ impl Controller {
             (Lifecycle::Verifying(check), _)
                 if check.verdict(&self.peers, &self.directory, now) == Verdict::Start =>
             {
-                Standing::Restarting(check.lineage)
+                Standing::Restarting(check.store)
             }
             (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
             // The delay before a rejoin must not hold up an instance that is leaving.
@@ -276,18 +277,9 @@ impl Controller {
                 restarting.extend(peer.lineage);
             }
         }
-        let mut peers: Vec<_> = recent.filter(|peer| peer.anchored.is_some()).collect();
-        let mut restarting_id = None;
-        if let Lifecycle::Verifying(check) = &self.lifecycle {
-            restarting_id = Some(check.id);
-            // A peer that names this member as its leader has not noticed the restart yet, so it is
-            // no proof that the cluster runs.
-            let follows_this = |anchored: &Anchored| anchored.leader == Some(check.id);
-            peers.retain(|peer| !peer.anchored.as_ref().is_some_and(follows_this));
-        }
+        let peers = recent.filter(|peer| peer.anchored.is_some()).collect();
         Facts {
             restarting,
-            restarting_id,
             has_starting_peer: addresses.iter().any(|address| self.peers.is_starting(address)),
             standing,
             address: self.location().address,

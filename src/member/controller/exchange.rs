@@ -46,7 +46,7 @@ impl Controller {
         if let Lifecycle::Verifying(check) = &self.lifecycle {
             // Unlike its probes, the responses of a verifying instance name its id and lineage. It
             // may be the original, which a copy that starts at the same time must recognize.
-            response.id = Some(check.id);
+            response.id = Some(check.store.id);
             response.lineage = self.directory.lineage();
             return response.encode();
         }
@@ -256,7 +256,8 @@ impl Controller {
 
         let mut entries = Vec::new();
         for (id, location) in self.directory.iter() {
-            let is_member = status.is_some_and(|status| status.members.contains_key(&id));
+            let member = status.and_then(|status| status.members.get(&id));
+            let is_member = member.is_some();
             // Former members are left out, or peers would keep reminding each other of them.
             if knows_members && !is_member {
                 continue;
@@ -265,6 +266,7 @@ impl Controller {
                 id,
                 location: location.clone(),
                 is_member,
+                is_learner: member.is_some_and(|member| !member.voter),
                 is_synced: status.is_some_and(|status| status.synced.contains(&id)),
                 is_unreachable: self.leads()
                     && Some(id) != self.id()

@@ -203,9 +203,10 @@ impl Controller {
             let mut addresses = check.addresses.clone();
             if self.anchor.is_some() {
                 // Besides its own former addresses, at which it looks for an original of its store,
-                // the member probes all peers. A peer that has a leader shows that the cluster
-                // still runs, so the member can start its node even if the anchor is down.
+                // the member probes all peers, including those that have joined in its absence. If
+                // they have a quorum, it can start its node without a write to the anchor.
                 addresses.extend(self.directory.iter().map(|(_, known)| known.address.clone()));
+                addresses.extend(self.recorded_addresses().iter().cloned());
             }
             return addresses
                 .into_iter()

@@ -40,7 +40,7 @@ pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
 use self::{callers::Callers, copies::Copies, leader::LeaderState};
 use super::{
-    anchor::{Patience, Protocol, Record},
+    anchor::{Patience, Protocol, Record, StoreFacts},
     copy_check::CopyCheck,
     directory::{Directory, Location},
     discovery::{self, Cluster},
@@ -111,6 +111,8 @@ pub(super) enum Action {
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once the node has stopped serving. Repeated until then.
     Suspend,
+    /// Let the suspended node serve until this time.
+    ServeUntil(Duration),
     /// Let the suspended node promote a second voter, its *partner*.
     AllowPartner,
     /// Let the node serve again.
@@ -333,6 +335,7 @@ impl Controller {
             && known.waiting == current.waiting
             && known.is_stalled == current.is_stalled
             && known.tie == current.tie
+            && known.confirmation == current.confirmation
             && known.peers == current.peers
             && known.members == current.members
             && known.synced == current.synced
@@ -352,10 +355,10 @@ impl Controller {
         matches!(self.lifecycle, Lifecycle::Verifying(_))
     }
 
-    /// Records that the store has the data of member `id`. Returns whether its node must wait for
+    /// Records that the store has the data of a member. Returns whether its node must wait for
     /// [`Action::Resume`].
-    pub(super) fn store_found(&mut self, id: NodeId, lineage: Lineage, now: Duration) -> bool {
-        if let Some(check) = CopyCheck::new(id, lineage, &self.settings, &self.directory, now) {
+    pub(super) fn store_found(&mut self, store: StoreFacts, now: Duration) -> bool {
+        if let Some(check) = CopyCheck::new(store, &self.settings, &self.directory, now) {
             self.transition(Event::StoreFound(check));
         }
         self.is_verifying()

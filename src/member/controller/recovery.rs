@@ -163,5 +163,4 @@ fn describe_difference(
 
 const STALLED: &str = "the leader cannot commit, because too few voters can write: check their \
     disks; unless that ends, the cluster recovers by itself";
-const IDLE: &str = "the last instance is stopping, and serves nothing until a successor has taken \
-    its tree";
+const IDLE: &str = "the last instance is stopping, and waits for a successor to take its tree";

@@ -124,14 +124,10 @@ impl Instance {
         // the next cluster wait. Without the node's final state, any TTL is possible.
         let state = self.state_at_stop.take();
         let longest_ttl = state.as_ref().map_or(ANCHORED_TTL_MAX, |state| state.longest_ttl);
-        let wait = if longest_ttl.is_zero() || Mutant::ClosesUnderLease.active() {
+        let wait = if Mutant::ClosesUnderLease.active() {
             Duration::ZERO
-        } else if status.recovery.is_some() {
-            // With automatic recovery, the record has the actual TTL instead of the limit, because
-            // an orderly stop must not delay the next start for longer than a kill would.
-            round_up_to_seconds(longest_ttl)
         } else {
-            ANCHORED_TTL_MAX
+            round_up_to_seconds(longest_ttl)
         };
         let mut record =
             Record { state: State::Closed, wait: Some(wait), ..running_record(&status) };

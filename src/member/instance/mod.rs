@@ -354,6 +354,7 @@ impl Instance {
                     self.calls.suspension = Some(self.client.on_node(Node::suspend));
                 }
             }
+            Action::ServeUntil(until) => self.tell_node(move |node| node.serve_until(until)),
             // The suspended node may promote its successor to be the second voter.
             Action::AllowPartner => self.tell_node(Node::allow_partner),
             Action::Unsuspend => {

@@ -17,9 +17,11 @@ use crate::{
     id::NodeId,
     member::{
         MemberError,
+        anchor::StoreFacts,
         controller::NodeStart,
         data_dir::{DataDir, FOUNDING, JOINS, REPAIRS, RESCUED, Store},
         discovery,
+        introduction::LogPosition,
         succession::RescuedState,
     },
     node::{DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, bootstrap_check::Permit},
@@ -121,7 +123,9 @@ impl Instance {
             return Err(MemberError::OtherKindOfCluster { dir: self.dir.path.clone(), has_anchor });
         }
 
-        let must_wait = self.controller.lock().store_found(host.id(), namespace.lineage(), now);
+        let log_end = LogPosition::end_of(&host.node().status());
+        let store = StoreFacts { id: host.id(), lineage: namespace.lineage(), log_end };
+        let must_wait = self.controller.lock().store_found(store, now);
         self.stores.unverified = Some((host, boot));
         Ok(if must_wait { None } else { self.resume_verified(now) })
     }

@@ -4,6 +4,8 @@
 //! The owner knows things that the node cannot: the results of its discovery probes and, if it has
 //! an *anchor*, the contents of that external record (docs/design/anchor.md).
 
+use std::time::Duration;
+
 #[cfg(feature = "tcp")]
 use crate::node::{Conflict, Recorded};
 use crate::{
@@ -23,8 +25,12 @@ pub(in crate::node) struct OwnerInput {
     /// Whether the leader seems to have stopped renewing the anchor's record, which under automatic
     /// recovery means that it will soon stop serving.
     pub(in crate::node) is_record_stale: bool,
-    /// Whether the node serves nothing, because it is the last voter and waits for a successor.
+    /// Whether the node is the last voter, and waits for a successor.
     pub(in crate::node) suspension: Suspension,
+    /// The time until which the node may serve during its suspension.
+    pub(in crate::node) serves_until: Duration,
+    /// The last time at which the host has had a client in another process.
+    pub(in crate::node) remote_client_seen_at: Option<Duration>,
     /// The member whose promotion or demotion the owner is about to request.
     announced_role_change: Option<NodeId>,
     /// The last report that was applied.

@@ -14,6 +14,7 @@
 use crate::{
     consensus::{OfferId, Partner, Process},
     id::NodeId,
+    mutant::Mutant,
     node::Node,
     release::Release,
     wire::RaftMessage,
@@ -119,11 +120,21 @@ impl Node {
 
     /// Returns the offer that this member should claim, because it has lost its partner.
     pub(in crate::node) fn tie(&self) -> Option<OfferId> {
-        // A member that cannot write would take the offer from one that can.
-        if self.is_stopped_or_quarantined() || self.disk_hangs() || self.lacks_log_room() {
-            return None;
-        }
-        self.ties.tie.map(|(offer, _)| offer)
+        if self.is_fit_to_go_on_alone() { self.ties.tie.map(|(offer, _)| offer) } else { None }
+    }
+
+    /// Returns whether this member could use a win. If not, it would take the offer from a partner
+    /// that can.
+    fn is_fit_to_go_on_alone(&self) -> bool {
+        // On a slow disk, `disk_hangs` takes longer than the signs of a loss, and the write that
+        // hangs may itself be the reason why nothing commits. If the write is only slow, the claim
+        // follows when it completes.
+        let is_writing = if Mutant::ClaimsOnSlowDisk.active() {
+            self.disk_hangs()
+        } else {
+            self.has_write_taken(self.config.election_ticks.into())
+        };
+        !is_writing && !self.lacks_log_room() && !self.is_stopped_or_quarantined()
     }
 
     /// Returns the offer with which this member could go on alone, for the simulator's checks.
@@ -169,9 +180,9 @@ impl Node {
     /// Returns whether the record may still have the offer that was confirmed with `partner`.
     ///
     /// If not, a restarted partner is accepted like any other voter, or the two would wait for each
-    /// other forever. That is safe: no process can win that offer any more. If one has won it, the
-    /// write that replaced the offer has also recorded an entry that the winner has committed
-    /// since, and a member whose log lacks that entry cannot lead.
+    /// other forever. That is safe: no process can win that offer any more. If one has won it, either
+    /// the winner has replaced the offer and raised the floor above this member's log, or the winner
+    /// has restarted and lost its win.
     fn is_offer_in_record(&self, partner: Partner) -> bool {
         match self.ties.recorded_offer {
             RecordedOffer::Unknown => true,

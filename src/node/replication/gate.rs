@@ -93,7 +93,7 @@ impl Node {
     pub(super) fn may_serve(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let gate = &leadership.gate;
-        if self.log.applied < gate.wait_change_index || self.is_suspended() {
+        if self.log.applied < gate.wait_change_index || self.is_suspended_without_permit() {
             return false;
         }
         // Without automatic recovery, there is no cluster wait, and no permit is needed.

@@ -2,18 +2,20 @@
 //! (docs/design/stopping.md, "Idling").
 //!
 //! The `Member` that owns the node *suspends* it, and then declares the cluster *idle* in the
-//! anchor's record. Another instance may replace an idle cluster as soon as its leases have ended,
-//! so the node must grant and renew none.
+//! anchor's record. Another instance may replace an idle cluster after a short wait, which no lease
+//! must outlast.
 //!
-//! A suspended node therefore keeps its gate (`gate.rs`) closed, with or without automatic
-//! recovery. It also keeps every other member from leading, because another leader would not be
-//! suspended: it gives no vote, and allows no quorum without itself.
+//! A suspended node therefore opens its gate (`gate.rs`) only for the time that its owner names,
+//! with or without automatic recovery. It also keeps every other member from leading, because
+//! another leader would not be suspended: it gives no vote, and allows no quorum without itself.
+
+use std::time::Duration;
 
 use crate::{
     command::{Command, Entry},
     consensus::asks_for_vote,
     mutant::Mutant,
-    node::Node,
+    node::{Node, bootstrap_check::RECENT},
     wire::RaftMessage,
 };
 
@@ -35,7 +37,7 @@ pub(in crate::node) enum Suspension {
 #[derive(Debug)]
 pub(crate) struct FinalState {
     /// The time from now within which all leases end.
-    pub(crate) longest_ttl: std::time::Duration,
+    pub(crate) longest_ttl: Duration,
     pub(crate) view: crate::namespace::View,
     /// Whether `view` has every entry that is known to be committed. Otherwise a learner may have
     /// applied one that it lacks.
@@ -50,10 +52,17 @@ impl Node {
     pub(crate) fn suspend(&mut self) -> Option<FinalState> {
         let is_alone = self.is_only_voter();
         self.owner.suspension = if is_alone { Suspension::Alone } else { Suspension::Off };
+        self.owner.serves_until = Duration::ZERO;
         self.drain.is_due = true;
         // The rest of the log may open a session, or promote another voter.
         let has_applied_all = self.log.applied >= self.consensus.last_index();
         if is_alone && has_applied_all { Some(self.final_state()) } else { None }
+    }
+
+    /// Lets a suspended node serve until this time.
+    pub(crate) fn serve_until(&mut self, until: Duration) {
+        self.owner.serves_until = until;
+        self.drain.is_due = true;
     }
 
     /// Lets a suspended node promote one other voter.
@@ -82,6 +91,23 @@ impl Node {
 impl Node {
     pub(in crate::node) fn is_suspended(&self) -> bool {
         self.owner.suspension != Suspension::Off
+    }
+
+    /// Notes that a client in another process is connected, or tries to connect.
+    #[cfg(feature = "driver")]
+    pub(crate) fn note_remote_client(&mut self) {
+        self.owner.remote_client_seen_at = Some(self.clock.now.mono);
+    }
+
+    /// Returns whether such a client has been seen recently. One that was refused tries again
+    /// within that time.
+    pub(in crate::node) fn has_remote_clients(&self) -> bool {
+        self.owner.remote_client_seen_at.is_some_and(|at| self.clock.now.mono < at + RECENT)
+    }
+
+    /// Returns whether the suspension closes the gate.
+    pub(super) fn is_suspended_without_permit(&self) -> bool {
+        self.is_suspended() && self.latest_input_time() >= self.owner.serves_until
     }
 
     /// Returns whether a promotion must wait for the end of the suspension.

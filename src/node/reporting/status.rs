@@ -20,7 +20,7 @@ use crate::{
     collections::CollectOrdered,
     command::CommandError,
     config::{ClusterWait, Limits},
-    consensus::OfferId,
+    consensus::{Confirmation, OfferId},
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
         Mistake, Node, PermitStatus,
@@ -133,6 +133,10 @@ pub struct Status {
     /// The offer of a tie-break that this member should claim in the anchor's record, in order to
     /// go on alone, because the other of two voters is lost.
     pub(crate) tie: Option<OfferId>,
+    /// The confirmation of an offer that is in force, if it names this process.
+    pub(crate) confirmation: Option<Confirmation>,
+    /// Whether a client in another process has been connected within the last seconds.
+    pub(crate) has_remote_clients: bool,
     /// Whether the member leads two voters, and the other one could go on alone by a tie-break.
     pub(crate) partner_can_claim: bool,
     /// The latest losses of a leader, oldest first. Only for the command line.
@@ -563,6 +567,8 @@ impl Node {
             is_stalled: self.is_stalled(),
             commit_term: self.consensus.last_commit().term,
             tie: self.tie(),
+            confirmation: self.consensus.own_confirmation(),
+            has_remote_clients: self.has_remote_clients(),
             partner_can_claim: self.consensus.partner_can_claim(),
             lag: self.lag(),
             promotable: self.promotable(),
@@ -662,11 +668,15 @@ impl Node {
 
     /// Returns `true` if a write has taken so long that it counts as stalled.
     pub(in crate::node) fn disk_hangs(&self) -> bool {
-        let stall_ticks = self.disk.stall_ticks();
+        self.has_write_taken(self.disk.stall_ticks())
+    }
+
+    /// Returns `true` if the disk has been working on one write for so many ticks.
+    pub(in crate::node) fn has_write_taken(&self, ticks: u64) -> bool {
         // `waited` counts ticks, which stop while a write blocks the node. `blocked_for` uses the
         // caller's clock.
-        self.disk.blocked_for() >= self.ticks_to_duration(stall_ticks)
-            || self.disk.waited(self.clock.tick) >= stall_ticks
+        self.disk.blocked_for() >= self.ticks_to_duration(ticks)
+            || self.disk.waited(self.clock.tick) >= ticks
     }
 
     pub(in crate::node) fn role(&self) -> Role {

@@ -221,6 +221,8 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         is_stalled: false,
         commit_term: 0,
         tie: None,
+        confirmation: None,
+        has_remote_clients: false,
         partner_can_claim: false,
         removed_applicants: BTreeSet::new(),
         stopping: None,

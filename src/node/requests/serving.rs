@@ -26,7 +26,7 @@ impl Node {
 
     /// Returns whether another cluster may replace this one without an operator.
     pub(crate) fn is_replaceable(&self) -> bool {
-        self.namespace.recovery().is_some()
+        self.namespace.recovery().is_some() || self.is_suspended()
     }
 
     pub(crate) fn cluster_id(&self) -> ClusterId {

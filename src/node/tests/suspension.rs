@@ -73,3 +73,22 @@ fn a_suspended_node_serves_nothing_and_allows_no_quorum_without_itself() {
     assert_eq!(cluster.changed(id(1), third), Some(Ok(())));
     cluster.reply(id(1), write).unwrap();
 }
+
+#[test]
+fn a_suspended_node_serves_until_its_permit_ends_or_it_is_suspended_again() {
+    let mut cluster = Cluster::elected(1);
+    assert!(cluster.node(id(1)).suspend().is_some());
+    for is_suspended_again in [false, true] {
+        let until = cluster.node(id(1)).clock.now.mono + Duration::from_secs(1);
+        cluster.node(id(1)).serve_until(until);
+        cluster.write(id(1), create(&format!("/served-{is_suspended_again}"))).unwrap();
+        if is_suspended_again {
+            assert!(cluster.node(id(1)).suspend().is_some());
+        } else {
+            cluster.run(20);
+        }
+        let late = cluster.submit(id(1), plain(create(&format!("/late-{is_suspended_again}"))));
+        cluster.run(5);
+        assert!(cluster.answer(id(1), late).is_none());
+    }
+}

@@ -19,7 +19,6 @@ use crate::{
     op::reserved,
     path::Path,
     sim::runner::Runner as _,
-    wal::Keep,
 };
 
 impl Deployment {
@@ -186,20 +185,9 @@ impl Deployment {
         self.stop_all(STAGING)
     }
 
-    /// Many faults and changes at once. If they leave no quorum, an operator rescues the cluster.
-    pub(super) fn storm(&mut self) -> Result<(), String> {
-        let lineage = self.anchor().record().and_then(|record| record.lineage());
-        for _ in 0..3 + self.rng.below(12) {
-            self.inject_fault();
-            self.run_for_up_to(Duration::from_secs(5))?;
-        }
-        self.heal();
-        self.end_storm(lineage)
-    }
-
     /// Starts a pod and waits until the cluster is healthy, with a rescue if that takes too long.
     /// Writes may have been lost unless the cluster still has this `lineage`.
-    pub(super) fn end_storm(&mut self, lineage: Option<Lineage>) -> Result<(), String> {
+    pub(super) fn restore_health(&mut self, lineage: Option<Lineage>) -> Result<(), String> {
         self.start(PRODUCTION);
         // Only a cluster that is dead may be rescued.
         self.wait_until("all pods run, or have stopped", |world| {
@@ -213,38 +201,11 @@ impl Deployment {
         if self.run_until(Duration::from_secs(60), healthy)?.is_none() {
             self.rescue_anywhere(true)?;
         }
-        self.wait_until("the storm is over", |world| world.is_healthy(PRODUCTION))?;
+        self.wait_until("the cluster is healthy", |world| world.is_healthy(PRODUCTION))?;
         if self.anchor().record().and_then(|record| record.lineage()) != lineage {
             self.forget_writes(PRODUCTION);
         }
         Ok(())
-    }
-
-    /// Starts or stops a pod, begins a random fault of one pod or of the anchor, or ends all
-    /// partitions and outages.
-    pub(super) fn inject_fault(&mut self) {
-        let pods = self.pods_of(PRODUCTION);
-        let Some(at) = self.rng.pick(&pods) else {
-            self.start(PRODUCTION);
-            return;
-        };
-        let id = self.cluster.machines[at].id;
-        let other = self.any_of(&pods);
-        let time = self.rng.exponential(Duration::from_secs(8));
-        match self.rng.below(13) {
-            0 | 1 => drop(self.start(PRODUCTION)),
-            2 | 3 => self.stop(at),
-            4 => self.kill(at),
-            5 => self.crash(at, time),
-            // A loss of power, which keeps a random part of the data that was not synced.
-            6 => self.cluster.stop(id, Some(Keep::Random { seed: self.rng.next() }), time),
-            7 => self.cluster.suspend(id, time),
-            8 => self.isolate(at),
-            9 if other != at => self.cluster.cut_one_way(id, self.cluster.machines[other].id),
-            10 => drop(self.anchor().unreachable_from.insert(at)),
-            11 => self.anchor().is_down = true,
-            _ => self.heal(),
-        }
     }
 
     /// Starts or stops pods, all at once, and waits until the cluster is healthy.

@@ -15,12 +15,12 @@
 //!   is a random mix of faults.
 //!
 //! The record's *wait* is the time without a renewal after which an instance may replace the
-//! cluster. A cluster is *idle* while its last voter waits for a successor, and serves nothing.
+//! cluster. A cluster is *idle* while its last voter waits for a successor.
 //! Probabilities are in parts per million.
 //!
 //! Many scripts assert nothing themselves, because these checks run after every step: one pod at a
 //! time holds the lock, no lease outlasts the record's wait, the environments share no cluster, and
-//! an idle cluster applies no write.
+//! an idle cluster serves only remote clients.
 
 mod application;
 #[cfg(test)]
@@ -29,12 +29,14 @@ mod events;
 mod outages;
 mod recovery;
 mod register;
+mod restarts;
 mod scenarios;
 #[cfg(test)]
 mod schedules;
 #[cfg(test)]
 mod starts;
 mod stops;
+mod swarm;
 mod ties;
 
 use std::{
@@ -54,15 +56,16 @@ use self::{
 };
 pub use self::{
     outages::run_outages, recovery::run_recovery, scenarios::run_anchored, stops::run_stops,
-    ties::run_tie_breaks,
+    swarm::run_anchor_swarm, ties::run_tie_breaks,
 };
 use crate::{
     config::RecoveryWait,
     id::{Lineage, NodeId, Zxid},
     member::anchor::{self, Patience, VOTERS},
+    release::Release,
     sim::{
-        Cluster, Faults, Program, Rng, builder::MachineKind, check::Claim, machine::State,
-        runner::Runner, world::World as Conditions,
+        Cluster, Faults, Program, Rng, builder::MachineKind, check::Claim, clients::ClientKind,
+        machine::State, runner::Runner, world::World as Conditions,
     },
 };
 
@@ -74,6 +77,8 @@ struct Deployment {
     conditions: Conditions,
     rng: Rng,
     pods: BTreeMap<usize, Pod>,
+    /// The applications on the machines that run only a remote client of production.
+    workers: BTreeMap<usize, Rc<RefCell<Application>>>,
     environments: [Environment; 2],
     /// The application that starts with the next process on each simulated machine.
     applications: Rc<RefCell<BTreeMap<NodeId, Rc<RefCell<Application>>>>>,
@@ -83,6 +88,9 @@ struct Deployment {
     recover_after: Option<RecoveryWait>,
     /// The option `outlast_anchor_outage` of new pods.
     anchor_outage: Option<Duration>,
+    /// The release that new pods announce. One of 0.7 also sees and writes only the lines of the
+    /// record that it knows.
+    release: Release,
     /// Whether a new pod, if it is the last one, waits for a successor before it stops.
     waits_for_successor: bool,
     /// The time that the disks of new pods take for each byte.
@@ -91,11 +99,12 @@ struct Deployment {
     ledger: Option<Rc<RefCell<Ledger>>>,
     /// The zxid of production's cluster when its record became idle, or `None` if it is not idle.
     idle_zxid: Option<Zxid>,
-    /// Whether the applications of an unattended run keep writing, so that a pause of the cluster
-    /// shows.
+    /// Whether the applications check that a cluster answers no request that was sent after it
+    /// could have been replaced.
+    checks_answers: bool,
+    /// Whether those applications also keep writing, so that a pause of the cluster shows.
     keeps_writing: bool,
-    /// Whether the run must do without a rescue by an operator. Its applications then also check
-    /// that a cluster answers no request that was sent after it could have been replaced.
+    /// Whether the run must do without a rescue by an operator.
     is_unattended: bool,
     /// The addresses of former pods.
     free_ips: Vec<Ipv4Addr>,
@@ -115,6 +124,8 @@ struct Pod {
     patience: Patience,
     /// The time at which the instance has begun to leave.
     leaves_since: Option<Duration>,
+    /// Whether the pod has had a node, so that its disk may have data.
+    has_run_node: bool,
 }
 
 impl Deployment {
@@ -157,14 +168,17 @@ impl Deployment {
             machines: 1 + rng.below(5),
             rng,
             pods: BTreeMap::new(),
+            workers: BTreeMap::new(),
             environments,
             applications,
             recover_after: None,
             anchor_outage: None,
+            release: Release::OWN,
             waits_for_successor: true,
             time_per_byte: Duration::ZERO,
             ledger: None,
             idle_zxid: None,
+            checks_answers: false,
             keeps_writing: false,
             is_unattended: false,
             free_ips: Vec::new(),
@@ -181,7 +195,8 @@ impl Deployment {
 
     /// Starts a pod with an empty disk, often at the address of a former one.
     fn start(&mut self, environment: usize) -> usize {
-        let at = (0..).find(|at| !self.pods.contains_key(at)).expect("the pods are finite");
+        let is_free = |at: &usize| !self.pods.contains_key(at) && !self.workers.contains_key(at);
+        let at = (0..).find(is_free).expect("the pods are finite");
         if at == self.cluster.machines.len() {
             self.cluster.join();
         }
@@ -192,6 +207,7 @@ impl Deployment {
         machine.kill(self.cluster.now + self.rng.between(STEP, Duration::from_secs(1)));
         machine.empty_disk();
         machine.disk.limit_throughput(self.time_per_byte);
+        machine.config.release = self.release;
         let settings = machine.settings_mut();
         settings.ip = ip;
         // The anchor takes the place of the founders, and any pod may found the cluster.
@@ -210,7 +226,7 @@ impl Deployment {
             ledger: self.ledger.clone(),
             ..Application::default()
         }));
-        if self.is_unattended {
+        if self.checks_answers {
             let observed = Rc::clone(&self.environments[environment].observed);
             let keeps_writing = self.keeps_writing;
             application.borrow_mut().side_work = Some(Rc::new(move |client| {
@@ -222,10 +238,27 @@ impl Deployment {
             }));
         }
         self.applications.borrow_mut().insert(machine.id, Rc::clone(&application));
-        self.pods.insert(
-            at,
-            Pod { environment, application, patience: Patience::DEFAULT, leaves_since: None },
-        );
+        let patience = Patience::DEFAULT;
+        let pod =
+            Pod { environment, application, patience, leaves_since: None, has_run_node: false };
+        self.pods.insert(at, pod);
+        self.environments[environment].anchor.set_release(at, self.release);
+        at
+    }
+
+    /// Starts a machine whose application competes for the lock through a remote client.
+    fn start_worker(&mut self) -> usize {
+        self.cluster.client_machines = ClientKind::Remote;
+        let id = self.cluster.add_client_machine();
+        let at = self.cluster.machines.len() - 1;
+        let application = Rc::new(RefCell::new(Application {
+            pod: at,
+            observed: Rc::clone(&self.environments[PRODUCTION].observed),
+            ttl: Duration::from_secs(10),
+            ..Application::default()
+        }));
+        self.applications.borrow_mut().insert(id, Rc::clone(&application));
+        self.workers.insert(at, application);
         at
     }
 
@@ -253,6 +286,26 @@ impl Deployment {
         self.cluster.machines[at].kill(self.cluster.now + down);
     }
 
+    /// Like [`crash`](Self::crash), for a pod that may be stopping. The new process knows nothing of
+    /// that stop.
+    fn restart(&mut self, at: usize, down: Duration) {
+        self.crash(at, down);
+        let pod = self.pods.get_mut(&at).expect("the pod exists");
+        pod.leaves_since = None;
+        pod.application.borrow_mut().is_stopping = false;
+        pod.application.borrow_mut().has_stopped = false;
+    }
+
+    /// Ends the freeze of a pod before its time.
+    fn wake(&mut self, at: usize) {
+        let machine = &mut self.cluster.machines[at];
+        machine.paused_until = Duration::ZERO;
+        // The responses to these probes are held back until the planned end of the freeze.
+        if let Some(instance) = machine.instance_mut() {
+            instance.probes.clear();
+        }
+    }
+
     /// Cuts a pod off from all other pods.
     fn isolate(&mut self, at: usize) {
         self.cluster.network.isolated.insert(self.cluster.machines[at].id);
@@ -261,13 +314,7 @@ impl Deployment {
     /// Ends all partitions and outages.
     fn heal(&mut self) {
         self.cluster.network.heal(self.cluster.now);
-        self.anchor().is_down = false;
-        self.anchor().hangs = false;
-        self.anchor().stale_since = None;
-        self.anchor().refuses_writes = false;
-        self.anchor().write_delay = Duration::ZERO;
-        self.anchor().unreachable_from.clear();
-        self.anchor().slowness.clear();
+        self.anchor().end_outages();
     }
 
     /// Runs until `is_done`. Fails if that takes unreasonably long.
@@ -305,8 +352,9 @@ impl Deployment {
     /// processes that made the calls.
     fn exchange_calls(&mut self) {
         let now = self.cluster.now;
-        for (&at, pod) in &self.pods {
+        for (&at, pod) in &mut self.pods {
             let machine = &mut self.cluster.machines[at];
+            pod.has_run_node |= machine.node().is_some();
             // `lives` counts the starts of the process, so that no reply reaches a later one.
             let caller = (at, machine.lives);
             let Some(instance) = machine.instance_mut() else { continue };
@@ -355,6 +403,12 @@ impl Deployment {
             }
         }
         for at in ended {
+            let machine = &self.cluster.machines[at];
+            let has_left = machine.controller().and_then(|controller| controller.lock().has_left());
+            if machine.config.release == Release::V0_8 && has_left == Some(true) {
+                let id = machine.member;
+                self.anchor().mark_as_release_0_8(id, now);
+            }
             self.kill(at);
         }
     }
@@ -371,7 +425,11 @@ impl Deployment {
             let replaceable_since = environment.anchor.replaceable_since(self.cluster.now);
             environment.observed.borrow_mut().replaceable_since = replaceable_since;
             let mut rivals = Vec::new();
-            for at in self.pods_of(number) {
+            let mut machines = self.pods_of(number);
+            if number == PRODUCTION {
+                machines.extend(self.workers.keys());
+            }
+            for at in machines {
                 if let Some(claim) = self.claim(at) {
                     // No lease may be held from then on. Unlike the check for an overlap, this
                     // finds a lease that is too long even if no other pod has taken the lock yet.
@@ -391,8 +449,12 @@ impl Deployment {
         Ok(())
     }
 
-    /// Checks that a cluster changes nothing while its record says that it is idle.
+    /// Checks that a cluster without remote clients changes nothing while its record says that it
+    /// is idle.
     fn check_idleness(&mut self) -> Result<(), String> {
+        if !self.workers.is_empty() {
+            return Ok(());
+        }
         let Some(lineage) = self.anchor().idle_lineage() else {
             self.idle_zxid = None;
             return Ok(());
@@ -413,10 +475,10 @@ impl Deployment {
         own.map(|(at, _)| *at).collect()
     }
 
-    /// Returns the claim of a pod that runs and holds the lock.
+    /// Returns the claim of a pod or a worker that runs and holds the lock.
     fn claim(&self, at: usize) -> Option<Claim> {
         self.cluster.machines[at].process()?;
-        self.pods[&at].application.borrow().claim()
+        self.workers.get(&at).unwrap_or_else(|| &self.pods[&at].application).borrow().claim()
     }
 
     fn leader(&self, environment: usize) -> Option<usize> {

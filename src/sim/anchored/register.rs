@@ -15,8 +15,10 @@ use std::{
 };
 
 use crate::{
-    id::Lineage,
+    config::ANCHORED_TTL_MAX,
+    id::{Lineage, NodeId},
     member::anchor::{Call, Record, Reply, Request, State},
+    release::Release,
     sim::{Rng, builder::CLUSTER},
 };
 
@@ -54,6 +56,8 @@ pub(super) struct Register {
     idle_lineage: Option<Lineage>,
     /// The pods that cannot reach the anchor.
     pub(super) unreachable_from: BTreeSet<usize>,
+    /// The pods that stand in for release 0.7, which ignores the later lines of the record.
+    pods_of_0_7: BTreeSet<usize>,
     /// The number of calls so far.
     pub(super) calls: u64,
 }
@@ -88,6 +92,7 @@ impl Register {
             replaceable_at: None,
             idle_lineage: None,
             unreachable_from: BTreeSet::new(),
+            pods_of_0_7: BTreeSet::new(),
             calls: 0,
         }
     }
@@ -128,6 +133,51 @@ impl Register {
             }
         }
         arrived
+    }
+
+    /// Sets the release of a new pod.
+    pub(super) fn set_release(&mut self, pod: usize, release: Release) {
+        if release == Release::V0_7 {
+            self.pods_of_0_7.insert(pod);
+        } else {
+            self.pods_of_0_7.remove(&pod);
+        }
+    }
+
+    /// Lets all pods use the anchor again.
+    pub(super) fn end_outages(&mut self) {
+        self.is_down = false;
+        self.hangs = false;
+        self.stale_since = None;
+        self.refuses_writes = false;
+        self.write_delay = Duration::ZERO;
+        self.unreachable_from.clear();
+        self.slowness.clear();
+    }
+
+    /// Writes the mark with which a winner of release 0.8 ends its stop, if `member` has left an
+    /// idle record.
+    pub(super) fn mark_as_release_0_8(&mut self, member: Option<NodeId>, now: Duration) {
+        let Some(idle) = self.record() else { return };
+        if idle.state == State::Running && idle.idle.is_some() && idle.idle_voter == member {
+            let mark = Record {
+                state: State::Rescuing { allows_empty: true },
+                wait: Some(ANCHORED_TTL_MAX),
+                idle: None,
+                renewal: self.rng.next(),
+                ..idle
+            };
+            self.set(Some(mark.to_text(CLUSTER)), now);
+        }
+    }
+
+    /// Returns the records since the last deletion with their texts, newest first.
+    pub(super) fn history(&self) -> impl Iterator<Item = (String, Record)> {
+        self.values.iter().rev().map_while(|(_, text)| {
+            let text = text.clone()?;
+            let record = Record::parse(&text, CLUSTER).ok()?;
+            Some((text, record))
+        })
     }
 
     /// Drops the replies that are on their way to a pod.
@@ -191,16 +241,22 @@ impl Register {
         if self.is_down || self.unreachable_from.contains(&pod) {
             return if self.rng.chance(500_000) { Some(failure) } else { None };
         }
+        let is_old = self.pods_of_0_7.contains(&pod);
+        let as_seen = |text: String| if is_old { without_lines_of_0_8(&text) } else { text };
         let reply = match request {
             Request::Read if self.refuses_reads => return Some(failure),
             Request::Read if self.rng.chance(self.fault_ppm) => {
                 let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
-                Reply::Read(self.text_at(now.saturating_sub(age)))
+                Reply::Read(self.text_at(now.saturating_sub(age)).map(as_seen))
             }
-            Request::Read => Reply::Read(self.text_at(self.stale_since.unwrap_or(Duration::MAX))),
+            Request::Read => {
+                Reply::Read(self.text_at(self.stale_since.unwrap_or(Duration::MAX)).map(as_seen))
+            }
             Request::Replace { .. } if self.refuses_writes => return Some(failure),
-            Request::Replace { old, new } if old == self.text() => {
-                self.set(Some(new), now);
+            Request::Replace { old, new }
+                if old.clone().map(as_seen) == self.text().map(as_seen) =>
+            {
+                self.set(Some(as_seen(new)), now);
                 // A library that retries by itself finds its own write, and reports a conflict.
                 Reply::Replaced(!self.rng.chance(self.fault_ppm))
             }
@@ -224,6 +280,15 @@ impl Register {
         let slowness = self.slowness.get(&pod).copied().unwrap_or_default();
         self.rng.between(Duration::ZERO, most) + slowness / 2
     }
+}
+
+/// Returns the record `text` as release 0.7 writes it.
+pub(super) fn without_lines_of_0_8(text: &str) -> String {
+    let is_new = |line: &&str| {
+        let key = line.split(' ').next().unwrap_or_default();
+        ["schedules", "idle", "commit", "offer", "voters", "invited"].contains(&key)
+    };
+    Vec::from_iter(text.lines().filter(|line| !is_new(line))).join("\n")
 }
 
 /// The longest trip to or from the anchor without a fault.

@@ -44,6 +44,14 @@ macro_rules! scripts {
                 super::run_alone(("kill", super::Deployment::kill_a_majority), 4).unwrap();
             }
 
+            #[test]
+            fn no_restart_revives_a_cluster_that_has_been_replaced() {
+                let scripts = super::DIRECTED.iter();
+                for script in scripts.filter(|(name, _)| name.starts_with("restart_")) {
+                    super::run_alone(*script, 0).unwrap();
+                }
+            }
+
             $($(#[test]
             #[ignore = "slow"]
             fn $name() {
@@ -70,8 +78,7 @@ scripts! {
         restart_all
         lose_the_anchor
         delete_the_record
-        copy_the_record
-        storm;
+        copy_the_record;
     DIRECTED:
         close_while_a_holder_is_cut_off
         rescue_behind_a_partition
@@ -87,7 +94,10 @@ scripts! {
         return_while_the_anchor_is_down
         damage_a_store
         forbid_an_empty_tree
-        scale_to_twenty;
+        scale_to_twenty
+        restart_a_winner_beside_its_waking_loser
+        restart_a_follower_beside_its_waking_leader
+        restart_at_the_end_of_a_rescue;
 }
 
 /// Simulates instances with an [anchor](crate::member::Anchor). The first seeds each run one script
@@ -108,8 +118,7 @@ pub fn run_anchored(seed: u64) -> Result<(), String> {
     for _ in 0..EVENTS_PER_RUN {
         world.anchor().fault_ppm = fault_ppm;
         let event = world.rng.pick(EVENTS).expect("there are events");
-        let is_stormy = world.rng.chance(250_000);
-        world.play(if is_stormy { ("storm", Deployment::storm) } else { event })?;
+        world.play(event)?;
     }
     Ok(())
 }

@@ -103,6 +103,16 @@ impl Cluster {
         id
     }
 
+    /// Ends the process of a client machine for good, so that the members see its connections close.
+    #[cfg(feature = "tcp")]
+    pub(super) fn end_client_machine(&mut self, at: usize) {
+        let outside = self.machines[at].process_mut().and_then(|process| process.outside.take());
+        if let Some(Outside::Remote(remote)) = outside {
+            remote.hang_up(self, at);
+        }
+        self.machines[at].state = crate::sim::machine::State::Dead("it has ended".to_owned());
+    }
+
     /// Returns the client for the process that is starting on machine `at`, unless it is local.
     pub(super) fn open_client(&self, at: usize, rng: &mut Rng) -> Option<Outside> {
         let machine = &self.machines[at];

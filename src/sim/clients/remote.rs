@@ -233,6 +233,20 @@ impl RemoteClient {
         Some(self.connections.get(&self.current?)?.to)
     }
 
+    /// Closes the connections, as the operating system does when the process ends.
+    #[cfg(feature = "tcp")]
+    pub(super) fn hang_up(self, cluster: &mut Cluster, position: usize) {
+        let now = cluster.now;
+        let own = cluster.machines[position].id;
+        let shown = cluster.machines[position].clock.show(now).mono;
+        let world = &mut Environment { cluster, now, position, own, shown };
+        for connection in self.connections.values() {
+            if connection.is_accepted(world) {
+                world.tell_member(connection, vec![ConnectionEvent::Disconnected]);
+            }
+        }
+    }
+
     /// Carries out the dialer's actions. Returns whether there were any.
     fn follow_dialer(&mut self, world: &Environment<'_>) -> bool {
         let mut has_acted = false;

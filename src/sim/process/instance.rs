@@ -227,7 +227,7 @@ impl Machine {
         // The instance configures each of its nodes itself, and adds these options of the machine.
         let configure = Box::new(move |builder: ConfigBuilder| {
             let builder = builder.seed(seed).accept_cut_tail(config.accept_cut_tail);
-            let builder = builder.logger(config.logger.clone());
+            let builder = builder.logger(config.logger.clone()).release(config.release);
             let builder =
                 config.fast_takeover.into_iter().fold(builder, ConfigBuilder::fast_takeover);
             builder.limits(config.limits.clone()).retention(config.retention)

@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorate::{
     mutant::Mutant,
     sim::{
-        Cluster, FaultKind, Faults, Plan, Violation, run_anchored, run_deployment, run_instances,
-        run_numbered, run_outages, run_recovery, run_stops, run_tie_breaks,
+        Cluster, FaultKind, Faults, Plan, Violation, run_anchor_swarm, run_anchored,
+        run_deployment, run_instances, run_numbered, run_outages, run_recovery, run_stops,
+        run_tie_breaks,
         swarm::{MachineKind, Swarm, run_offender, run_schedules},
     },
 };
@@ -35,6 +36,7 @@ pub(super) enum Scenario {
     Outages,
     Stops,
     TieBreaks,
+    AnchorSwarm,
     Directed(Directed),
 }
 
@@ -90,6 +92,10 @@ impl Scenario {
             Mutant::AnsweredBeforeWatch => return Self::Directed(Directed::MissedEvent),
             Mutant::SecretKept => return Self::Directed(Directed::DelayedOpen),
             Mutant::ReusesTokens => return Self::Directed(Directed::RepeatedMessages),
+            // These have scripts too, but show that the combined runs reach such faults.
+            Mutant::TrustsAnyLeader | Mutant::ClaimsOnSlowDisk | Mutant::LoserWrites => {
+                return Self::AnchorSwarm;
+            }
             Mutant::HalfMayStop => Setup::EvenVoters,
             Mutant::VoteBeforeSync => Setup::PowerLosses,
             Mutant::ShortensDeadline => Setup::Pauses,
@@ -153,6 +159,7 @@ impl Scenario {
             Self::Outages => Some(failed("outages", run_outages(seed).err()?)),
             Self::Stops => Some(failed("stops", run_stops(seed).err()?)),
             Self::TieBreaks => Some(failed("tie-breaks", run_tie_breaks(seed).err()?)),
+            Self::AnchorSwarm => Some(failed("anchor swarm", run_anchor_swarm(seed).err()?)),
             Self::Numbered => Some(failed("numbered", run_numbered(seed).err()?)),
             Self::Deployments => Some(failed("deployments", run_deployment(seed).err()?)),
             Self::Directed(directed) => Some(failed("directed", directed.run(seed).err()?)),

@@ -150,6 +150,8 @@ impl RemoteServer {
             match connection_event {
                 ConnectionEvent::Connected(identities) => {
                     self.clients.insert(id, RemoteClient { identities, ..RemoteClient::default() });
+                    // A client that is refused leaves before the next tick.
+                    node.note_remote_client();
                     self.greet(id, node);
                 }
                 ConnectionEvent::Address(address) => {
@@ -266,6 +268,10 @@ impl RemoteServer {
             _ => return,
         };
         self.respond(id, number, payload);
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
     }
 
     /// Returns whether a client is still connected.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Idling, Protocol};
 use crate::{
-    member::anchor::facts::{Facts, MemberFacts, Rank, Standing, Successor},
+    member::anchor::facts::{Facts, MemberFacts, Rank, Standing, Step, Successor},
     mutant::Mutant,
 };
 
@@ -103,8 +103,30 @@ impl Protocol {
         self.departure = Some(departure);
     }
 
-    /// Returns whether the last voter stops its node now, because it has waited long enough.
-    pub(super) fn closes_now(&mut self, member: &MemberFacts<'_>, now: Duration) -> bool {
+    /// Returns the step with which the last voter ends, once it has waited long enough.
+    pub(super) fn end_as_last_voter(
+        &mut self,
+        member: &MemberFacts<'_>,
+        now: Duration,
+    ) -> Option<Step> {
+        let has_waited = member.is_last_voter && self.has_waited_for_successor(member, now);
+        // A closed record would make the loser of a tie delete its tree. The winner leaves the idle
+        // record instead, just as a kill would.
+        let leaves_record = self.is_lone_winner() && !Mutant::ClosesBesideLoser.active();
+        self.departure.as_mut()?.closes = has_waited && !leaves_record;
+        if !has_waited {
+            None
+        } else if !leaves_record {
+            Some(Step::Retire)
+        } else if self.has_own_line(member.status) {
+            Some(Step::Stop)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether the time for which the last voter waits for a successor is over.
+    fn has_waited_for_successor(&self, member: &MemberFacts<'_>, now: Duration) -> bool {
         // The cluster is not closed beside a successor that has the tree. If the handover fails,
         // the idle record lets the successor found a cluster from its own copy, whereas a closed
         // record would make it delete that copy.
@@ -112,7 +134,7 @@ impl Protocol {
             return false;
         }
         let may_stay_longer = self.may_stay_longer(Some(member));
-        let Some(departure) = &mut self.departure else { return false };
+        let Some(departure) = self.departure else { return false };
         let Patience { ordinary, longest } = departure.patience;
         // A closing that is planned for after the end of the process would leave the record open.
         let process_limit = if may_stay_longer { longest } else { ordinary };
@@ -140,8 +162,7 @@ impl Protocol {
             now >= departure.waits_since.saturating_add(wait) && self.idling != Idling::Suspending;
         // The last quarter of the patience is left for the write to the anchor.
         let is_out_of_time = now >= departure.began_at.saturating_add(patience / 4 * 3);
-        departure.closes = member.is_last_voter && (has_waited || is_out_of_time);
-        departure.closes
+        has_waited || is_out_of_time
     }
 
     /// Returns whether a successor can keep this process beyond its ordinary patience. `member` is

@@ -273,8 +273,13 @@ impl Protocol {
     /// Returns the time by which all leases of the cluster that the vacant `record` describes have
     /// expired. `wait` is the wait of that record.
     fn lease_expiry(&self, record: &Record, wait: Duration, reading: &Reading) -> Duration {
-        // A leader may have renewed leases for as long as it was heard.
-        let expiry = reading.renewal_seen_at.max(self.leader_heard_at) + with_drift(wait);
+        // A leader may have renewed leases for as long as it was heard. A closed cluster has none,
+        // whatever the peers still remember.
+        let mut since = reading.renewal_seen_at;
+        if record.state != State::Closed {
+            since = since.max(self.leader_heard_at);
+        }
+        let expiry = since + with_drift(wait);
         match self.closed_until {
             // `shorten_closed_wait` has computed `until` from an earlier reading. That time still
             // holds, because a closed cluster stays closed.
@@ -296,11 +301,6 @@ impl Protocol {
         else {
             return;
         };
-        // A leader may still be renewing leases, so the earlier reading no longer counts.
-        if facts.leader_of(Some(lineage)).is_some() {
-            self.closed_until = None;
-            return;
-        }
         let reading = self.register.reading().expect("the record is vacant");
         let expiry = self.lease_expiry(record, wait, reading);
         self.closed_until = Some((lineage, expiry));

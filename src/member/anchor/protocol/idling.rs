@@ -1,25 +1,24 @@
-//! The last voter while it waits for a successor: it serves nothing, and says so in the record. If
-//! it is killed then, the next instance may replace the cluster after a short wait, instead of that
-//! of a recovery (docs/design/stopping.md, "Idling").
+//! The last voter while it waits for a successor. It shortens the record's wait with the line
+//! `idle`, so that its kill costs less than a recovery (docs/design/stopping.md, "Idling").
 //!
-//! Invariant: the node is suspended from before the first write with the line `idle`, until a write
-//! without that line has succeeded. No other member leads before such a write either.
-//!
-//! The *record* is the content of the external anchor, and *the line* is its line `idle`, which
-//! states the length of that short wait. A *successor* is an instance that can take over the tree.
-//! Once the successor is the second voter, it can *claim* the record's *offer*, which lets one of
-//! two voters go on alone (docs/design/tie-break.md).
+//! Invariant: the node is suspended from before the first write with the line, until a write
+//! without it has succeeded. No other member leads before such a write either. A suspended node
+//! serves only under a permit that the line covers.
 
 use std::time::Duration;
 
-use super::{POLL_INTERVAL, Protocol};
+use super::{
+    POLL_INTERVAL, Protocol,
+    renewal::{RENEWAL_CALLS, TURNS_TIME},
+};
 use crate::{
-    config::recovery::round_up_to_seconds,
+    config::{ANCHORED_TTL_MAX, RecoveryWait, recovery::round_up_to_seconds},
     id::{Lineage, NodeId},
     member::{
         anchor::{
             facts::{Facts, MemberFacts, Standing, Step, Successor},
             record::{Record, State},
+            register::Reply,
         },
         rescue::with_drift,
     },
@@ -35,24 +34,73 @@ pub(super) enum Idling {
     Serving,
     /// The node has been asked to suspend itself, and has not confirmed that yet.
     Suspending,
-    /// The node is suspended, and every lease ends within `longest_ttl` of the suspension's start.
-    Idle { longest_ttl: Duration },
+    /// The node is suspended.
+    Idle(Leases),
     /// The node is still suspended, and may promote a successor. The successor can then claim the
     /// offer, which removes the line `idle`, and serve. The line must therefore not be added again.
-    Pairing { longest_ttl: Duration },
+    Pairing(Leases),
     /// The line is no longer needed, but the record may still have it, so the node stays suspended.
     Resuming,
+}
+
+/// The leases of a suspended node, which the line `idle` must outlast.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Leases {
+    /// The longest TTL when the node has last confirmed that it serves nothing.
+    longest_ttl: Duration,
+    /// Whether a line may have been sent since the suspension began.
+    is_announced: bool,
+    /// `Some` while the node may grant and renew leases, for the sake of remote clients.
+    permit: Option<IdlePermit>,
+}
+
+/// The right of a suspended node to serve for a short time after each renewal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct IdlePermit {
+    /// The time until which the node may have been told to serve.
+    until: Duration,
+    /// The number of the call whose success lets the node serve until then.
+    call: Option<u64>,
+    /// Whether the node has yet to be told that it may.
+    is_granted: bool,
+    /// Whether the remote clients have gone, and the node is being asked to stop serving.
+    is_ending: bool,
+}
+
+impl Idling {
+    /// Grants the permit if `reply` confirms its renewal. A late reply is safe, because the permit
+    /// counts from before the write.
+    pub(super) fn receive(&mut self, number: u64, reply: &Reply) {
+        if let Some(permit) = self.permit() {
+            permit.is_granted |= permit.call == Some(number) && *reply == Reply::Replaced(true);
+        }
+    }
+
+    /// Returns whether the node may serve although the record is idle.
+    pub(super) fn may_serve(mut self) -> bool {
+        self.permit().is_some()
+    }
+
+    fn permit(&mut self) -> Option<&mut IdlePermit> {
+        match self {
+            Self::Idle(leases) | Self::Pairing(leases) => leases.permit.as_mut(),
+            Self::Serving | Self::Suspending | Self::Resuming => None,
+        }
+    }
 }
 
 /// The side of the last voter.
 impl Protocol {
     /// Handles the result of [`Step::Suspend`].
     pub(in crate::member) fn set_suspended(&mut self, longest_ttl: Duration) {
-        if self.idling == Idling::Suspending {
-            self.idling = Idling::Idle { longest_ttl };
-            // Each write needs a read first, and the line should be written at once.
-            self.register.read_now();
-        }
+        let is_announced = match self.idling {
+            Idling::Suspending => false,
+            Idling::Idle(Leases { permit: Some(IdlePermit { is_ending: true, .. }), .. }) => true,
+            _ => return,
+        };
+        self.idling = Idling::Idle(Leases { longest_ttl, is_announced, permit: None });
+        // Each write needs a read first, and the line should be written at once.
+        self.register.read_now();
     }
 
     /// Returns whether the node is suspended, or has been asked to suspend itself.
@@ -92,6 +140,43 @@ impl Protocol {
         }
     }
 
+    /// Lets the suspended node serve for as long as it has remote clients.
+    pub(super) fn track_remote_clients(&mut self, status: &Status, now: Duration) {
+        let permit_time = self.idle_permit_time();
+        let Idling::Idle(leases) = &mut self.idling else { return };
+        let has_clients = status.has_remote_clients && !Mutant::IdleRefusesClients.active();
+        match &mut leases.permit {
+            Some(permit) => permit.is_ending |= !has_clients,
+            None if !has_clients => {}
+            // The record may have a line that covers no new lease, so the node must wait for the
+            // next renewal.
+            None if leases.is_announced && !Mutant::ServesUnderShortLine.active() => {
+                leases.permit = Some(IdlePermit::default());
+                self.register.read_now();
+            }
+            // The clients need not wait for a slow anchor, because the first line covers this
+            // permit too.
+            None => {
+                let until = now + permit_time;
+                leases.permit =
+                    Some(IdlePermit { until, is_granted: true, ..IdlePermit::default() });
+            }
+        }
+        leases.is_announced = true;
+    }
+
+    /// Notes that the next call renews the record. Its success extends the permit, if there is one.
+    pub(super) fn note_idle_renewal(&mut self, status: &Status, now: Duration) {
+        let until = now + self.idle_permit_time();
+        let call = Some(self.register.next_number());
+        // Without the line, the successor may be serving.
+        let has_line = self.idle_wait(status, now).is_some();
+        if let (Some(permit), true) = (self.idling.permit(), has_line) {
+            *permit =
+                IdlePermit { until: until.max(permit.until), call, is_granted: false, ..*permit };
+        }
+    }
+
     /// Returns the step that suspends the node or lets it serve again, if one is due.
     pub(super) fn advance_idling(
         &mut self,
@@ -104,18 +189,26 @@ impl Protocol {
         // partner could claim the offer. If this instance were killed earlier, and the line were
         // gone, the successor would have to wait for a full recovery.
         let needs_line = !member.status.partner_can_claim && !Mutant::ResumesUnpaired.active();
+        if let Some(permit) = self.idling.permit() {
+            if permit.is_ending {
+                return Some(Step::Suspend);
+            }
+            if std::mem::take(&mut permit.is_granted) {
+                return Some(Step::ServeUntil(permit.until));
+            }
+        }
         match self.idling {
             Idling::Serving => None,
             Idling::Suspending if !has_successor => Some(Step::Suspend),
             // The promotion waits until the record has the line. After the promotion, the line can
             // be kept, but not added, because the successor may be serving.
-            Idling::Idle { longest_ttl } if has_successor && has_line => {
-                self.idling = Idling::Pairing { longest_ttl };
+            Idling::Idle(leases) if has_successor && has_line => {
+                self.idling = Idling::Pairing(leases);
                 Some(Step::AllowPartner)
             }
-            Idling::Idle { .. } => None,
-            Idling::Pairing { .. } if has_line && needs_line => None,
-            Idling::Pairing { .. } => {
+            Idling::Idle(_) => None,
+            Idling::Pairing(_) if has_line && needs_line => None,
+            Idling::Pairing(_) => {
                 self.idling = Idling::Resuming;
                 self.register.read_now();
                 None
@@ -131,32 +224,48 @@ impl Protocol {
     }
 
     /// Sets or removes the line `idle` in a `record` that the member with this `status` writes.
-    pub(super) fn set_idle_line(&self, record: &mut Record, status: &Status) {
-        record.idle = self.idle_wait(status);
+    pub(super) fn set_idle_line(&self, record: &mut Record, status: &Status, now: Duration) {
+        record.idle = self.idle_wait(status, now);
         record.idle_voter = record.idle.map(|_| status.id);
     }
 
-    /// Returns the wait for the line, or `None` unless this member can vouch that its cluster
-    /// serves nothing.
-    fn idle_wait(&self, status: &Status) -> Option<Duration> {
-        let longest_ttl = match self.idling {
-            Idling::Idle { longest_ttl } => longest_ttl,
-            Idling::Pairing { longest_ttl } if self.has_own_line(status) => longest_ttl,
+    /// Returns the wait for the line, or `None` unless this member can vouch that all leases of its
+    /// cluster end within that time.
+    fn idle_wait(&self, status: &Status, now: Duration) -> Option<Duration> {
+        let leases = match self.idling {
+            Idling::Idle(leases) => leases,
+            Idling::Pairing(leases) if self.has_own_line(status) => leases,
             _ => return None,
         };
+        let mut leases_end_within = leases.longest_ttl;
+        if let Some(permit) = leases.permit {
+            // A new session may get any TTL up to the limit of the cluster wait, which this leader
+            // may still change to its own.
+            let waits = [status.recovery.map(|current| current.wait), self.own_wait];
+            for wait in waits {
+                let ttl_max = wait.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
+                leases_end_within = leases_end_within.max(ttl_max);
+            }
+            leases_end_within += self.idle_permit_time().max(permit.until.saturating_sub(now));
+        }
+        if Mutant::IdlesUnderLease.active() {
+            leases_end_within = Duration::ZERO;
+        }
         // While this instance lives, no other may replace its cluster, even one that cannot hear it
         // yet. The wait therefore outlasts the time between two renewals: a read and a write at the
-        // anchor's recent speed (`call_time`), and twice the interval between reads. The wait also
-        // covers `longest_ttl`, so that all leases have ended before another cluster serves.
+        // anchor's recent speed (`call_time`), and twice the interval between reads.
         let between_renewals = 2 * (POLL_INTERVAL + self.register.call_time());
-        if Mutant::IdlesUnderLease.active() {
-            return Some(round_up_to_seconds(between_renewals));
-        }
-        Some(round_up_to_seconds(longest_ttl.max(between_renewals)))
+        Some(round_up_to_seconds(leases_end_within.max(between_renewals)))
+    }
+
+    /// Returns the time for which a renewal lets the suspended node serve, which lasts until the
+    /// next renewal has succeeded.
+    fn idle_permit_time(&self) -> Duration {
+        POLL_INTERVAL + self.register.call_time() * RENEWAL_CALLS + TURNS_TIME
     }
 
     /// Returns whether the record has the line `idle` that the member with this `status` wrote.
-    fn has_own_line(&self, status: &Status) -> bool {
+    pub(super) fn has_own_line(&self, status: &Status) -> bool {
         self.register.record().is_some_and(|record| {
             record.lineage() == Some(status.lineage)
                 && record.idle.is_some()
@@ -194,8 +303,8 @@ impl Protocol {
 /// Returns whether `record` relies on the suspension of the member `id` of the cluster `lineage`,
 /// which must then remove the line before it restarts. Any other member may restart while the
 /// record has the line, because it cannot lead without the suspended one.
-pub(super) fn is_idle_by(record: &Record, lineage: Lineage, id: Option<NodeId>) -> bool {
+pub(super) fn is_idle_by(record: &Record, lineage: Lineage, id: NodeId) -> bool {
     // A line that names no voter may be that of any member.
-    let is_other_member = record.idle_voter.is_some() && record.idle_voter != id;
+    let is_other_member = record.idle_voter.is_some_and(|voter| voter != id);
     record.idle.is_some() && record.lineage() == Some(lineage) && !is_other_member
 }

@@ -1,13 +1,8 @@
-//! The room that a cluster leaves between two renewals for the write of a new instance
-//! (docs/design/anchor.md, "Invitations").
+//! The writes of instances that do not renew the record, and the room that a cluster leaves for
+//! them (docs/design/anchor.md, "Invitations").
 //!
-//! At a slow anchor, that write would either lose against every renewal, or win and cost the leader
-//! its permit. The cluster therefore names the processes that may write, and waits for them.
-//!
-//! The *record* is the content of the external anchor, and a *call* is one read or write of it. The
-//! cluster *renews* the record at intervals, and with automatic recovery its leader serves only on
-//! the *permit* that each renewal gives it. A new process *applies* by writing its random *nonce*
-//! to the record, as proof that it has the cluster's anchor.
+//! At a slow anchor, such a write would either lose against every renewal, or win and cost the
+//! leader its permit. The cluster therefore names the processes that may write, and waits for them.
 
 use std::time::Duration;
 
@@ -17,14 +12,14 @@ use crate::{
     member::anchor::{
         facts::Facts,
         record::{Invitation, PAUSE_MAX, Record, State},
-        register::{CALL_TIMEOUT, Reading},
+        register::CALL_TIMEOUT,
     },
     mutant::Mutant,
     node::Status,
     release::Release,
 };
 
-/// The side of a new instance.
+/// The side of an instance that does not renew the record.
 impl Protocol {
     /// Returns the time that the calls of this process take, if it asks for an invitation.
     pub(in crate::member) fn asks_for_invitation(&self) -> Option<Duration> {
@@ -36,20 +31,63 @@ impl Protocol {
         }
     }
 
-    /// Returns whether this process may add itself to the applicants in the record of `reading`.
-    pub(super) fn may_apply(&self, reading: &Reading) -> bool {
-        let Some(record) = &reading.record else { return false };
+    /// Adds the address of this instance to the record if it has data, so that its peers and a
+    /// rescue find it.
+    pub(super) fn add_own_address(&mut self, facts: &Facts<'_>) {
+        self.enter_in_record(false, facts);
+    }
+
+    /// Like [`add_own_address`](Self::add_own_address), and also adds this process to the
+    /// applicants. The cluster takes that as proof that the process has the same anchor.
+    pub(super) fn apply_for_admission(&mut self, facts: &Facts<'_>) {
+        self.enter_in_record(true, facts);
+    }
+
+    /// Adds this instance's address if it has data, and its nonce if `applies` is set. That is one
+    /// write, which does not count as a renewal.
+    fn enter_in_record(&mut self, applies: bool, facts: &Facts<'_>) {
+        let Some(record) = self.register.record() else { return };
+        let mut amended = record.clone();
+        if applies && !record.applicants.contains(&self.nonce) {
+            self.wants_to_apply = true;
+            if self.may_amend(record) {
+                self.add_application(&mut amended);
+            }
+        }
+        // The next renewal would drop the address again, so it is worth no write of its own while
+        // the record is being renewed.
+        let is_due = amended != *record || self.is_unattended(record);
+        if self.own_rank(record, facts).is_some() && (is_due || Mutant::LoserWrites.active()) {
+            amended.list_address(&facts.address);
+        }
+        if amended != *record {
+            self.register.amend(amended);
+        }
+    }
+
+    /// Returns whether this process may make the one write that it needs in order to start, which
+    /// is an application or the write of a restarted member, in place of `record`.
+    pub(super) fn may_amend(&self, record: &Record) -> bool {
         let is_welcome = match &record.invitation {
             Some(invitation) => invitation.nonces.contains(&self.nonce),
-            // Without an invitation, a process with fast calls applies at once. One with slow calls
+            // Without an invitation, a process with fast calls writes at once. One with slow calls
             // waits for an invitation, unless the cluster may never issue one: invitations need
             // release 0.8, and only a record with an `offer` (for a tie-break), which that release
             // has added too, shows that the cluster runs it.
             None => record.offer.is_none() || self.register.call_time() <= FAST_CALL_MAX,
         };
-        // Any process may apply once the renewal is overdue. A leader that has lost the anchor
-        // invites no process, but its followers can still admit one.
-        is_welcome || reading.unrenewed_for() >= self.overdue_after(record)
+        // A leader that has lost the anchor invites no process, but its followers can still admit
+        // one.
+        is_welcome || self.is_unattended(record)
+    }
+
+    /// Returns whether no member seems to renew `record`, so that a write disturbs none.
+    fn is_unattended(&self, record: &Record) -> bool {
+        let unrenewed_for = self.register.reading().map(|reading| reading.unrenewed_for());
+        let is_overdue = |wait: Duration| unrenewed_for.is_some_and(|time| time >= wait);
+        record.is_vacant()
+            || is_overdue(self.overdue_after(record))
+            || record.idle_wait().is_some_and(is_overdue)
     }
 
     /// Returns the time after which the next renewal of `record` is overdue, even if that renewal
@@ -62,7 +100,7 @@ impl Protocol {
     }
 
     /// Adds this process to the applicants in `record`, which uses up its invitation.
-    pub(super) fn add_application(&self, record: &mut Record) {
+    fn add_application(&self, record: &mut Record) {
         record.applicants.push(self.nonce);
         if let Some(invitation) = &mut record.invitation {
             invitation.nonces.retain(|nonce| *nonce != self.nonce);

@@ -25,6 +25,7 @@ use crate::{
         facts::{Decision, Facts, Standing, Step},
         record::Record,
         register::Reply,
+        votes::PROBATION,
     },
     mutant::Mutant,
     node::{PermitNeeds, PermitRequest, Status},
@@ -301,11 +302,15 @@ impl Protocol {
         if let Some(invitation) = self.invitation_for_renewal(status, facts) {
             permit_time += invitation.pause;
         }
+        // A process that has just restarted may be in a crash loop. If each of its brief returns
+        // wrote the longer wait, that wait would never pass, and no new instance could take over.
+        let is_steady = self.restarted_at.is_none_or(|at| facts.now >= at + PROBATION)
+            || Mutant::CrashLoopExtends.active();
         // With `outlast_anchor_outage`, this is the time up to which the voters may extend the
         // permit.
         let extended_time = match self.outages.own_outage {
-            Some(outage) => outage + permit_time.max(OUTAGE_MARGIN),
-            None => Duration::ZERO,
+            Some(outage) if is_steady => outage + permit_time.max(OUTAGE_MARGIN),
+            Some(_) | None => Duration::ZERO,
         };
         PermitNeeds { permit_time, extended_time }
     }
@@ -333,9 +338,9 @@ pub(super) const PERMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// longer, requests wait. No instance marks the record until at least 5 s after the permit's end.
 const HANDOVER_TIME: Duration = Duration::from_secs(3);
 /// The calls for which a permit must last: its own write, the next read and the next write.
-const RENEWAL_CALLS: u32 = 3;
+pub(super) const RENEWAL_CALLS: u32 = 3;
 /// The time between those calls, which the controller's turns take.
-const TURNS_TIME: Duration = Duration::from_secs(1);
+pub(super) const TURNS_TIME: Duration = Duration::from_secs(1);
 /// The calls for which the rest of a permit must last if another voter inherits it: a read, a write
 /// that loses against the last one of the previous leader, and both again.
 const SUCCESSION_CALLS: u32 = 4;

@@ -16,14 +16,16 @@
 
 use std::time::Duration;
 
-use super::Protocol;
+use super::{Protocol, last_commit};
 use crate::{
-    config::ANCHORED_TTL_MAX,
-    consensus::{Commit, OfferId},
+    consensus::{Commit, Confirmation, OfferId},
     id::Lineage,
-    member::anchor::{
-        facts::{Decision, Facts, Step},
-        record::{Offer, Record, Relation, State},
+    member::{
+        anchor::{
+            facts::{Decision, Facts, MemberFacts, Step},
+            record::{Offer, Record, Relation},
+        },
+        introduction::LogPosition,
     },
     mutant::Mutant,
     node::{Recorded, RecordedOffer, Status},
@@ -35,10 +37,11 @@ use crate::{
 pub(super) struct Claims {
     /// The offer that the node wants to be claimed, and the time since which it does.
     tie: Option<(OfferId, Duration)>,
-    /// The offer whose win has been passed to the node since the last tie began.
+    /// The confirmation in the node's last status.
+    confirmation: Option<Confirmation>,
+    /// The offer whose win has been passed to the node since the last tie or confirmation began.
     reported_win: Option<OfferId>,
     /// The term in which this process has last won, unless another member has caught up since.
-    /// While it is set, the loser may have the only other copy of the tree.
     won_in_term: Option<u64>,
 }
 
@@ -80,10 +83,19 @@ impl Protocol {
         // because the partner can no longer use the offer.
         let is_just_written =
             self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
-        if offer.winner == Some(boot_nonce) && is_just_written {
+        let has_won = offer.winner == Some(boot_nonce)
+            && status.confirmation.is_some_and(|confirmation| confirmation.offer == offer.id);
+        if has_won && is_just_written {
             self.claims.reported_win = Some(offer.id);
             self.claims.won_in_term = Some(status.term);
             return Some(Decision::step(Step::BreakTie { offer: offer.id, boot_nonce }));
+        }
+
+        // The reply to this member's claim was lost. No leader replaces the offer while the win
+        // could be used, so the member completes its claim even if the tie has ended.
+        if has_won && self.claims.tie.is_none() {
+            self.claim(record, offer.id, status, facts.now);
+            return None;
         }
 
         // The node may claim only the offer that both voters have confirmed in their log.
@@ -102,17 +114,7 @@ impl Protocol {
         // read before it can write.
         let head_start = HEAD_START + 2 * self.register.call_time();
         if !is_unfit || facts.now >= since + head_start || Mutant::UnfitVoterRaces.active() {
-            // The claim counts as a renewal, so an instance that waits to mark the record, for a
-            // recovery or a rescue, sees that the cluster is alive.
-            let offer = Some(Offer { id: offer.id, winner: Some(boot_nonce) });
-            let mut claim = Record { offer, ..record };
-            // The line `idle` says that the cluster serves nothing, because its last voter is
-            // stopping. If this member is that voter's successor, it serves as soon as it has won,
-            // so its claim removes the line.
-            if !Mutant::WinnerStaysIdle.active() {
-                self.set_idle_line(&mut claim, status);
-            }
-            self.register.replace(claim);
+            self.claim(record, offer.id, status, facts.now);
         }
         // The requests of all clients wait until the tie is broken, so a write that loses a race is
         // repeated without the usual delay.
@@ -125,28 +127,50 @@ impl Protocol {
         Some(Decision { warning, ..Decision::wait(CLAIMING) })
     }
 
-    /// Returns a mark for a rescue, which this stopping instance writes instead of `closed` if the
-    /// loser of a tie may still have the tree. `closed` declares that the cluster has ended, which
-    /// would make the loser delete that tree.
-    pub(super) fn mark_for_loser(&self, closed: &Record) -> Option<Record> {
-        if self.claims.won_in_term.is_none() || Mutant::ClosesBesideLoser.active() {
-            return None;
+    /// Writes this member's claim of `offer` into `record`.
+    fn claim(&mut self, record: Record, offer: OfferId, status: &Status, now: Duration) {
+        let offer = Some(Offer { id: offer, winner: Some(status.incarnation.boot.nonce) });
+        // The commit shows a leader from before the confirmation that it must not replace the
+        // offer.
+        let mut claim = Record { offer, commit: last_commit(status), ..record };
+        // The line `idle` says that the last voter is stopping. If this member is that voter's
+        // successor, it serves as soon as it has won, so its claim removes the line.
+        if !Mutant::WinnerStaysIdle.active() {
+            self.set_idle_line(&mut claim, status, now);
         }
-        // As in an operator's rescue, the wait is the longest TTL that the cluster can have
-        // granted.
-        Some(Record {
-            state: State::Rescuing { allows_empty: !self.never_found },
-            wait: Some(ANCHORED_TTL_MAX),
-            members: self.addresses().to_vec(),
-            ..closed.clone()
-        })
+        // The claim counts as a renewal, so an instance that waits to mark the record, for a
+        // recovery or a rescue, sees that the cluster is alive.
+        self.register.replace(claim);
+    }
+
+    /// Returns whether this process has won a tie-break, and no other member has caught up since.
+    /// The loser may then have the only other copy of the tree.
+    pub(super) fn is_lone_winner(&self) -> bool {
+        self.claims.won_in_term.is_some()
+    }
+
+    /// Returns the addresses that a renewal by `member` writes.
+    pub(super) fn addresses_for_renewal(&self, member: &MemberFacts<'_>) -> Vec<String> {
+        let mut addresses = member.addresses.clone();
+        // The loser's address stays after its removal, so that a new instance finds the loser's
+        // tree if the winner is lost.
+        if self.is_lone_winner() {
+            let former = self.addresses().iter().filter(|old| !member.addresses.contains(old));
+            addresses.extend(former.cloned());
+        }
+        addresses
+    }
+
+    /// Returns whether a log that ends at `log_end` lacks an entry that, by the record, the cluster
+    /// `lineage` has committed.
+    pub(super) fn is_below_floor(&self, lineage: Lineage, log_end: LogPosition) -> bool {
+        Commit { term: log_end.term, index: log_end.index } < self.register.latest_commit(lineage)
     }
 
     /// Explains why a member without a leader stays so, if the record shows that.
     pub(super) fn explain_exclusion(&self, status: &Status) -> Option<&'static str> {
         // A log that ends before the record's latest commit gets no vote.
-        let log_end = Commit { term: status.last_term, index: status.last_index };
-        if log_end < self.register.latest_commit(status.lineage) {
+        if self.is_below_floor(status.lineage, LogPosition::end_of(status)) {
             return Some(
                 "this instance lacks writes that the cluster has committed, so it cannot lead: \
                  check its connection to the instances that have gone on without it",
@@ -156,7 +180,7 @@ impl Protocol {
         status.tie?;
         Some(
             "the anchor does not let this instance go on without the other voter: check the \
-             connection between them, and if that voter has restarted, restart this instance too",
+             connection between them",
         )
     }
 
@@ -176,20 +200,22 @@ impl Protocol {
     /// A cluster keeps an open offer whatever its number of voters. If it shrinks to two, they can
     /// then confirm the offer in their log without waiting for a write to the anchor.
     pub(super) fn must_make_offer(&self, status: &Status) -> bool {
-        // In a tie, a new offer could erase the partner's win before the partner has learned of it.
-        let leads = status.working_leader() == Some(status.id) && status.tie.is_none();
-        // A write that replaces a won offer must carry a commit of the winner's term. The loser's
-        // log ends before that commit, which keeps the loser from leading.
-        let has_committed = status.commit_term == status.term;
+        let leads = status.working_leader() == Some(status.id)
+            && !self.is_below_floor(status.lineage, LogPosition::end_of(status));
+        // A new offer lets the loser form a quorum with a copy of the winner's store. It must wait
+        // until the loser's demotion is committed, which this write then records as the floor.
+        let is_spent = |offer: Offer| {
+            offer.winner.is_some()
+                && (!is_win_in_force(offer, status) || Mutant::LoserReplacesOffer.active())
+        };
         // The record must exist: a delayed copy of a write that creates the record could take
         // effect again if the record is deleted later, and would reopen a claimed offer.
         let lacks_offer = self.register.record().is_some_and(|record| {
-            record.lineage() == Some(status.lineage)
-                && record.offer.is_none_or(|offer| offer.winner.is_some())
+            record.lineage() == Some(status.lineage) && record.offer.is_none_or(is_spent)
         });
         // The upgrade to 0.8 must be finished, because a member of an earlier release drops the
         // offer with each of its writes.
-        leads && has_committed && lacks_offer && status.release >= Release::V0_8
+        leads && lacks_offer && status.release >= Release::V0_8
     }
 
     /// Notes the beginning or the end of a tie, and forgets a win once another member has the tree
@@ -201,6 +227,18 @@ impl Protocol {
         let follows_other = status.leader.is_some_and(|leader| leader != status.id);
         if is_after_win && (follows_other || !status.synced.is_empty()) {
             self.claims.won_in_term = None;
+        }
+
+        if status.confirmation != self.claims.confirmation {
+            self.claims.confirmation = status.confirmation;
+            // The node forgets a win when the voters change.
+            self.claims.reported_win = None;
+            // A record from before the offer would make the node accept a copy of its partner.
+            let recorded = self.register.record().and_then(|record| record.offer);
+            let confirmed = status.confirmation.map(|confirmation| confirmation.offer);
+            if confirmed.is_some() && confirmed != recorded.map(|offer| offer.id) {
+                self.register.read_now();
+            }
         }
 
         if status.tie == self.claims.tie.map(|(offer, _)| offer) {
@@ -219,6 +257,15 @@ impl Protocol {
         let is_current = record.relation(&[lineage]) == Relation::Current;
         if is_current { Some(record) } else { None }
     }
+}
+
+/// Returns whether the member with this `status` is bound by a confirmation under which the winner
+/// of `offer` may go on alone.
+fn is_win_in_force(offer: Offer, status: &Status) -> bool {
+    let (Some(winner), Some(confirmation)) = (offer.winner, status.confirmation) else {
+        return false;
+    };
+    confirmation.offer == offer.id && confirmation.names(winner)
 }
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to

@@ -77,7 +77,6 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
             address,
             peers: Vec::new(),
             has_starting_peer: false,
-            restarting_id: None,
             restarting: Vec::new(),
             seed_with_data: None,
             now,

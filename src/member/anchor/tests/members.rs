@@ -233,29 +233,6 @@ fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
 }
 
 #[test]
-fn a_restarted_member_resumes_only_after_a_write_or_beside_a_leader() {
-    // `Restarting` is a member of `OLD` whose node has not started yet. A read may be stale, so
-    // only a successful compare-and-set, or a leader, shows that its cluster has not been replaced.
-    // The 0 is the record's wait in seconds.
-    let restarted =
-        || Instance { position: Position::Restarting, ..Instance::new(State::Running, 0) };
-    assert_eq!(restarted().run(1), Some(Step::Resume));
-
-    let mut replaced = restarted();
-    // The anchor names `OTHER` as the successor of `OLD`, but reads still return the old record.
-    replaced.stale_record = replaced.record.clone();
-    replaced.record().lineages.insert(0, OTHER);
-    assert_eq!(replaced.run(5), None, "the read is stale");
-    replaced.stale_record = None;
-    assert_eq!(replaced.run(2), Some(Step::Retire));
-
-    let mut without_anchor = Instance { fails_reads: true, ..restarted() };
-    assert_eq!(without_anchor.run(5), None);
-    without_anchor.hear_leader(OLD);
-    assert_eq!(without_anchor.run(1), Some(Step::Resume));
-}
-
-#[test]
 fn a_voter_leaves_the_renewal_to_another_unless_it_leads_and_has_news() {
     // The news is an address that the record lacks. `writes` is whether a second write follows the
     // voter's first renewal.

@@ -25,6 +25,7 @@ mod outages;
 mod outsiders;
 mod recoveries;
 mod rescues;
+mod restarts;
 mod stops;
 mod ties;
 
@@ -46,7 +47,7 @@ use crate::{
 const OLD: Lineage = Lineage::from_bytes([1; 16]);
 /// Another cluster. It is the successor of `OLD` if a record lists it before `OLD`.
 const OTHER: Lineage = Lineage::from_bytes([2; 16]);
-/// The end of the log in the instance's kept data.
+/// The end of the log in the instance's kept data, or in its store while it restarts.
 const LOG_END: LogPosition = LogPosition { term: 2, index: 9 };
 /// The nonce of the instance's process.
 const NONCE: u64 = 1;
@@ -59,8 +60,10 @@ struct Instance {
     record: Option<Record>,
     /// The result of every read in place of `record`, as from a replica that lags.
     stale_record: Option<Record>,
-    /// The only peer's description of itself in its latest probe, or `None` if no peer answers.
+    /// A peer's description of itself in its latest probe, or `None` if no peer answers.
     peer: Option<Introduction>,
+    /// Further peers, for the rules that count them.
+    other_peers: Vec<Introduction>,
     /// The lineages of the peers that have restarted with data, and have not started their nodes
     /// yet.
     restarting: Vec<Lineage>,
@@ -111,6 +114,7 @@ impl Instance {
             record: Some(Record { wait, ..Record::new(state, vec![OLD], 7) }),
             stale_record: None,
             peer: None,
+            other_peers: Vec::new(),
             restarting: Vec::new(),
             has_starting_peer: false,
             permits: 0,
@@ -190,7 +194,11 @@ impl Instance {
         self.now += Duration::from_millis(100);
         let standing = match &self.position {
             Position::Outside { former } => Standing::Outside { former: *former },
-            Position::Restarting => Standing::Restarting(OLD),
+            Position::Restarting => Standing::Restarting(StoreFacts {
+                id: NodeId::new(1).unwrap(),
+                lineage: OLD,
+                log_end: LOG_END,
+            }),
             Position::Joining => Standing::Joining(OLD),
             Position::Member(member) => Standing::Member(MemberFacts {
                 status: &member.status,
@@ -203,10 +211,9 @@ impl Instance {
         let decision = self.protocol.turn(&Facts {
             standing,
             address: "own:1".to_owned(),
-            peers: self.peer.iter().collect(),
+            peers: self.peer.iter().chain(&self.other_peers).collect(),
             restarting: self.restarting.clone(),
             has_starting_peer: self.has_starting_peer,
-            restarting_id: NodeId::new(1),
             seed_with_data: None,
             now: self.now,
         });

@@ -112,6 +112,79 @@ fn the_wait_of_an_idle_record_covers_the_leases_and_the_time_between_two_renewal
 }
 
 #[test]
+fn an_idle_node_serves_remote_clients_only_for_the_time_that_its_line_covers() {
+    let mut voter = Instance::idle(0);
+    voter.member().status.has_remote_clients = true;
+    voter.fails_writes = true;
+    assert_eq!(voter.run(3), None, "the record still has the short wait");
+    voter.fails_writes = false;
+    voter.call_time = Duration::from_millis(500);
+    voter.run(1);
+    for _ in 0..3 {
+        let writes = voter.writes;
+        let mut sent_at = voter.now;
+        while voter.writes == writes {
+            sent_at = voter.now + Duration::from_millis(100);
+            voter.turn();
+        }
+        // A permit lasts for three calls and 2 s. The longest TTL of a new session is 30 s.
+        let until = sent_at + Duration::from_millis(3_500);
+        assert_eq!(voter.turn(), Some(Step::ServeUntil(until)));
+        assert_eq!(voter.record().idle, Some(seconds(34)));
+        assert_eq!(voter.record().positions, positions(1, false));
+    }
+
+    // The wait becomes short again only once the node has stopped serving.
+    voter.member().status.has_remote_clients = false;
+    voter.member().successor = Successor::CaughtUp;
+    assert_eq!(voter.run(3), Some(Step::Suspend));
+    assert_eq!(voter.record().idle, Some(seconds(34)));
+    voter.member().successor = Successor::Missing;
+    voter.protocol.set_suspended(seconds(5));
+    assert_eq!(voter.run(1), None);
+    assert_eq!(voter.record().idle, Some(seconds(5)));
+    assert_eq!(voter.record().positions, positions(1, true));
+
+    voter.member().status.has_remote_clients = true;
+    voter.fails_writes = true;
+    assert_eq!(voter.run(1), None, "the record has the short wait again");
+}
+
+#[test]
+fn remote_clients_do_not_wait_for_the_first_idle_renewal() {
+    let mut voter = Instance::leaving_alone();
+    voter.member().status.has_remote_clients = true;
+    voter.run(1);
+    voter.protocol.set_suspended(seconds(40));
+    assert_eq!(voter.turn(), Some(Step::ServeUntil(voter.now + seconds(2))));
+    // A confirmation that the node has sent before it got the permit is outdated.
+    voter.protocol.set_suspended(Duration::ZERO);
+    voter.run(1);
+    assert_eq!(voter.record().idle, Some(seconds(42)), "an old session has a longer TTL");
+}
+
+#[test]
+fn the_wait_of_a_closed_record_ignores_a_leader_that_peers_still_remember() {
+    let mut instance = Instance::new(State::Closed, 4);
+    instance.hear_leader(OLD);
+    assert!(!instance.founds_within(5));
+    assert!(instance.founds_within(2));
+}
+
+#[test]
+fn a_member_without_a_leader_adds_its_address_only_if_the_renewals_have_ended() {
+    // An idle record is renewed more often, and may be replaced sooner.
+    for (idle, overdue_after) in [(None, 10), (Some(seconds(6)), 6)] {
+        let mut member = Instance::voter_with_leader(None);
+        member.record().idle = idle;
+        member.run(overdue_after);
+        assert_eq!(member.writes, 0);
+        member.run(1);
+        assert_eq!(member.record().members, ["own:1"]);
+    }
+}
+
+#[test]
 fn only_the_last_voter_with_an_anchor_and_without_a_successor_idles() {
     // The last change lets a read fail before the member becomes the last voter.
     let changes: [fn(&mut Instance); 4] = [

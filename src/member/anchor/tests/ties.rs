@@ -12,7 +12,7 @@
 
 use super::*;
 use crate::{
-    consensus::{Commit, OfferId},
+    consensus::{Commit, Confirmation, OfferId, Process},
     member::anchor::record::Offer,
     node::RecordedOffer,
     release::Release,
@@ -26,6 +26,12 @@ const WON: Offer = Offer { id: ID, winner: Some(0) };
 const LOST: Offer = Offer { id: ID, winner: Some(5) };
 /// The step that tells the node of its win.
 const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
+
+/// Returns the confirmation of the offer `ID` for this instance, and a partner with this nonce.
+fn confirmation(boot_nonce: u64) -> Option<Confirmation> {
+    let process = |id, boot_nonce| Process { member: NodeId::new(id).unwrap(), boot_nonce };
+    Some(Confirmation { offer: ID, leader: process(1, 0), follower: Some(process(2, boot_nonce)) })
+}
 
 impl Instance {
     /// Returns voter 1 under the rules of release 0.8, whose record has `offer` and is up to date.
@@ -41,6 +47,7 @@ impl Instance {
     fn in_tie(offer: Option<Offer>) -> Self {
         let mut voter = Self::with_offer(None, offer);
         voter.member().status.tie = Some(ID);
+        voter.member().status.confirmation = confirmation(5);
         voter
     }
 }
@@ -49,15 +56,12 @@ impl Instance {
 fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_offer() {
     let unchanged: fn(&mut Status) = |_| {};
     for offer in [None, Some(OPEN), Some(LOST)] {
-        // Only the first case may offer. In the others, the voter follows, cannot commit, is in a
-        // tie, has not committed in its term yet (its last commit is of term 0), or is under older
-        // rules.
+        // Only the first case may offer. In the others, the voter follows, cannot commit, or is
+        // under older rules.
         for (change, may_offer) in [
             (unchanged, true),
             (|status| status.leader = NodeId::new(2), false),
             (|status| status.is_stalled = true, false),
-            (|status| status.tie = Some(OfferId::MAX), false),
-            (|status| status.term = 1, false),
             (|status| status.release = Release::V0_7, false),
         ] {
             let mut voter = Instance::with_offer(Some(1), offer);
@@ -70,6 +74,49 @@ fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_of
                 assert_eq!(now, offer);
             }
         }
+    }
+}
+
+#[test]
+fn a_leader_leaves_a_win_alone_that_its_partner_may_still_use() {
+    let mut bound = Instance::with_offer(Some(1), Some(LOST));
+    bound.member().status.confirmation = confirmation(5);
+    // This leader was deposed before the offer was confirmed, and does not know that yet.
+    let mut outdated = Instance::with_offer(Some(1), Some(LOST));
+    outdated.record().commit.term = 1;
+    for mut leader in [bound, outdated] {
+        assert_eq!(leader.run(12), None);
+        assert_eq!(leader.record().offer, Some(LOST));
+    }
+
+    // The offer was confirmed again after the winner had restarted.
+    let mut leader = Instance::with_offer(Some(1), Some(LOST));
+    leader.member().status.confirmation = confirmation(6);
+    leader.run(2);
+    assert!(leader.record().offer.is_some_and(|offer| offer.winner.is_none()));
+}
+
+#[test]
+fn a_follower_reads_the_record_at_once_if_it_has_not_seen_the_confirmed_offer() {
+    for (offer, reads) in [(None, 2), (Some(OPEN), 1)] {
+        let mut follower = Instance::with_offer(Some(2), offer);
+        follower.run(1);
+        follower.member().status.confirmation = confirmation(5);
+        follower.run(2);
+        assert_eq!(follower.reads, reads);
+    }
+}
+
+#[test]
+fn a_winner_whose_reply_was_lost_completes_its_claim_after_the_tie() {
+    for (confirmed, step) in [(confirmation(5), BREAK_TIE), (None, None)] {
+        // A follower's renewal would complete the claim too, so there is none here.
+        let mut voter = Instance::with_offer(None, Some(WON));
+        let status = &mut voter.member().status;
+        (status.confirmation, status.commit_term, status.commit) = (confirmed, 2, 9);
+        assert_eq!(voter.run(3), step);
+        let floor = if step.is_some() { Commit { term: 2, index: 9 } } else { Commit::default() };
+        assert_eq!(voter.record().commit, floor);
     }
 }
 
@@ -139,6 +186,7 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
         let mut voter = Instance::with_offer(Some(2), Some(OPEN));
         voter.run(2);
         change(&mut voter);
+        voter.member().status.confirmation = confirmation(5);
         voter.member().status.tie = Some(ID);
         let since = voter.now;
         assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
@@ -214,32 +262,47 @@ fn a_win_is_passed_on_again_if_the_tie_returns() {
     voter.run(1);
     voter.member().status.tie = Some(ID);
     assert_eq!(voter.run(1), BREAK_TIE);
+
+    // The node forgets its win when it is demoted. It may then be promoted under the same offer.
+    voter.member().status.tie = None;
+    voter.member().status.confirmation = None;
+    assert_eq!(voter.run(2), None);
+    voter.member().status.confirmation = confirmation(5);
+    assert_eq!(voter.run(2), BREAK_TIE);
 }
 
-/// A closed record would make the loser delete its tree, which may be the only other copy. The
-/// winner therefore ends its cluster with a mark instead, which lets any survivor found the next
-/// one from its tree, unless another member has the tree.
+/// A closed record would make the loser delete its tree, which may be the only other copy.
 #[test]
-fn a_winner_closes_the_record_only_if_another_member_has_caught_up_since() {
+fn a_winner_keeps_the_losers_address_and_stays_idle_unless_another_member_has_caught_up() {
     let partner = NodeId::new(2).unwrap();
     for has_caught_up in [false, true] {
         // `synced` has the peers that keep up with the leader. The partner still counts as synced
         // for a moment after its connection has closed, which must not count as catching up.
         let mut winner = Instance::in_tie(Some(OPEN));
+        winner.record().members.push("loser:1".to_owned());
         winner.member().status.synced = [partner].into();
         assert_eq!(winner.run(1), BREAK_TIE);
         // The winner elects itself in the next term.
         let status = &mut winner.member().status;
         (status.term, status.leader, status.tie) = (1, Some(status.id), None);
+        status.confirmation = None;
         status.synced.retain(|_| has_caught_up);
-        winner.run(1);
+        winner.run(6);
+        assert_eq!(winner.record().members.len(), if has_caught_up { 1 } else { 2 });
+        let writes = winner.writes;
+        winner.run(5);
+        assert_eq!(winner.writes, writes + 1, "the address causes no further renewal");
 
-        // It then stops its node as the last member, which `Closed` notes with its local data, and
-        // has yet to record that in the anchor.
-        winner.position = Position::Outside { former: Some(OLD) };
-        winner.keep_data(State::Closed);
-        assert_eq!(winner.run(3), Some(Step::DiscardData));
-        let marked = State::Rescuing { allows_empty: true };
-        assert_eq!(winner.record().state, if has_caught_up { State::Closed } else { marked });
+        winner.member().is_last_voter = true;
+        winner.protocol.leave(Patience::DEFAULT, winner.now);
+        assert_eq!(winner.turn(), Some(Step::Suspend));
+        winner.protocol.set_suspended(Duration::ZERO);
+        winner.fails_writes = true;
+        // Without the line `idle`, the winner's stop would cost the next cluster a recovery.
+        assert_eq!(winner.run(22), has_caught_up.then_some(Step::Retire));
+        winner.fails_writes = false;
+        assert_eq!(winner.run(2), Some(if has_caught_up { Step::Retire } else { Step::Stop }));
+        assert_eq!(winner.protocol.is_closing(), has_caught_up);
+        assert_eq!(winner.record().idle.is_some(), !has_caught_up);
     }
 }

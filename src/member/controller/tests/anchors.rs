@@ -230,17 +230,18 @@ fn a_newcomer_starts_no_empty_tree_beside_a_process_that_is_still_starting() {
 }
 
 #[test]
-fn a_restarted_leader_does_not_resume_on_the_word_of_a_peer_that_still_follows_it() {
-    for (leader, resumes) in [(1, false), (2, true)] {
+fn a_restarted_member_asks_the_recorded_members_whether_they_run_without_it() {
+    for (is_learner, resumes) in [(true, true), (false, false)] {
         let mut cluster = newcomer();
         cluster.controller = Controller::new(anchored_settings());
-        cluster.controller.directory().set(id(2), Location::at("b:1"));
-        // Member 1 restarts with its store. The record is unusable, so only a peer's report of a
-        // leader can show that the cluster still exists. A peer that names member 1 has not noticed
-        // the restart yet, and so proves nothing.
-        cluster.controller.store_found(id(1), OWN, at(0));
-        cluster.record = Some("no record that it can use".to_owned());
-        cluster.peer("b:1").anchored.as_mut().unwrap().leader = Some(id(leader));
+        cluster.controller.store_found(own_store(), at(0));
+        // Member 1 knows the leader's address only from the record, and may not write it: the
+        // cluster has gone on, and has a slow anchor.
+        let text = cluster.record.take().unwrap();
+        cluster.record = Some(format!("{text}\ncommit 9 9\ninvited 0"));
+        let leader = cluster.peer("b:1");
+        leader.anchored.as_mut().unwrap().leader = Some(id(2));
+        leader.peers = vec![entry(2, "b:1"), PeerEntry { is_learner, ..entry(1, "a:1") }];
         assert_eq!(cluster.run(5).contains(&Action::Resume), resumes);
     }
 }

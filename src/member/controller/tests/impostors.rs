@@ -21,7 +21,7 @@ fn verifying(settings: Settings) -> Controller {
     let mut controller = Controller::new(settings);
     let location = Location { founder: Some("a:1".to_owned()), ..Location::at("old:1") };
     controller.directory().set(id(1), location);
-    assert!(controller.store_found(id(1), OWN, at(0)));
+    assert!(controller.store_found(own_store(), at(0)));
     controller
 }
 
@@ -140,7 +140,7 @@ fn a_restart_in_place_waits_only_for_an_anchor() {
     ] {
         let mut controller = Controller::new(settings);
         controller.directory().set(id(1), Location::at(address));
-        assert_eq!(controller.store_found(id(1), OWN, at(0)), waits);
+        assert_eq!(controller.store_found(own_store(), at(0)), waits);
         // Without a check, there is nothing to resume. With an anchor, the wait outlasts the 3 s of
         // a check, because no record is read here.
         assert!(!resumes(&mut controller, at(5)));

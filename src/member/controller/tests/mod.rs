@@ -133,12 +133,18 @@ fn empty(settings: Settings) -> Controller {
     controller
 }
 
+/// Returns the store of member 1, with an empty log.
+fn own_store() -> StoreFacts {
+    StoreFacts { id: id(1), lineage: OWN, log_end: Default::default() }
+}
+
 /// Returns the entry that a peer reports for a member at `address`.
 fn entry(number: u64, address: &str) -> PeerEntry {
     PeerEntry {
         id: id(number),
         location: Location::at(address),
         is_member: true,
+        is_learner: false,
         is_synced: false,
         is_unreachable: false,
     }

@@ -124,7 +124,8 @@ impl Deployment {
         // option, it is `recover_after`.
         for (option, wait) in [(Some(seconds(300)), 330), (None, 20), (Some(OUTAGE), 90)] {
             self.anchor_outage = option;
-            let old = self.leader(PRODUCTION).ok_or("there is no leader")?;
+            let leader_id = |world: &Self| Some(world.status(world.leader(PRODUCTION)?)?.id);
+            let old = leader_id(self).ok_or("there is no leader")?;
             let new = self.start(PRODUCTION);
             self.wait_until("the new pod names the difference", |world| {
                 let status = world.status(new);
@@ -135,7 +136,7 @@ impl Deployment {
                 world.without_pause(|world| {
                     world.update_with_surge()?;
                     world.wait_until("the old leader has left", |world| {
-                        world.leader(PRODUCTION).is_some_and(|leader| leader != old)
+                        leader_id(world).is_some_and(|leader| leader != old)
                     })
                 })
             })?;

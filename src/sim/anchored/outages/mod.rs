@@ -1,6 +1,6 @@
 //! Deployments whose anchor is away or slow (docs/design/outage.md, "Tests").
 //!
-//! This file has the kinds of outage and the random runs. `events.rs` has the ordinary events with
+//! This file has the kinds of outage. `events.rs` has the ordinary events with
 //! their bounds, `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.
 //!
 //! With the option `outlast_anchor_outage`, the record has two waits. The voters that it *lists*
@@ -11,8 +11,7 @@
 //!
 //! A *pod* is one simulated instance. A *script* is a named sequence of steps, after which `play`
 //! ends all faults and checks that the cluster is healthy. A *trap* is a script that breaks a
-//! guarantee if one rule is missing, and a *storm* is a random mix of faults. Probabilities are in
-//! parts per million, such as `fault_ppm`, that of a fault in each call to the anchor.
+//! guarantee if one rule is missing.
 
 mod events;
 mod latencies;
@@ -23,12 +22,8 @@ mod traps;
 use std::time::Duration;
 
 use super::{
-    Conditions, Deployment, PRODUCTION,
-    application::Pauses,
-    ensure,
-    recovery::{long_wait, seconds, short_wait},
-    register::Latency,
-    scenarios::{Script, background_faults},
+    Conditions, Deployment, PRODUCTION, application::Pauses, ensure, recovery::seconds,
+    scenarios::Script,
 };
 use crate::sim::{Faults, runner::Runner as _};
 
@@ -39,8 +34,7 @@ macro_rules! scripts {
 /// Simulates instances that outlast an outage of their anchor.
 ///
 /// The first seeds each play one trap, and the next ones one event with two, three or five
-/// replicas. From seed 43 on, they try each latency of the anchor. From seed 443 on, they mix
-/// outages with all other faults, on any network.
+/// replicas. From seed 45 on, they try each of 400 latencies of the anchor.
 ///
 /// # Errors
 ///
@@ -54,19 +48,8 @@ pub fn run_outages(seed: u64) -> Result<(), String> {
     if let Some(&replicas) = REPLICAS.get(position / EVENTS.len()) {
         return run_event(EVENTS[position % EVENTS.len()], replicas, seed);
     }
-    if let Some(case) = latencies::cases().get(position - EVENTS.len() * REPLICAS.len()) {
-        return latencies::run(*case, seed);
-    }
-
-    // A fifth of the storms have the longest supported round trips and commits.
-    let conditions = if seed % 5 == 0 { Conditions::FARTHEST } else { Conditions::draw(seed) };
-    let mut world = Deployment::outlasting(conditions, background_faults(), seed);
-    // The steady writes only serve to measure pauses, which a storm does not check.
-    world.keeps_writing = false;
-    world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
-    let replicas = [2, 2, 3, 3, 4][world.rng.below(5) as usize];
-    world.scale_to(replicas).map_err(|why| format!("{why}, {}", world.describe()))?;
-    world.play(("storm", Deployment::storm_of_outages))
+    let cases = latencies::cases();
+    latencies::run(cases[(position - EVENTS.len() * REPLICAS.len()) % cases.len()], seed)
 }
 
 /// Plays one event on a healthy cluster of `replicas` pods.
@@ -80,7 +63,7 @@ fn run_event(event: Script, replicas: usize, seed: u64) -> Result<(), String> {
 
 /// A way in which the anchor fails.
 #[derive(Clone, Copy, Debug)]
-enum Outage {
+pub(super) enum Outage {
     /// Half of the calls fail, and the others hang.
     Down,
     /// No call takes effect or gets a reply.
@@ -98,7 +81,7 @@ enum Outage {
 }
 
 impl Outage {
-    const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Down,
         Self::Hanging,
         Self::ReadOnly,
@@ -126,7 +109,7 @@ impl Deployment {
         self.run_for(seconds(3))
     }
 
-    fn begin_outage(&mut self, outage: Outage) {
+    pub(super) fn begin_outage(&mut self, outage: Outage) {
         let now = self.cluster.now;
         let leader = self.leader(PRODUCTION);
         let pods = self.pods_of(PRODUCTION);
@@ -147,84 +130,24 @@ impl Deployment {
         &mut self,
         steps: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<(), String> {
+        self.with_pauses_up_to(PAUSE_MAX, steps)
+    }
+
+    /// Runs `steps`, and checks that the cluster has acknowledged a write at least every `bound`.
+    pub(super) fn with_pauses_up_to(
+        &mut self,
+        bound: Duration,
+        steps: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
         let observed = self.environments[PRODUCTION].observed.clone();
         observed.borrow_mut().pauses = Pauses::default();
         steps(self)?;
         let longest = observed.borrow().pauses.longest;
-        ensure(longest <= PAUSE_MAX, &format!("the cluster has paused for {longest:?}"))
-    }
-
-    /// Mixes outages and slow anchors with losses of voters, and with new pods that reach the
-    /// anchor but not the cluster. In some storms, the options of new pods vary too.
-    fn storm_of_outages(&mut self) -> Result<(), String> {
-        let lineage = self.lineage();
-        let mixes_options = self.rng.chance(300_000);
-        for _ in 0..6 + self.rng.below(10) {
-            if mixes_options {
-                let outages = [None, Some(seconds(5)), Some(OUTAGE)];
-                self.anchor_outage = outages[self.rng.below(3) as usize];
-                let is_long = self.rng.chance(200_000);
-                self.recover_after = if is_long { long_wait() } else { short_wait() };
-            }
-            self.strike();
-            let longest = if self.rng.chance(400_000) { 45 } else { 4 };
-            self.run_for_up_to(seconds(longest))?;
-        }
-
-        self.heal();
-        // The storm may have left no pod.
-        self.start(PRODUCTION);
-        // An anchor that keeps failing can cause further recoveries.
-        self.anchor().fault_ppm = 0;
-        self.wait_until("the storm is over", |world| {
-            let is_paused =
-                |at: &usize| world.cluster.machines[*at].paused_until > world.cluster.now;
-            !world.pods.keys().any(is_paused) && world.is_healthy(PRODUCTION)
-        })?;
-        // A recovery may lose acknowledged writes.
-        if self.lineage() != lineage {
-            self.forget_writes(PRODUCTION);
-        }
-        Ok(())
-    }
-
-    /// Begins or ends one random fault.
-    fn strike(&mut self) {
-        let pods = self.pods_of(PRODUCTION);
-        if pods.is_empty() {
-            self.start(PRODUCTION);
-            return;
-        }
-        let pod = self.any_of(&pods);
-        match self.rng.below(14) {
-            0..=3 => {
-                let outage = Outage::ALL[self.rng.below(Outage::ALL.len() as u64) as usize];
-                self.begin_outage(outage);
-            }
-            // One pod is alone with the anchor.
-            4 | 5 => self.leave_the_anchor_to(pod),
-            6 if pods.len() < 6 => {
-                let new = self.start(PRODUCTION);
-                self.leave_the_anchor_to(new);
-            }
-            7 => self.cluster.network.heal(self.cluster.now),
-            8 | 9 => self.heal(),
-            10 => {
-                let read = self.rng.between(Duration::ZERO, seconds(3));
-                let write = self.rng.between(Duration::ZERO, seconds(3));
-                // The share of a call's latency that passes before the call takes effect.
-                let percent_before = self.rng.below(101) as u32;
-                let is_slow = self.rng.chance(600_000);
-                let slow = Latency { read, write, has_jitter: true, percent_before };
-                self.anchor().latency = if is_slow { slow } else { Latency::default() };
-            }
-            11 => self.replace(&[pod]),
-            _ => self.inject_fault(),
-        }
+        ensure(longest <= bound, &format!("the cluster has paused for {longest:?}, over {bound:?}"))
     }
 
     /// Cuts `pod` off from all other pods, and those from the anchor.
-    fn leave_the_anchor_to(&mut self, pod: usize) {
+    pub(super) fn leave_the_anchor_to(&mut self, pod: usize) {
         self.isolate(pod);
         self.begin_outage(Outage::MembersCutOff);
         self.anchor().unreachable_from.remove(&pod);
@@ -245,6 +168,8 @@ const TRAPS: &[Script] = scripts! {
     survive_as_the_newest_voter
     lose_an_anchor_that_has_become_fast
     join_at_a_slow_anchor
+    cut_off_the_loser_at_a_slow_anchor
+    fix_a_crash_loop_with_brief_returns
 };
 const EVENTS: &[Script] = scripts! {
     outlast_each_kind_of_outage
@@ -261,7 +186,7 @@ const EVENTS: &[Script] = scripts! {
 /// The sizes of the clusters on which each event is played.
 const REPLICAS: [usize; 3] = [2, 3, 5];
 /// The option `outlast_anchor_outage` of the pods.
-const OUTAGE: Duration = seconds(60);
+pub(super) const OUTAGE: Duration = seconds(60);
 /// The longest time without an acknowledged write that counts as no pause. It allows for the
 /// interval between the writes plus an orderly change of the leader.
-const PAUSE_MAX: Duration = seconds(1);
+pub(super) const PAUSE_MAX: Duration = seconds(1);

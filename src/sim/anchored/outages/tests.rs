@@ -8,6 +8,7 @@
 //! incident, such as the loss of a voter, and is played with each number of pods in `REPLICAS`.
 
 use super::*;
+use crate::sim::anchored::register::Latency;
 
 #[test]
 fn two_voters_outlast_an_anchor_that_hangs() {
@@ -49,12 +50,24 @@ fn two_instances_serve_and_admit_new_ones_at_the_slowest_anchor() {
 }
 
 #[test]
+fn a_loser_that_is_cut_off_does_not_pause_the_winner() {
+    let mut world = Deployment::outlasting(Conditions::IDEAL, Faults::none(), 0);
+    world.play(("cut off", Deployment::cut_off_the_loser_at_a_slow_anchor)).unwrap();
+}
+
+#[test]
+fn crashing_pods_do_not_keep_a_fixed_pod_out() {
+    let mut world = Deployment::outlasting(Conditions::IDEAL, Faults::none(), 0);
+    world.play(("crash loop", |world| world.fix_a_crash_loop_at(2, seconds(40)))).unwrap();
+}
+
+#[test]
 #[ignore = "slow"]
 fn no_trap_or_event_breaks_a_guarantee() {
     // The first seeds play the scripts, and the next ones the latencies. The documentation of
-    // `run_outages` has these counts, as the seeds 43 and 443, and must change with them.
+    // `run_outages` has these counts, and must change with them.
     let scripted = TRAPS.len() + EVENTS.len() * REPLICAS.len();
-    assert_eq!([scripted, latencies::cases().len()], [43, 400], "see `run_outages`");
+    assert_eq!([scripted, latencies::cases().len()], [45, 400], "see `run_outages`");
     let mut failures = Vec::new();
     for seed in 0..scripted as u64 {
         failures.extend(run_outages(seed).err().map(|why| format!("seed {seed}: {why}")));

@@ -16,6 +16,8 @@
 //! number of pods, and waits until the record lists their voters. `start_with_long_ttl` starts a
 //! pod with the longest TTL, 30 s. All pods are in the environment `PRODUCTION`.
 
+use std::time::Duration;
+
 use super::{OUTAGE, Outage};
 use crate::{
     consensus::Commit,
@@ -247,5 +249,74 @@ impl Deployment {
         let follower = follower.ok_or("there is only one voter")?;
         self.leave_the_anchor_to(follower);
         Ok(follower)
+    }
+
+    /// The loser of a tie reaches only the anchor. It keeps running after the winner has removed
+    /// it, and later keeps restarting.
+    pub(super) fn cut_off_the_loser_at_a_slow_anchor(&mut self) -> Result<(), String> {
+        self.scale_to(2)?;
+        self.wait_for_confirmation()?;
+        self.isolate(0);
+        let winner =
+            self.wait("the tie is broken", |world| world.sole_voters().into_iter().next())?;
+        self.run_for(seconds(3))?;
+        // A restarted winner does not keep the loser's address in the record.
+        self.crash(winner, Duration::ZERO);
+        self.run_for(seconds(5))?;
+        let time = Duration::from_millis(2_800);
+        self.anchor().latency =
+            Latency { read: time, write: time, percent_before: 100, has_jitter: false };
+        self.without_recovery(|world| {
+            world.without_pause(|world| {
+                world.run_for(seconds(70))?;
+                for _ in 0..3 {
+                    world.crash(1 - winner, Duration::ZERO);
+                    world.run_for(seconds(20))?;
+                }
+                Ok(())
+            })
+        })
+    }
+
+    /// Each stage of the kubelet's back-off, with two and with three old pods.
+    pub(super) fn fix_a_crash_loop_with_brief_returns(&mut self) -> Result<(), String> {
+        for replicas in [2, 3] {
+            for back_off in [10, 20, 40, 80, 160, 300] {
+                let result = self.fix_a_crash_loop_at(replicas, seconds(back_off));
+                result.map_err(|why| format!("{replicas} pods, back-off {back_off} s: {why}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// All pods keep crashing as soon as they have renewed the record, and each `back_off` is twice
+    /// the previous one. A fixed pod, which they never admit, must serve within 120 s.
+    pub(super) fn fix_a_crash_loop_at(
+        &mut self,
+        replicas: usize,
+        mut back_off: Duration,
+    ) -> Result<(), String> {
+        self.scale_to_listed(replicas)?;
+        let old = self.pods_of(PRODUCTION);
+        let end = self.cluster.now + seconds(120);
+        let fixed = self.start(PRODUCTION);
+        self.isolate(fixed);
+        loop {
+            for &at in &old {
+                self.crash(at, back_off);
+            }
+            let time = back_off.min(end.saturating_sub(self.cluster.now));
+            if self.run_until(time, |world| world.is_ready(fixed).then_some(()))?.is_some() {
+                break;
+            }
+            ensure(self.cluster.now < end, "the fixed pod does not serve within 120 s")?;
+            self.run_until(seconds(5), |world| world.leader(PRODUCTION))?;
+            self.run_for(seconds(1))?;
+            back_off = (back_off * 2).min(seconds(300));
+        }
+        self.forget_writes(PRODUCTION);
+        self.heal();
+        self.replace(&old);
+        self.settle(PRODUCTION).map(drop)
     }
 }

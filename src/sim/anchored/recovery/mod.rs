@@ -11,8 +11,7 @@
 //!
 //! A *pod* is one simulated instance, whose application keeps taking a lock. A *script* is a named
 //! sequence of steps, after which `play` ends all faults and checks that the cluster is healthy. A
-//! *trap* is a script from `traps.rs`, and a *storm* is a random mix of faults. Probabilities are
-//! in parts per million, such as `fault_ppm`, that of a fault in each call to the anchor.
+//! *trap* is a script from `traps.rs`.
 
 mod events;
 #[cfg(test)]
@@ -21,10 +20,7 @@ mod traps;
 
 use std::time::Duration;
 
-use super::{
-    Conditions, Deployment, PRODUCTION, ensure,
-    scenarios::{Script, background_faults},
-};
+use super::{Conditions, Deployment, PRODUCTION, ensure, scenarios::Script};
 use crate::{
     config::RecoveryWait,
     id::Lineage,
@@ -37,8 +33,8 @@ macro_rules! scripts {
 
 /// Simulates instances that recover without an operator.
 ///
-/// The first seeds each play one trap. After those, the odd seeds play one event with one, two,
-/// three or five replicas, and check its bound. The even ones mix all faults, on any network.
+/// The first seeds each play one trap. The others play one event with one, two,
+/// three or five replicas, and check its bound.
 ///
 /// # Errors
 ///
@@ -48,21 +44,10 @@ pub fn run_recovery(seed: u64) -> Result<(), String> {
     if let Some(trap) = TRAPS.get(position) {
         return Deployment::unattended(Conditions::IDEAL, Faults::none(), seed).play(*trap);
     }
-    if seed % 2 == 1 {
-        // Successive odd seeds go through all events, and then through them again with the next
-        // size.
-        let round = position / 2 / EVENTS.len();
-        return run_event(
-            EVENTS[position / 2 % EVENTS.len()],
-            REPLICAS[round % REPLICAS.len()],
-            seed,
-        );
-    }
-
-    let mut world = Deployment::unattended(Conditions::draw(seed), background_faults(), seed);
-    world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
-    world.play(("the first start", Deployment::scale))?;
-    world.play(("storm", Deployment::unattended_storm))
+    // Successive seeds go through all events, and then through them again with the next size.
+    let position = position - TRAPS.len();
+    let round = position / EVENTS.len();
+    run_event(EVENTS[position % EVENTS.len()], REPLICAS[round % REPLICAS.len()], seed)
 }
 
 /// Plays one event on a healthy cluster of `replicas` pods.
@@ -79,44 +64,10 @@ impl Deployment {
     pub(super) fn unattended(conditions: Conditions, faults: Faults, seed: u64) -> Self {
         Self {
             recover_after: short_wait(),
+            checks_answers: true,
             is_unattended: true,
             ..Self::new(conditions, faults, seed)
         }
-    }
-
-    /// Mixes all faults, for long enough that recoveries overlap with them. In some storms, new
-    /// pods get the short or the long `recover_after` at random.
-    fn unattended_storm(&mut self) -> Result<(), String> {
-        let lineage = self.lineage();
-        let mixes_options = self.rng.chance(300_000);
-        for _ in 0..4 + self.rng.below(10) {
-            let is_long = mixes_options && self.rng.chance(500_000);
-            self.recover_after = if is_long { long_wait() } else { short_wait() };
-            match (self.rng.below(8), self.leader(PRODUCTION)) {
-                (0, Some(leader)) => self.cut_off(leader),
-                (1, Some(leader)) => self.pause(leader, seconds(30)),
-                (2, Some(leader)) => self.replace(&[leader]),
-                _ => self.inject_fault(),
-            }
-            // 35 s is enough for a whole recovery with the short wait.
-            let longest = if self.rng.chance(300_000) { 35 } else { 3 };
-            self.run_for_up_to(seconds(longest))?;
-        }
-        self.heal();
-        // The storm may have left no pod.
-        self.start(PRODUCTION);
-        // An anchor that keeps failing can cause further recoveries.
-        self.anchor().fault_ppm = 0;
-        self.wait_until("the storm is over", |world| {
-            let is_paused =
-                |at: &usize| world.cluster.machines[*at].paused_until > world.cluster.now;
-            !world.pods.keys().any(is_paused) && world.is_healthy(PRODUCTION)
-        })?;
-        // A recovery may lose acknowledged writes.
-        if self.lineage() != lineage {
-            self.forget_writes(PRODUCTION);
-        }
-        Ok(())
     }
 
     /// Returns the cluster that the record names.
@@ -172,7 +123,7 @@ impl Deployment {
     }
 
     /// Checks that the lock is granted with a token above `token` within `bound`.
-    fn expect_token_above(&mut self, token: u64, bound: Duration) -> Result<(), String> {
+    pub(super) fn expect_token_above(&mut self, token: u64, bound: Duration) -> Result<(), String> {
         let granted =
             self.run_until(bound, |world| (world.newest_token() > token).then_some(()))?;
         granted.ok_or_else(|| format!("the work has not resumed within {bound:?}"))

@@ -1,7 +1,7 @@
 //! Stops and recoveries that must lose neither the tree nor a scheduled run
 //! (docs/design/stopping.md, "Tests").
 //!
-//! `scripts.rs` and `handovers.rs` have a *script*, a fixed sequence of steps, for each rule.
+//! `scripts.rs`, `handovers.rs` and `workers.rs` have a *script*, a fixed sequence of steps, for each rule.
 //! `phases.rs` ends the process of the only survivor in each phase of a recovery and of a
 //! tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
 //!
@@ -22,11 +22,14 @@ mod handovers;
 pub(super) mod ledger;
 pub(super) mod phases;
 mod scripts;
+mod workers;
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use self::ledger::Ledger;
-use super::{Conditions, Deployment, PRODUCTION, recovery::seconds};
+use super::{
+    Conditions, Deployment, PRODUCTION, recovery::seconds, register::without_lines_of_0_8,
+};
 use crate::sim::{Faults, runner::Runner as _};
 
 /// Simulates instances with an anchor that are stopped or killed while they run schedules.
@@ -127,7 +130,7 @@ impl Deployment {
         Ok(())
     }
 
-    fn wait_until_idle(&mut self) -> Result<(), String> {
+    pub(super) fn wait_until_idle(&mut self) -> Result<(), String> {
         self.wait_until("the cluster is idle", |world| world.anchor().idle_lineage().is_some())
     }
 
@@ -135,13 +138,8 @@ impl Deployment {
     /// added. Those include the positions.
     pub(super) fn drop_lines_of_0_8(&mut self) {
         let Some(text) = self.anchor().text() else { return };
-        let is_new = |line: &&str| {
-            let key = line.split(' ').next().unwrap_or_default();
-            ["schedules", "idle", "commit", "offer", "voters", "invited"].contains(&key)
-        };
-        let lines: Vec<&str> = text.lines().filter(|line| !is_new(line)).collect();
         let now = self.cluster.now;
-        self.anchor().set(Some(lines.join("\n")), now);
+        self.anchor().set(Some(without_lines_of_0_8(&text)), now);
     }
 
     /// Pauses or resumes both schedules, and waits until an application has stored that command.
@@ -196,8 +194,19 @@ mod tests {
     }
 
     #[test]
+    fn the_idle_last_instance_serves_remote_clients_within_the_wait_of_its_record() {
+        for (number, &script) in workers::SCRIPTS.iter().enumerate() {
+            let mut world = Deployment::with_schedules(Conditions::IDEAL, 0);
+            if number % 2 == 0 {
+                world.recover_after = None;
+            }
+            world.play(script).unwrap();
+        }
+    }
+
+    #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
         // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
-        assert_eq!([scripts::cases().len(), phases::cases().len()], [58, 96]);
+        assert_eq!([scripts::cases().len(), phases::cases().len()], [74, 96]);
     }
 }

@@ -44,7 +44,7 @@ pub(super) fn cases() -> Vec<Case> {
             cases.push(Case { script, recovers: true, is_far });
         }
     }
-    for &script in super::handovers::SCRIPTS {
+    for &script in super::handovers::SCRIPTS.iter().chain(super::workers::SCRIPTS) {
         for (recovers, is_far) in [(true, false), (false, false), (true, true), (false, true)] {
             cases.push(Case { script, recovers, is_far });
         }
@@ -148,12 +148,7 @@ impl Deployment {
         self.without_recovery(|world| {
             world.stop(0);
             world.wait_until_idle()?;
-            world.crash(0, Duration::ZERO);
-            // The new process knows nothing of the shutdown.
-            let pod = world.pods.get_mut(&0).expect("it runs");
-            pod.leaves_since = None;
-            pod.application.borrow_mut().is_stopping = false;
-            pod.application.borrow_mut().has_stopped = false;
+            world.restart(0, Duration::ZERO);
             world.wait("it has a node", |world| world.status(0))?;
             world.anchor().is_down = true;
             world.run_for(seconds(10))
@@ -313,7 +308,7 @@ impl Deployment {
     }
 
     /// Starts a pod, and checks that it is ready within `bound` of the start of its process.
-    fn expect_ready_successor(&mut self, bound: Duration) -> Result<(), String> {
+    pub(super) fn expect_ready_successor(&mut self, bound: Duration) -> Result<(), String> {
         let pod = self.start(PRODUCTION);
         self.wait_until("it has started", |world| world.cluster.machines[pod].process().is_some())?;
         self.expect_ready(pod, bound)

@@ -1,6 +1,6 @@
 //! Deployments that lose one of two voters (docs/design/tie-break.md, "Tests").
 //!
-//! This file has the kinds of loss, the check of a survivor, and the random runs. `scripts.rs` has
+//! This file has the kinds of loss, and the check of a survivor. `scripts.rs` has
 //! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs`
 //! tests the rules of consensus alone.
 //!
@@ -10,9 +10,7 @@
 //!
 //! A *pod* is one simulated instance, and is given by its position, from 0. All pods here run in
 //! the environment `PRODUCTION`, and so share one anchor. `play` runs a named script, ends its
-//! faults, and checks that the cluster is healthy. A *storm* is a random mix of faults.
-//! Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each call to the
-//! anchor.
+//! faults, and checks that the cluster is healthy.
 
 mod model;
 mod scripts;
@@ -20,9 +18,7 @@ mod steps;
 
 use std::{cell::RefCell, future::pending, mem, rc::Rc, time::Duration};
 
-use super::{
-    Conditions, Deployment, PRODUCTION, ensure, recovery::seconds, scenarios::background_faults,
-};
+use super::{Conditions, Deployment, PRODUCTION, ensure, recovery::seconds};
 use crate::{
     client::{Completion, Written},
     config::RecoveryWait,
@@ -35,8 +31,7 @@ use crate::{
 /// Simulates instances that lose one of two voters, with or without `recover_after`.
 ///
 /// The first seeds each play one script, and the next ones one kind of loss at each step of one
-/// change. From seed 124 on, they mix all faults on any network, and a third of them do so with
-/// round trips and commits of 300 ms. Each seed also runs the model several times.
+/// change. Each seed also runs the model several times, and those from 130 on run nothing else.
 ///
 /// # Errors
 ///
@@ -53,18 +48,14 @@ pub fn run_tie_breaks(seed: u64) -> Result<(), String> {
     }
     let combination = position - scripts::SCRIPTS.len();
     if combination < steps::COMBINATIONS {
-        return steps::run(combination, recovers);
+        steps::run(combination, recovers)?;
     }
-
-    let conditions = if seed % 3 == 0 { Conditions::FARTHEST } else { Conditions::draw(seed) };
-    let mut world = Deployment::pair(conditions, background_faults(), recovers, seed)?;
-    world.anchor().fault_ppm = [0, 10_000, 40_000][world.rng.below(3) as usize];
-    world.play(("storm", Deployment::storm_of_ties))
+    Ok(())
 }
 
 /// A way in which a voter is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Loss {
+pub(super) enum Loss {
     /// Its process dies with its disk, and its connections close.
     Killed,
     /// Its process dies, and restarts at once.
@@ -80,7 +71,7 @@ enum Loss {
 }
 
 impl Loss {
-    const ALL: [Self; 6] =
+    pub(super) const ALL: [Self; 6] =
         [Self::Killed, Self::Crashed, Self::Frozen, Self::CutOff, Self::FullDisk, Self::HungDisk];
 }
 
@@ -153,14 +144,14 @@ impl Deployment {
     }
 
     /// Waits until there are two pods, and either could go on without the other.
-    fn wait_for_confirmation(&mut self) -> Result<(), String> {
+    pub(super) fn wait_for_confirmation(&mut self) -> Result<(), String> {
         self.wait_until("both voters could go on alone", |world| {
             world.pods.len() == 2 && world.pods.keys().all(|pod| world.may_claim(*pod))
         })
     }
 
     /// Begins a loss. Those that end by themselves do so after `time`.
-    fn lose(&mut self, pod: usize, loss: Loss, time: Duration) {
+    pub(super) fn lose(&mut self, pod: usize, loss: Loss, time: Duration) {
         match loss {
             Loss::Killed => self.kill(pod),
             Loss::Crashed => self.crash(pod, Duration::ZERO),
@@ -173,7 +164,7 @@ impl Deployment {
     }
 
     /// Ends all partitions and all faults of disks.
-    fn end_losses(&mut self) {
+    pub(super) fn end_losses(&mut self) {
         self.heal();
         for machine in &self.cluster.machines {
             machine.disk.set_full(false);
@@ -222,7 +213,7 @@ impl Deployment {
     }
 
     /// Returns whether `write` has succeeded, and begins the next one if it has ended.
-    fn poll_write(
+    pub(super) fn poll_write(
         &self,
         pod: usize,
         bytes: usize,
@@ -239,69 +230,15 @@ impl Deployment {
     }
 
     /// Returns whether `pod` has been told to stop. It may be gone already.
-    fn is_stopping(&self, pod: usize) -> bool {
+    pub(super) fn is_stopping(&self, pod: usize) -> bool {
         self.pods.get(&pod).is_none_or(|pod| pod.application.borrow().is_stopping)
-    }
-
-    /// Mixes all faults and changes on about two pods. If the cluster is still without a quorum at
-    /// the end, `end_storm` rescues it.
-    fn storm_of_ties(&mut self) -> Result<(), String> {
-        let lineage = self.lineage();
-        for _ in 0..6 + self.rng.below(14) {
-            while self.pods.len() < 2 {
-                self.start(PRODUCTION);
-            }
-            let pod = self.any_of(&self.pods_of(PRODUCTION));
-            let time = self.rng.exponential(seconds(4));
-            match self.rng.below(8) {
-                0 | 1 => {
-                    let loss = self.rng.pick(&Loss::ALL).expect("there are losses");
-                    self.lose(pod, loss, time);
-                }
-                // Unlike with `Loss::CutOff`, the pod still reaches the anchor.
-                2 => self.isolate(pod),
-                3 | 4 => self.end_losses(),
-                5 if self.lineage() == lineage => self.delete_the_record_during_a_partition(pod)?,
-                _ => self.inject_fault(),
-            }
-            // Four of five waits are short, so that most faults meet the tie-break or the promotion
-            // that the previous fault has caused.
-            let longest = if self.rng.chance(200_000) { 25 } else { 3 };
-            self.run_for_up_to(seconds(longest))?;
-        }
-
-        self.end_losses();
-        self.anchor().fault_ppm = 0;
-        self.end_storm(lineage)
-    }
-
-    /// Deletes the record and isolates `pod`, in any order. This is done only in a healthy cluster,
-    /// because the anchor's rules assume that all pods are members that write a deleted record
-    /// again.
-    fn delete_the_record_during_a_partition(&mut self, pod: usize) -> Result<(), String> {
-        self.end_losses();
-        self.anchor().fault_ppm = 0;
-        if !self.is_healthy(PRODUCTION) {
-            return Ok(());
-        }
-        if self.rng.chance(500_000) {
-            self.isolate(pod);
-            self.run_for_up_to(seconds(2))?;
-        }
-        self.delete_the_record_now();
-        self.wait_until("the record is written again", |world| world.lineage().is_some())?;
-        self.run_for_up_to(seconds(2))?;
-        if self.pods.contains_key(&pod) {
-            self.isolate(pod);
-        }
-        Ok(())
     }
 }
 
 /// The time within which the survivor must commit again (docs/design/tie-break.md, "Tests").
-const BOUND: Duration = seconds(3);
+pub(super) const BOUND: Duration = seconds(3);
 /// The size of writes that use up the reserved space of a log within a few seconds.
-const LARGE_WRITE_BYTES: usize = 200_000;
+pub(super) const LARGE_WRITE_BYTES: usize = 200_000;
 /// The runs of the model for each seed. Together they take less time than its deployment.
 const MODEL_RUNS: u64 = 40;
 

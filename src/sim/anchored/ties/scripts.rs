@@ -23,6 +23,7 @@ use crate::{
         anchor::{Patience, State},
         readiness,
     },
+    op::Identities,
     sim::{
         anchored::{
             Deployment, PRODUCTION, ensure, recovery::seconds, register::Latency, scenarios::Script,
@@ -77,6 +78,9 @@ scripts! {
     fill_the_disk_of_a_partner_without_an_offer
     #[ignore = "slow"]
     rest
+    hang_a_disk_that_was_slow
+    restart_the_winner_just_after_its_claim
+    lose_the_reply_to_a_claim_beside_a_leader
 }
 
 impl Deployment {
@@ -265,6 +269,10 @@ impl Deployment {
         self.wait_until("the winner has stopped", |world| !world.pods.contains_key(&0))?;
         // The loser lacks the writes since the tie.
         self.environments[PRODUCTION].observed.borrow_mut().acknowledged.truncate(old);
+        // As after a kill, the record is idle, and its wait covers only the loser's own lease.
+        let record = self.anchor().record().ok_or("there is no record")?;
+        let is_short = record.idle.is_some_and(|wait| wait <= seconds(30));
+        ensure(record.state == State::Running && is_short, "the winner has left no idle record")?;
         self.heal();
         self.check_origin("survivor")
     }
@@ -363,8 +371,62 @@ impl Deployment {
         ensure(is_same, "the offer has changed")
     }
 
+    /// The leader's syncs are slow, and then hang. It would win the race for the offer, because its
+    /// partner's calls are slower.
+    fn hang_a_disk_that_was_slow(&mut self) -> Result<(), String> {
+        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        self.anchor().slowness.insert(1 - leader, Duration::from_millis(200));
+        self.cluster.machines[leader].disk.slow_down(Duration::ZERO, Duration::from_millis(300));
+        self.expect_survival(1 - leader, 0, seconds(8))?;
+        self.lose(leader, Loss::HungDisk, seconds(60));
+        self.run_for(seconds(2))?;
+        self.expect_survival(1 - leader, 0, seconds(5))?;
+        self.kill(leader);
+        self.end_losses();
+        Ok(())
+    }
+
+    /// The win ends with the winner's process. The loser must not wait for it.
+    fn restart_the_winner_just_after_its_claim(&mut self) -> Result<(), String> {
+        self.without_recovery(|world| {
+            world.isolate(1);
+            world.anchor().slowness.insert(1, seconds(1));
+            world.anchor().write_delay = seconds(1);
+            world.wait("pod 0 has won", |world| world.anchor().record()?.offer?.winner)?;
+            world.crash(0, Duration::ZERO);
+            world.heal();
+            world.run_for(seconds(2))?;
+            world.expect_survival(1, 0, seconds(5))
+        })
+    }
+
+    /// The follower wins, but learns of that only after the partition has healed. The leader must
+    /// leave the offer alone until the win has been used, and a new offer must follow.
+    fn lose_the_reply_to_a_claim_beside_a_leader(&mut self) -> Result<(), String> {
+        let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
+        self.without_recovery(|world| {
+            world.cut_off(leader);
+            world.anchor().write_delay = seconds(60);
+            world.wait("the follower has won", |world| world.anchor().record()?.offer?.winner)?;
+            let won = world.anchor().record().ok_or("there is no record")?;
+            world.heal();
+            world.anchor().unreachable_from.insert(1 - leader);
+            // Either may be elected now. Only the old leader's new offer would be a fault.
+            world.wait("there is a leader", |world| world.leader(PRODUCTION))?;
+            if let Some(client) = world.cluster.client(world.cluster.machines[leader].id) {
+                let id = world.status(leader).ok_or("the leader is down")?.id;
+                drop(client.with_identities(Identities::superuser()).transfer_leader(id));
+            }
+            world.run_for(seconds(6))?;
+            let offer = world.anchor().record().and_then(|record| record.offer);
+            ensure(offer == won.offer, "the loser has replaced the offer")?;
+            world.heal();
+            world.wait_for_confirmation()
+        })
+    }
+
     /// Returns the pods that lead as the only voter.
-    pub(super) fn sole_voters(&self) -> Vec<usize> {
+    pub(in crate::sim::anchored) fn sole_voters(&self) -> Vec<usize> {
         let mut pods = self.pods_of(PRODUCTION);
         pods.retain(|pod| {
             let node = self.cluster.machines[*pod].node();

@@ -170,9 +170,9 @@ impl Case {
                 .play(("afterwards", |_| Ok(())))
                 .and_then(|()| ensure(world.lineage() == lineage, "the cluster was replaced"));
         }
-        // A recovery or a rescue follows, unless the victim returns. `end_storm` starts another
+        // A recovery or a rescue follows, unless the victim returns. `restore_health` starts another
         // pod, and rescues the cluster if it does not become healthy by itself.
-        world.end_storm(lineage)?;
+        world.restore_health(lineage)?;
         world.play(("afterwards", |_| Ok(())))
     }
 }

@@ -1,0 +1,120 @@
+//! The conditions under which a restarted member starts its node (docs/design/anchor.md,
+//! "Restarts").
+//!
+//! The cluster may have been replaced while the member was down. The member therefore needs either
+//! a successful write of its own, or a quorum that runs without it.
+
+use super::{Protocol, READING, blank_record, idling::is_idle_by};
+use crate::{
+    consensus::Commit,
+    member::{
+        anchor::{
+            facts::{Decision, Facts, Step, StoreFacts},
+            record::{Record, Relation, State},
+        },
+        introduction::Introduction,
+    },
+    mutant::Mutant,
+};
+
+impl Protocol {
+    /// Decides for a member whose node has not started yet.
+    pub(super) fn decide_as_restarted(&mut self, store: StoreFacts, facts: &Facts<'_>) -> Decision {
+        self.restarted_at = Some(facts.now);
+        if self.relation(&[store.lineage]) == Some(Relation::Replaced) {
+            return Decision::step(Step::Retire);
+        }
+        // A read may be stale, but this instance's own write has compared with the latest record.
+        let is_confirmed =
+            self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
+        if is_confirmed || Mutant::ResumesUnasked.active() {
+            return Decision::step(Step::Resume);
+        }
+        if let Some(term) = term_of_quorum_without(store, facts) {
+            // The member may not have read the floor. A store that was rolled back to a time when
+            // it was the only voter would then elect itself.
+            self.register.raise_floor(store.lineage, Commit { term, index: 0 });
+            return Decision::step(Step::Resume);
+        }
+
+        let Some(record) = self.register.record().cloned() else {
+            self.register.replace(blank_record());
+            return Decision::wait(READING);
+        };
+        // The cluster has gone on without this member, whose write could make a renewal fail.
+        if self.is_below_floor(store.lineage, store.log_end) && !self.may_amend(&record) {
+            return Decision::wait(self.unreachable_cluster_message());
+        }
+        self.write_back(record, store, facts);
+        Decision::wait(READING)
+    }
+
+    /// Writes `record` again, without the statements that the start of this member makes false.
+    fn write_back(&mut self, mut record: Record, store: StoreFacts, facts: &Facts<'_>) {
+        // Members that have all moved find each other only through the record.
+        if record.age_of_data(store.lineage).is_some() {
+            record.list_address(&facts.address);
+        }
+
+        // If this member has won a tie-break, the win has ended with its process. The loser would
+        // wait for that process for as long as the record shows the win. A store below the floor is
+        // a copy, whose original may still use the win.
+        let is_won = record.offer.is_some_and(|offer| offer.winner.is_some());
+        let is_intact = record.lineage() == Some(store.lineage)
+            && !self.is_below_floor(store.lineage, store.log_end);
+        if is_won && is_intact && !Mutant::RestartKeepsWin.active() {
+            record.offer = None;
+            // If the winner has gone on alone, the loser's log ends in an earlier term. The index
+            // is left out, because the last entries may be on no voter's disk.
+            record.commit = record.commit.max(Commit { term: store.log_end.term, index: 0 });
+        }
+
+        // The node is going to serve, and the schedules may then run beyond their positions.
+        let ends_idling = is_idle_by(&record, store.lineage, store.id);
+        if ends_idling && !Mutant::RestartStaysIdle.active() {
+            record.idle = None;
+            record.put_positions_in_doubt();
+        }
+
+        // A rescue waits only for the leases. This member may complete a quorum, which needs time
+        // to cancel the rescue, or it would grant leases just before the founding.
+        let is_rescued = matches!(record.state, State::Rescuing { .. })
+            && !record.is_automatic_mark()
+            && !Mutant::RestartKeepsRescueTime.active();
+        if ends_idling || is_rescued {
+            self.register.replace(record);
+        } else {
+            // The write is no renewal, or members that keep crashing would prevent a recovery.
+            self.register.amend(record);
+        }
+    }
+}
+
+/// Returns the term of a leader that has a quorum without the member of `store`. That member's
+/// start gives the cluster no quorum that it did not have.
+fn term_of_quorum_without(store: StoreFacts, facts: &Facts<'_>) -> Option<u64> {
+    let others: Vec<&Introduction> = facts
+        .peers
+        .iter()
+        .copied()
+        .filter(|peer| peer.lineage == Some(store.lineage) && peer.id != Some(store.id))
+        .collect();
+    for leader in others.iter().filter(|peer| peer.id.is_some() && peer.leader() == peer.id) {
+        let term = leader.log_end.term;
+        let follows =
+            |peer: &&Introduction| peer.leader() == leader.id && peer.log_end.term == term;
+        let voters = leader.peers.iter().filter(|entry| entry.is_member && !entry.is_learner);
+        let following = voters
+            .clone()
+            .filter(|voter| others.iter().any(|peer| peer.id == Some(voter.id) && follows(peer)));
+        // A process that has just woken up still reports what it knew before. If this member has
+        // led since, its log ends in a later term.
+        if term >= store.log_end.term && following.count() * 2 > voters.count() {
+            return Some(term);
+        }
+        if Mutant::TrustsAnyLeader.active() {
+            return Some(0);
+        }
+    }
+    None
+}
