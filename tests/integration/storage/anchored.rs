@@ -27,7 +27,7 @@ use quorate::{Identities, Limits, Member, Release, member::Anchor};
 use tempfile::TempDir;
 use testkit::{ports, wait};
 
-use super::releases::{V0_6, V0_7, copy, stores};
+use super::releases::{V0_6, V0_7, V0_8, copy, stores};
 
 #[test]
 fn a_blank_record_of_0_6_gets_a_first_cluster() {
@@ -143,6 +143,67 @@ fn the_successor_of_a_cluster_that_0_7_closed_knows_the_downtime() {
     Instance::resume(V0_7, "closed").check_downtime();
 }
 
+#[test]
+fn a_blank_record_of_0_8_gets_a_first_cluster() {
+    let instance = Instance::resume(V0_8, "blank");
+    instance.check_successor();
+    instance.check_empty();
+}
+
+#[test]
+fn a_founding_that_0_8_began_is_completed() {
+    let instance = Instance::resume(V0_8, "founding");
+    instance.check_same_cluster();
+    instance.check_empty();
+}
+
+#[test]
+fn an_anchored_member_of_0_8_keeps_its_cluster_and_data() {
+    let instance = Instance::resume(V0_8, "running");
+    instance.check_same_cluster();
+    instance.check_data();
+}
+
+#[test]
+fn a_rescue_that_0_8_began_keeps_the_data() {
+    let instance = Instance::resume(V0_8, "rescuing");
+    instance.check_successor();
+    instance.check_data();
+}
+
+#[test]
+fn a_cluster_is_founded_from_a_survivor_file_of_0_8() {
+    let instance = Instance::resume(V0_8, "survivor");
+    instance.check_same_cluster();
+    instance.check_data();
+}
+
+#[test]
+fn a_rescue_that_0_8_allowed_to_be_empty_needs_no_survivor() {
+    let instance = Instance::resume(V0_8, "rescuing-or-empty");
+    instance.check_successor();
+    instance.check_empty();
+}
+
+#[test]
+fn a_cluster_that_0_8_closed_or_began_to_close_gets_an_empty_successor() {
+    for stage in ["closing", "closed"] {
+        let instance = Instance::resume(V0_8, stage);
+        instance.check_successor();
+        instance.check_empty();
+    }
+}
+
+#[test]
+fn two_voters_of_0_8_keep_their_votes_and_data() {
+    check_two_voters(&Stage::load(V0_8, "anchored/two-voters"));
+}
+
+#[test]
+fn the_successor_of_a_cluster_that_0_8_closed_knows_the_downtime() {
+    Instance::resume(V0_8, "closed").check_downtime();
+}
+
 /// Restarts both voters of a stage, each at a new address.
 pub(crate) fn check_two_voters(stage: &Stage) -> [Instance; 2] {
     // The file `MEMBERS` has a line for each member, which starts with its id.
@@ -234,10 +295,10 @@ impl Stage {
 
 /// A running instance that was started on a copy of a stage.
 pub(crate) struct Instance {
-    member: Member,
+    pub(crate) member: Member,
     /// The record of the earlier release, and one that this instance has written in its place.
-    old_record: String,
-    new_record: String,
+    pub(crate) old_record: String,
+    pub(crate) new_record: String,
     _data: TempDir,
 }
 
@@ -330,7 +391,7 @@ impl Anchor for InMemory {
 }
 
 /// Returns the further words of the line of `record` that starts with `key`.
-fn field<'a>(record: &'a str, key: &str) -> Vec<&'a str> {
+pub(crate) fn field<'a>(record: &'a str, key: &str) -> Vec<&'a str> {
     let line = record.lines().find(|line| line.starts_with(key)).expect("a complete record");
     line.split(' ').skip(1).collect()
 }

@@ -13,7 +13,7 @@ use testkit::{ports, wait};
 
 use super::{
     recipes,
-    releases::{V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, copy, listing, path, stores},
+    releases::{V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, copy, listing, path, stores},
 };
 
 /// The first three members vote, and the fourth is a learner.
@@ -48,6 +48,11 @@ fn members_of_0_6_keep_their_identity_data_and_recipes() {
 #[test]
 fn members_of_0_7_keep_their_identity_data_and_recipes() {
     check_members(V0_7, check_recipes);
+}
+
+#[test]
+fn members_of_0_8_keep_their_identity_data_and_recipes() {
+    check_members(V0_8, check_recipes);
 }
 
 fn check_recipes(member: &Member) {

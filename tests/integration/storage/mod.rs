@@ -16,6 +16,7 @@
 
 mod anchored;
 mod compaction;
+mod lines;
 mod member_directories;
 mod outcomes;
 mod ranges;
@@ -26,6 +27,7 @@ mod releases;
 #[cfg(windows)]
 mod scanner;
 mod schedules;
+mod transient;
 mod values_and_records;
 
 use std::sync::atomic::AtomicU64;

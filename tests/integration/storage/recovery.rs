@@ -4,22 +4,111 @@
 //! That module has a table of the stages. The *setting* is the `recover_after` that the cluster has
 //! replicated, and the *option* is the one with which an instance is started. The anchor's record
 //! has the setting as its `wait`. Each recovery founds a *successor*, which counts the earlier
-//! clusters as its predecessors. The *writer* is that module, run with release 0.7.
+//! clusters as its predecessors. The *writer* is that module, run with an earlier release.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
 use std::{fs, time::Duration};
 
-use quorate::{ClusterId, Config, NodeId, Service};
+use quorate::{ClusterId, Config, NodeId, Release, Service};
 
 use super::{
     anchored::{Instance, Stage, check_two_voters},
-    releases::{V0_7, check_recovered, copy, open, stores},
+    releases::{V0_7, V0_8, check_recovered, copy, open, stores},
 };
 
-/// A bare node has no option and no anchor, so it can have the setting only from its store.
 #[test]
 fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
+    check_stores(V0_7);
+}
+
+#[test]
+fn stores_of_0_8_keep_their_recovery_setting_and_their_digest() {
+    check_stores(V0_8);
+}
+
+#[test]
+fn a_founding_with_recovery_that_0_7_began_is_completed() {
+    check_founding(V0_7);
+}
+
+#[test]
+fn a_founding_with_recovery_that_0_8_began_is_completed() {
+    check_founding(V0_8);
+}
+
+#[test]
+fn a_member_of_0_7_with_a_recovery_setting_keeps_its_cluster_and_data() {
+    check_member(V0_7);
+}
+
+#[test]
+fn a_member_of_0_8_with_a_recovery_setting_keeps_its_cluster_and_data() {
+    check_member(V0_8);
+}
+
+#[test]
+fn two_voters_of_0_7_with_a_recovery_setting_keep_their_votes_and_data() {
+    check_voters(V0_7);
+}
+
+#[test]
+fn two_voters_of_0_8_with_a_recovery_setting_keep_their_votes_and_data() {
+    check_voters(V0_8);
+}
+
+#[test]
+fn a_recovery_that_0_7_began_keeps_the_data() {
+    check_marked(V0_7);
+}
+
+#[test]
+fn a_recovery_that_0_8_began_keeps_the_data() {
+    check_marked(V0_8);
+}
+
+#[test]
+fn a_recovery_that_0_7_won_or_completed_keeps_its_cluster_and_data() {
+    check_won(V0_7);
+}
+
+#[test]
+fn a_recovery_that_0_8_won_or_completed_keeps_its_cluster_and_data() {
+    check_won(V0_8);
+}
+
+#[test]
+fn a_cluster_that_0_7_recovered_without_a_tree_continues_with_and_without_its_setting() {
+    check_without_tree(V0_7);
+}
+
+#[test]
+fn a_cluster_that_0_8_recovered_without_a_tree_continues_with_and_without_its_setting() {
+    check_without_tree(V0_8);
+}
+
+#[test]
+fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_downtime() {
+    check_empty_instance(V0_7);
+}
+
+#[test]
+fn an_empty_instance_replaces_a_record_of_0_8_with_a_finite_wait_and_knows_the_downtime() {
+    check_empty_instance(V0_8);
+}
+
+#[test]
+fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
+    check_backup(V0_7);
+}
+
+#[test]
+fn a_backup_of_a_cluster_that_0_8_recovered_serves_without_an_anchor() {
+    check_backup(V0_8);
+}
+
+/// A bare node has no option and no anchor, so it can have the setting only from its store.
+fn check_stores(release: Release) {
     // `check_recovered` compares the status, with the digest of the state, to the file `expected`.
     for (stage, setting, predecessors) in [
         ("running", Some(FIRST_WAIT), 0),
@@ -29,7 +118,7 @@ fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
         ("recovered-empty", Some(LATER_WAIT), 2),
         ("turned-off", None, 2),
     ] {
-        let stored = stores(V0_7).join("recovery").join(stage);
+        let stored = stores(release).join("recovery").join(stage);
         let expected = fs::read_to_string(stored.join("expected")).expect("the status");
         // That file starts with the member's id.
         let number = expected.split(' ').next().and_then(|word| word.parse().ok());
@@ -42,65 +131,58 @@ fn stores_of_0_7_keep_their_recovery_setting_and_their_digest() {
         let config =
             if has_joined { Config::joining(name, id) } else { Config::founding(name, id, [id]) };
         let mut cluster = open([config.build().expect("in range")], |_| data.path().into());
-        check_recovered(&mut cluster, V0_7, &stored);
+        check_recovered(&mut cluster, release, &stored);
         let status = cluster.status(id);
         assert_eq!(status.recover_after, setting, "{stage}");
         assert_eq!(status.predecessors.len(), predecessors, "{stage}");
     }
 }
 
-#[test]
-fn a_founding_with_recovery_that_0_7_began_is_completed() {
-    let instance = resume("founding", Some(FIRST_WAIT));
+fn check_founding(release: Release) {
+    let instance = resume(release, "founding", Some(FIRST_WAIT));
     instance.check_same_cluster();
     instance.check_empty();
 }
 
-#[test]
-fn a_member_of_0_7_with_a_recovery_setting_keeps_its_cluster_and_data() {
+fn check_member(release: Release) {
     for (stage, wait) in [("running", FIRST_WAIT), ("changed", LATER_WAIT)] {
-        let instance = resume(stage, Some(wait));
+        let instance = resume(release, stage, Some(wait));
         instance.check_same_cluster();
         instance.check_data();
     }
 }
 
-#[test]
-fn two_voters_of_0_7_with_a_recovery_setting_keep_their_votes_and_data() {
-    for instance in check_two_voters(&load("two-voters", Some(LATER_WAIT))) {
+fn check_voters(release: Release) {
+    for instance in check_two_voters(&load(release, "two-voters", Some(LATER_WAIT))) {
         instance.check_setting(Some(LATER_WAIT));
     }
 }
 
-#[test]
-fn a_recovery_that_0_7_began_keeps_the_data() {
-    let instance = resume("marked", Some(LATER_WAIT));
+fn check_marked(release: Release) {
+    let instance = resume(release, "marked", Some(LATER_WAIT));
     instance.check_successor();
     instance.check_data();
 }
 
-#[test]
-fn a_recovery_that_0_7_won_or_completed_keeps_its_cluster_and_data() {
+fn check_won(release: Release) {
     for stage in ["survivor", "recovered"] {
-        let instance = resume(stage, Some(LATER_WAIT));
+        let instance = resume(release, stage, Some(LATER_WAIT));
         instance.check_same_cluster();
         instance.check_data();
     }
 }
 
-#[test]
-fn a_cluster_that_0_7_recovered_without_a_tree_continues_with_and_without_its_setting() {
+fn check_without_tree(release: Release) {
     for (stage, wait) in [("recovered-empty", Some(LATER_WAIT)), ("turned-off", None)] {
-        let instance = resume(stage, wait);
+        let instance = resume(release, stage, wait);
         instance.check_same_cluster();
         instance.check_empty();
     }
 }
 
-#[test]
-fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_downtime() {
+fn check_empty_instance(release: Release) {
     // `None` starts the instance on an empty directory.
-    let instance = load("running", Some(FIRST_WAIT)).resume(None);
+    let instance = load(release, "running", Some(FIRST_WAIT)).resume(None);
     instance.check_successor();
     instance.check_empty();
     // The *downtime* is the period between the two clusters. It must start at the time of the last
@@ -108,9 +190,8 @@ fn an_empty_instance_replaces_a_record_of_0_7_with_a_finite_wait_and_knows_the_d
     instance.check_downtime();
 }
 
-#[test]
-fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
-    let backup = fs::read(stores(V0_7).join("recovery/recovered/backup")).expect("the backup");
+fn check_backup(release: Release) {
+    let backup = fs::read(stores(release).join("recovery/recovered/backup")).expect("the backup");
     let data = tempfile::tempdir().expect("a directory");
     let id = NodeId::new(1).expect("not 0");
     let config = Config::restoring(ClusterId::named("restored"), id, [id], [backup.into()]);
@@ -123,14 +204,14 @@ fn a_backup_of_a_cluster_that_0_7_recovered_serves_without_an_anchor() {
 }
 
 /// Resumes a stage with `wait` as the option, and checks that this is the setting.
-fn resume(stage: &str, wait: Option<Duration>) -> Instance {
-    let instance = load(stage, wait).resume(Some("data"));
+fn resume(release: Release, stage: &str, wait: Option<Duration>) -> Instance {
+    let instance = load(release, stage, wait).resume(Some("data"));
     instance.check_setting(wait);
     instance
 }
 
-fn load(stage: &str, recover_after: Option<Duration>) -> Stage {
-    let mut stage = Stage::load(V0_7, &format!("recovery/{stage}"));
+fn load(release: Release, stage: &str, recover_after: Option<Duration>) -> Stage {
+    let mut stage = Stage::load(release, &format!("recovery/{stage}"));
     stage.recover_after = recover_after;
     stage
 }

@@ -41,6 +41,7 @@ pub(crate) const V0_4: Release = Release { major: 0, minor: 4 };
 pub(crate) const V0_5: Release = Release { major: 0, minor: 5 };
 pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
+pub(crate) const V0_8: Release = Release { major: 0, minor: 8 };
 /// The release to whose rules a cluster upgrades once all its members run this build.
 const NEWEST_RULES: Release = Release { major: 0, minor: 8 };
 
@@ -80,6 +81,11 @@ fn stores_of_0_7_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn stores_of_0_8_open_whole_and_their_recipes_continue() {
+    check_directories(V0_8);
+}
+
+#[test]
 fn records_of_0_3_open_whole_and_their_recipes_continue() {
     check_records(V0_3);
 }
@@ -105,6 +111,11 @@ fn records_of_0_7_open_whole_and_their_recipes_continue() {
 }
 
 #[test]
+fn records_of_0_8_open_whole_and_their_recipes_continue() {
+    check_records(V0_8);
+}
+
+#[test]
 fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
     check_restored(V0_3);
 }
@@ -127,6 +138,11 @@ fn a_cluster_that_0_6_restored_keeps_its_ancestry() {
 #[test]
 fn a_cluster_that_0_7_restored_keeps_its_ancestry() {
     check_restored(V0_7);
+}
+
+#[test]
+fn a_cluster_that_0_8_restored_keeps_its_ancestry() {
+    check_restored(V0_8);
 }
 
 #[test]
@@ -157,6 +173,11 @@ fn a_backup_of_0_6_is_restored_whole_and_its_recipes_continue() {
 #[test]
 fn a_backup_of_0_7_is_restored_whole_and_its_recipes_continue() {
     check_backup(V0_7);
+}
+
+#[test]
+fn a_backup_of_0_8_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_8);
 }
 
 /// Checks a cluster that `release` restored from a backup, and then wrote to.
@@ -220,7 +241,7 @@ fn check_records(release: Release) {
     check_founders(cluster, release, &records);
 }
 
-fn founders() -> [Config; 3] {
+pub(crate) fn founders() -> [Config; 3] {
     let ids = numbers();
     ids.map(|id| {
         // The limits of the stored cluster must apply. If those of this configuration did, the tree

@@ -12,14 +12,23 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use quorate::{ClusterId, Config, Error, NodeId, Service, service::Schedule};
+use quorate::{ClusterId, Config, Error, NodeId, Release, Service, service::Schedule};
 use tokio::select;
 
-use super::releases::{V0_7, check_recovered, copy, open, stores};
+use super::releases::{V0_7, V0_8, check_recovered, copy, open, stores};
 
 #[test]
 fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
-    let stored = stores(V0_7).join("schedules");
+    check_schedules(V0_7);
+}
+
+#[test]
+fn schedules_of_0_8_keep_their_pauses_and_their_changes_of_times() {
+    check_schedules(V0_8);
+}
+
+fn check_schedules(release: Release) {
+    let stored = stores(release).join("schedules");
     let data = tempfile::tempdir().expect("a directory");
     copy(&stored.join("1"), data.path());
     let id = NodeId::new(1).expect("not 0");
@@ -29,7 +38,7 @@ fn schedules_of_0_7_keep_their_pauses_and_their_changes_of_times() {
     // selects.
     cluster.wall_ms = None;
     // Before any time passes, the member's status must equal the one that the writer has saved.
-    check_recovered(&mut cluster, V0_7, &stored);
+    check_recovered(&mut cluster, release, &stored);
     cluster.run_for(START);
 
     let service = Service::new(cluster.client(id));

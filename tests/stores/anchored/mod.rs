@@ -59,6 +59,11 @@ struct Register {
     /// The state in which the record stays. The write that enters it loses its response, and later
     /// writes fail, so the instance cannot go on to the next stage.
     held_state: Option<&'static str>,
+    /// Recognizes a line with which the record stays. The write that adds it succeeds, and later
+    /// writes fail.
+    held_line: Option<fn(&str) -> bool>,
+    /// The time that each call takes.
+    delay: Duration,
 }
 
 impl Stages {
@@ -88,7 +93,7 @@ impl Stages {
         let lost = self.start("first")?;
         let survivor = self.start("second")?;
         self.save_two_voters("two-voters", &survivor)?;
-        drop(lost);
+        let survivor = self.lose_partner(lost, survivor, self.builder("second"))?;
 
         self.hold(Some("rescuing"));
         let rescue = thread::spawn(move || survivor.rescue::<&str>([]));
@@ -140,10 +145,37 @@ impl Stages {
         self.anchor.lock().held_state = state;
     }
 
+    /// Makes the record stay once it has a line that `is_held` accepts. `None` lets it go on.
+    pub(crate) fn hold_line(&self, is_held: Option<fn(&str) -> bool>) {
+        self.anchor.lock().held_line = is_held;
+    }
+
+    /// Makes each call to the anchor take this time.
+    pub(crate) fn set_delay(&self, delay: Duration) {
+        self.anchor.lock().delay = delay;
+    }
+
+    /// Leaves one of two voters without a quorum. From release 0.8 on, the `survivor` would win a
+    /// tie-break, so it is replaced by a process of `builder`, which no confirmation names.
+    pub(crate) fn lose_partner(
+        &self,
+        lost: Member,
+        survivor: Member,
+        builder: Builder,
+    ) -> Result<Member> {
+        self.hold(Some("running"));
+        drop(lost);
+        drop(survivor);
+        self.hold(None);
+        let survivor = builder.start()?;
+        wait_until(|| survivor.client().status().wait().is_ok());
+        Ok(survivor)
+    }
+
     /// Waits until the `second` instance votes, and saves it together with the first.
     pub(crate) fn save_two_voters(&self, stage: &str, second: &Member) -> Result<()> {
         second.ready().wait()?;
-        // From release 0.7 on, the second instance becomes a voter only after a minute.
+        // In release 0.7, the second instance becomes a voter only after a minute.
         wait_until(|| {
             let status = second.client().status().wait();
             status.is_ok_and(|status| status.members.values().filter(|m| m.voter).count() == 2)
@@ -157,18 +189,18 @@ impl Stages {
         Ok(())
     }
 
-    /// Waits until the record is in the held state, and copies it and the files of `instance`.
+    /// Waits until the record is held, and copies it and the files of `instance`.
     pub(crate) fn save(&self, stage: &str, instance: &str) -> Result<()> {
         wait_until(|| self.anchor.lock().is_held());
         // Lets the instance finish its writes. Nothing signals their end, so the time is generous.
         thread::sleep(Duration::from_secs(3));
         let copy = self.output.join(stage).join("data");
         self.copy_files(instance, &copy)?;
-        let record = self.anchor.lock().record.clone().expect("it is in the held state");
+        let record = self.anchor.lock().record.clone().expect("it is held");
         Ok(fs::write(copy.with_file_name("record"), record)?)
     }
 
-    fn copy_files(&self, instance: &str, copy: &Dir) -> Result<()> {
+    pub(crate) fn copy_files(&self, instance: &str, copy: &Dir) -> Result<()> {
         fs::create_dir_all(copy)?;
         for entry in fs::read_dir(self.data.join(instance))? {
             let entry = entry?;
@@ -184,26 +216,39 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, Register> {
         self.0.lock().expect("no thread panics with it")
     }
+
+    /// Blocks the thread that makes the calls of one instance.
+    fn delay(&self) {
+        let delay = self.lock().delay;
+        thread::sleep(delay);
+    }
 }
 
 impl Anchor for Shared {
     async fn read(&mut self) -> io::Result<Option<String>> {
+        self.delay();
         Ok(self.lock().record.clone())
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
+        self.delay();
         let mut register = self.lock();
         if register.is_held() || register.record.as_deref() != old {
             return Ok(false);
         }
         register.record = Some(new.to_owned());
         // The write that enters the held state is applied, but reported as failed.
-        Ok(!register.is_held())
+        Ok(!register.is_in_held_state())
     }
 }
 
 impl Register {
     fn is_held(&self) -> bool {
+        let mut lines = self.record.iter().flat_map(|record| record.lines());
+        self.is_in_held_state() || self.held_line.is_some_and(|is_held| lines.any(is_held))
+    }
+
+    fn is_in_held_state(&self) -> bool {
         let (Some(record), Some(state)) = (&self.record, self.held_state) else { return false };
         record.contains(&format!("\nstate {state}\n"))
     }
@@ -218,7 +263,7 @@ pub(crate) fn write_data(member: &Member) -> Result<()> {
     Ok(member.close().wait()?)
 }
 
-fn block_on<F: Future>(future: F) -> F::Output {
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
 }
 

@@ -164,7 +164,7 @@ impl Cluster {
         }
     }
 
-    fn keep_running(&mut self, call: impl Future + 'static) {
+    pub(crate) fn keep_running(&mut self, call: impl Future + 'static) {
         self.calls.push(Box::pin(async move { drop(call.await) }));
     }
 

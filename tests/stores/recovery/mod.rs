@@ -70,7 +70,8 @@ fn recover_with_survivor(stages: &Stages, lost: Member) -> Result<()> {
     let survivor = stages.builder("second").recover_after(LATER_WAIT).start()?;
     stages.save_two_voters("two-voters", &survivor)?;
     write_status(&stages.output.join("two-voters"), &survivor)?;
-    drop(lost);
+    let builder = stages.builder("second").recover_after(LATER_WAIT);
+    let survivor = stages.lose_partner(lost, survivor, builder)?;
 
     stages.hold(Some("rescuing-or-empty"));
     stages.save("marked", "second")?;

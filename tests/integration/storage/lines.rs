@@ -1,0 +1,126 @@
+//! Instances continue from the records that `tests/stores/lines/mod.rs` saved, which have the
+//! optional lines of release 0.8 (docs/design/anchor.md, "The record").
+//!
+//! That module has a table of the stages. An instance ignores an optional line that it cannot
+//! parse, so the tests depend on the effect of a line where they can. A *successor* is a cluster
+//! that replaces the stored one.
+
+use std::{future::pending, time::Duration};
+
+use quorate::{Error, service::Schedule};
+use testkit::wait;
+use tokio::select;
+
+use super::{
+    anchored::{Instance, Stage, check_two_voters, field},
+    releases::V0_8,
+};
+
+#[test]
+fn an_instance_joins_a_cluster_of_0_8_that_has_invited_another() {
+    let stage = load_with_recovery("invited");
+    let first = stage.resume(Some("data"));
+    first.check_same_cluster();
+    let second = stage.resume(None);
+    second.check_same_cluster();
+    second.check_data();
+}
+
+#[test]
+fn the_listed_voters_of_0_8_keep_their_votes_and_data() {
+    for instance in check_two_voters(&load_with_recovery("voters")) {
+        check_commit(&instance);
+    }
+}
+
+/// Without the line `voters`, the instance would wait for a quarter of an hour.
+#[test]
+fn a_voter_that_0_8_listed_recovers_after_the_shorter_wait() {
+    let instance = load_with_recovery("voters").resume(Some("data"));
+    instance.check_successor();
+    instance.check_data();
+}
+
+#[test]
+fn the_winner_of_a_tie_break_of_0_8_goes_on_alone_and_takes_the_loser_back() {
+    let stage = load_with_recovery("won");
+    let winner = stage.resume(Some("data"));
+    winner.check_same_cluster();
+    check_commit(&winner);
+
+    let loser = stage.resume(Some("other-data"));
+    loser.check_same_cluster();
+    loser.check_data();
+    wait::until("the loser votes again", || {
+        let status = loser.member.client().status().wait().expect("a status");
+        status.members.values().filter(|member| member.voter).count() == 2
+    });
+}
+
+#[test]
+fn a_voter_that_idled_with_0_8_serves_again_and_removes_the_line() {
+    let instance = load("idle").resume(Some("data"));
+    instance.check_same_cluster();
+    instance.check_data();
+    assert!(!instance.new_record.contains("\nidle "), "{}", instance.new_record);
+}
+
+/// Without the line `idle`, the wait of that stage would be endless.
+#[test]
+fn the_successor_of_an_idle_or_closed_cluster_of_0_8_inherits_an_exact_position() {
+    for stage in ["idle", "closed"] {
+        check_inherited_pause(&load(stage).resume(None));
+    }
+}
+
+#[test]
+fn the_successor_of_a_running_cluster_of_0_8_inherits_a_position_in_doubt() {
+    check_inherited_pause(&load_with_recovery("invited").resume(None));
+}
+
+/// Checks that the line `commit`, a term and an index, has not fallen.
+fn check_commit(instance: &Instance) {
+    let commit = |record| -> Vec<u64> {
+        field(record, "commit").iter().map(|word| word.parse().expect("a number")).collect()
+    };
+    assert!(commit(&instance.new_record) >= commit(&instance.old_record));
+}
+
+/// Checks that the schedule is paused in a new tree, which only the line `schedules` can cause.
+fn check_inherited_pause(instance: &Instance) {
+    instance.check_successor();
+    instance.check_empty();
+
+    let member = &instance.member;
+    let schedule = Schedule::every(Duration::from_secs(1));
+    let is_paused = async {
+        // The status is an error until the call below has created the schedule.
+        let control = member.schedule_control(SCHEDULE);
+        while !control.status().await.is_ok_and(|status| status.is_paused) {
+            member.sleep(Duration::from_millis(50)).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    let check = async {
+        select! {
+            ended = member.schedule(SCHEDULE, schedule, |_, _| pending()) => {
+                panic!("the schedule ended: {ended:?}")
+            }
+            paused = tokio::time::timeout(wait::DEADLINE, is_paused) => paused,
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    runtime.expect("a runtime").block_on(check).expect("a pause").expect("a running member");
+}
+
+fn load(stage: &str) -> Stage {
+    Stage::load(V0_8, &format!("lines/{stage}"))
+}
+
+fn load_with_recovery(stage: &str) -> Stage {
+    let mut stage = load(stage);
+    stage.recover_after = Some(Duration::from_secs(20));
+    stage
+}
+
+const SCHEDULE: &str = "/app/schedule";

@@ -1,0 +1,52 @@
+//! The containers that `tests/stores/transient/mod.rs` left behind are still *transient*: they are
+//! removed with their last child, and not after a grace period. Those of the last round are only in
+//! the log.
+
+use fixtures::world::{World, numbers};
+use quorate::List;
+
+use super::releases::{V0_8, check_recovered, copy, founders, open, path, stores};
+
+#[test]
+fn containers_of_0_8_are_removed_with_their_last_claim() {
+    let stored = stores(V0_8);
+    let copies = tempfile::tempdir().expect("a directory");
+    let mut cluster = open(founders(), |id| {
+        copy(&stored.join(id), &copies.path().join(id));
+        copies.path().join(id).into()
+    });
+    check_recovered(&mut cluster, V0_8, &stored);
+    assert_eq!(children(&cluster, "/parents"), None, "the writer has released these locks");
+
+    let mut containers = Vec::new();
+    for round in ROUNDS {
+        let recipes = ["lock", "leader", "semaphore"];
+        containers.extend(recipes.map(|recipe| format!("/transient/{round}/{recipe}")));
+        containers.push(format!("/written-{round}/lock"));
+    }
+    for container in &containers {
+        assert!(children(&cluster, container).is_some(), "{container} is missing");
+    }
+
+    // The sessions of the claims expire.
+    cluster.until(|cluster| {
+        let counts = containers.iter().filter_map(|container| children(cluster, container));
+        let counts: Vec<usize> = counts.collect();
+        assert!(!counts.contains(&0), "a container has outlived its children");
+        counts.is_empty()
+    });
+    assert_eq!(children(&cluster, "/transient"), None);
+    for round in ROUNDS {
+        assert_eq!(children(&cluster, &format!("/written-{round}")), Some(0));
+    }
+}
+
+/// Returns the number of children of a znode on the first member, or `None` if it is missing.
+fn children(cluster: &World, parent: &str) -> Option<usize> {
+    let view = cluster.servers[&numbers()[0]].host.node().view();
+    let page = view.list(&List::of(path(parent))).ok()?;
+    Some(page.children.len())
+}
+
+/// The writer's rounds that have left claims.
+const ROUNDS: [u32; 2] = [1, 4];
