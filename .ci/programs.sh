@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7 [--real-time]
+# .ci/programs.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7|0.8 [--real-time]
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
 # tree, and runs its deterministic tests and its examples. The benchmarks are only compiled. From
@@ -34,6 +34,10 @@ main() {
         run_other_tests
         if since 0.7; then
             cargo test "${anchors[@]}" --example orders || failed+=("tests of the example orders")
+        fi
+        if since 0.8; then
+            cargo test "${anchors[@]}" --no-fail-fast --test lifecycle --test routes ||
+                failed+=("quorate-anchors in real time")
         fi
     else
         run_deterministic_tests
@@ -106,6 +110,9 @@ adapt_manifests() {
 adapt_anchors() {
     local manifest=anchors/Cargo.toml features
     features=$(toml_list kubernetes postgres)
+    if since 0.8; then
+        features=$(toml_list axum kubernetes object-store postgres prometheus)
+    fi
     local library="quorate-anchors = { path = \"$tree/anchors\", features = $features }"
     rm -r anchors/src
     cp "$tree/anchors/Cargo.lock" anchors
@@ -185,7 +192,7 @@ patch_programs() {
         edit "/^const NEWEST_RULES/s/major: 0, minor: [0-9]*/$rules/" \
             tests/integration/storage/releases.rs
     fi
-    if since 0.3; then
+    if since 0.3 && ! since 0.8; then
         expect_no_path_after_release
     fi
     if [ "$release" != 0.1 ]; then
@@ -284,6 +291,14 @@ select_deterministic_tests() {
         select_tests --test=integration 'service::client::*' '-storage::anchored::*'
         select_tests --test=outage '*'
     fi
+    if since 0.8; then
+        # This test also checks that release's own files.
+        never_run+=(embedding::mistakes::the_tests_commit_exactly_the_mistakes_of_the_manual)
+        select_tests --test=integration 'embedding::mistakes::'{contract,numbers,ticks,transports}'::*' \
+            '-storage::recovery::*' 'storage::recovery::stores_of_*' 'storage::recovery::a_backup_*'
+        select_tests --bin=quorate \
+            '-*::a_session_is_opened_past_an_address_that_only_accepts_the_connection'
+    fi
 }
 
 # select_tests TARGET [PATTERN | -PATTERN]...: adds the tests of a target that match a glob pattern
@@ -352,10 +367,14 @@ run_examples() {
     done
 }
 
-# The example and the other tests need servers, so they are only compiled.
+# The example and the other tests need servers or real time, so they are only compiled.
 test_anchors() {
+    local tests=(--test conformance)
+    if since 0.8; then
+        tests+=(--test bucket)
+    fi
     cargo build "${anchors[@]}" --examples --test '*' &&
-        cargo test "${anchors[@]}" --test conformance
+        cargo test "${anchors[@]}" "${tests[@]}"
 }
 
 # The profile optimizes the library, but not the programs. They use deprecated items, and Cargo

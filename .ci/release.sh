@@ -37,8 +37,12 @@ case $release in
         commit=402207fca7fb1e92bac2d1b49b79331d68c3e993
         packages=(cli examples/embedding examples/service testkit tests tests/zookeeper)
         ;;
+    0.8)
+        commit=894ea116a76b58de66063e15810203d9ed7de7c7
+        packages=(cli examples/embedding testkit tests tests/programs/service tests/zookeeper)
+        ;;
     *)
-        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5, 0.6 or 0.7" >&2
+        echo "unknown release \"$release\": must be 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7 or 0.8" >&2
         exit 2
         ;;
 esac

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7
+# .ci/upgrade.sh 0.1|0.2|0.3|0.4|0.5|0.6|0.7|0.8
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (tests/programs/service), and runs

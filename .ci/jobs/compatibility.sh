@@ -30,7 +30,7 @@ anchors_semver() {
         --all-features --release-type minor --baseline-root "$baseline/anchors"
 }
 
-releases=(0.1 0.2 0.3 0.4 0.5 0.6 0.7)
+releases=(0.1 0.2 0.3 0.4 0.5 0.6 0.7 0.8)
 
 job compatibility
 for release in "${releases[@]}"; do
