@@ -66,7 +66,7 @@ for job in "$@"; do
     case $job in
     run) ;;
     simulation)
-        packages g++
+        packages g++ rumur
         toolchain nightly
         cargo_tool cargo-fuzz 0.13.2
         ;;

@@ -62,6 +62,20 @@ mutants() {
         cargo run --profile checked --package quorate --features sim --example swarm -- --mutants
 }
 
+# Checks the model of the anchor's protocols, and its mutants (tools/model/README.md).
+model() {
+    command -v rumur >/dev/null || missing "rumur" "apt-get install rumur"
+    command -v cc >/dev/null || missing "a C compiler" "apt-get install gcc"
+    python3 -B tools/model/check.py
+}
+
+# The inputs of `model`, which reads none of the library.
+model_and_rumur() {
+    files tools/model ':!*.md' ".ci/jobs/$1.sh"
+    # The step itself reports a missing tool.
+    rumur --version 2>/dev/null || true
+}
+
 # Fuzzes each target briefly, starting from its committed corpus.
 fuzz_smoke() {
     command -v cargo-fuzz >/dev/null || missing "cargo-fuzz" "cargo install --locked cargo-fuzz"
@@ -108,6 +122,7 @@ step swarm --reads library swarm
 step new-seeds --reads library_and_commit new_seeds
 step storage-faults --reads code storage_faults
 step mutants --reads library mutants
+step model --reads model_and_rumur model
 step fuzz --reads library_and_nightly fuzz_smoke
 
 # It tests `HEAD`, and can take over an hour on two cores: raise STEP_SECONDS_MAX.
