@@ -46,7 +46,7 @@ macro_rules! mutants {
 // the words of its descriptions. For "bootstrap", start at "The bootstrap check" in identity.md.
 //
 // A *plain* command is one outside a session. To *pin* a store is to record it durably as that of a
-// peer. An anchor's record is *idle* while its cluster has stopped serving. A *promise* in "outage"
+// peer. An anchor's record is *idle* while its last voter is stopping. A *promise* in "outage"
 // is a voter's assurance that it will not begin a recovery for a while. An *offer* is the entry in
 // the record that one of two voters may claim in a tie-break, and the *partner* is the other voter.
 //

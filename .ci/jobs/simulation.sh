@@ -27,14 +27,19 @@ swarm() {
     "$program" --from 4272143994295 --seeds 1 --keep-going 1
     "$program" --offender --seeds 90
     "$program" --obstacles --seeds 30
-    "$program" --anchored --seeds 500
-    "$program" --recovery --seeds 500
+    "$program" --anchored --seeds 400
+    "$program" --recovery --seeds 274
     "$program" --tie-breaks --seeds 624
-    "$program" --outages --seeds 943
-    "$program" --stops --seeds 354
+    "$program" --outages --seeds 445
+    "$program" --stops --seeds 370
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done
+}
+
+anchor_swarm() {
+    build_checked --example swarm
+    "$output/checked/examples/swarm" --anchor-swarm --seeds 2000
 }
 
 # Plays other seeds at each commit, because fixed ones find nothing new in code that has passed them.
@@ -119,6 +124,7 @@ job simulation
 step scenarios --reads library scenarios
 step long-tests --reads code long_tests
 step swarm --reads library swarm
+step anchor-swarm --reads library anchor_swarm
 step new-seeds --reads library_and_commit new_seeds
 step storage-faults --reads code storage_faults
 step mutants --reads library mutants

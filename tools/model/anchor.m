@@ -17,7 +17,7 @@ type
     -- Restarts
     AnyReportOfLeaderSuffices,
     OnlySoleVoterWritesFirst,
-    SoleVoterTakesLeadersWord,
+    QuorumSetsNoFloor,
     RestartKeepsWonOffer,
     RestartKeepsFloor,
     -- Tie-breaks
@@ -385,7 +385,7 @@ begin
   alias self: instances[i] do
     if GUARDS_AGAINST_COPIES then
       for j: Slot do
-        self.is_below_floor[j] := !reaches_floor(j);
+        self.is_below_floor[j] := self.is_below_floor[j] | !reaches_floor(j);
       end;
     end;
     -- A record without the confirmed offer counts only if it is later than the confirmation.
@@ -888,8 +888,6 @@ ruleset i: Slot do
       rule "restarts because the cluster runs without it"
         !self.is_running
         & may_start
-        -- An old copy of a sole voter's store would lead before it has read the floor.
-        & (self.voters != Itself | MUTANT = SoleVoterTakesLeadersWord)
         & exists j: Slot do
           are_partners(i, j)
           & instances[j].leads
@@ -900,6 +898,14 @@ ruleset i: Slot do
       begin
         lose_reply(i);
         self.is_running := true;
+        -- The leader's term is a floor. An old copy of a sole voter's store would otherwise lead
+        -- before it has read the record.
+        for j: Slot do
+          if GUARDS_AGAINST_COPIES & MUTANT != QuorumSetsNoFloor & are_partners(i, j)
+            & instances[j].leads & instances[j].term > self.term then
+            self.is_below_floor[i] := true;
+          end;
+        end;
       end;
 
       rule "restarts because a peer reports a leader"

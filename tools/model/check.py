@@ -57,7 +57,7 @@ CASES = [
     Case("unnamed-voter", {**OLD_COPY, "UNNAMED_MEETS_COPY": True}, ONE_LEADER),
     mutant("AnyReportOfLeaderSuffices", {**IDLING, "FORMER_LEADER": False}, LEASES),
     mutant("OnlySoleVoterWritesFirst", IDLING, LEASES),
-    mutant("SoleVoterTakesLeadersWord", OLD_COPY, ONE_LEADER),
+    mutant("QuorumSetsNoFloor", OLD_COPY, ONE_LEADER),
     mutant("RestartKeepsWonOffer", PROGRESS, HEALS),
     mutant("RestartKeepsFloor", OLD_COPY, NO_LOSS),
     mutant("DistrustsOnlyWhileOpen", OLD_COPY, ONE_LEADER),

@@ -13,8 +13,8 @@
 //!   recovery* so does any instance that sees no renewal for long enough.
 //! - An *applicant* is a process that has written its nonce to the record in order to join.
 //! - A member *retires* by stopping its node. It then has *kept data* for a later founding.
-//! - The last voter *idles* while it waits for a successor: it serves nothing, and the record says
-//!   so.
+//! - The last voter *idles* while it waits for a successor: it serves only remote clients, and
+//!   the record has a shorter wait.
 //!
 //! Each turn first brings the state up to date in the `track_*` methods, and then makes one
 //! decision, by the instance's [`Standing`].

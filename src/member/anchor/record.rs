@@ -60,8 +60,8 @@ pub(crate) struct Record {
     /// The latest commit of the cluster that any writer of the record has known of. A store whose
     /// log ends before it is outdated, and must not lead.
     pub(crate) commit: Commit,
-    /// Set while the cluster serves nothing, because its last voter waits for a successor: the time
-    /// for which the record must stay the same before an instance may found a cluster in its place.
+    /// Set while the last voter waits for a successor: the time for which the record must stay the
+    /// same before an instance may found a cluster in its place.
     pub(crate) idle: Option<Duration>,
     /// That voter, while `idle` is set.
     pub(crate) idle_voter: Option<NodeId>,

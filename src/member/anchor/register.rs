@@ -241,8 +241,8 @@ impl Register {
         }
         // The record has a *position* for each schedule, which says how far it has run. A position
         // is *exact*, or known to be current, only while the schedule cannot run. A cluster may run
-        // its schedules at any time after its founding, except while it is idle, which means that
-        // its last voter has stopped serving.
+        // its schedules at any time after its founding, except while it is idle. An idle voter
+        // that serves remote clients has put the positions in doubt itself.
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),

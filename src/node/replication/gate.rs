@@ -8,7 +8,7 @@
 //! With a cluster wait, a leader proposes commands and confirms reads only while it has a *permit*,
 //! which it gets by renewing the record (`permits.rs`). It can also inherit one, or extend it
 //! (`promises.rs`). The gate is also closed while a new cluster wait is not applied yet, and while
-//! the node is suspended (`suspension.rs`).
+//! the node is suspended without a permit (`suspension.rs`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The only voter of a cluster with an anchor stops serving while it waits for a successor
+//! The only voter of a cluster with an anchor limits its leases while it waits for a successor
 //! (docs/design/stopping.md, "Idling").
 //!
 //! The `Member` that owns the node *suspends* it, and then declares the cluster *idle* in the

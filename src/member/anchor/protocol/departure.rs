@@ -3,8 +3,8 @@
 //!
 //! In a cluster with an anchor, the tree lives only as long as its instances. A *successor* is
 //! another instance that can take it over. If none comes, the last voter *closes* the cluster,
-//! which it writes to the anchor's *record*. While it waits, it *idles*: it serves nothing, and the
-//! record says so. The *rank* of an instance orders the data from which a recovery could continue.
+//! which it writes to the anchor's *record*. While it waits, it *idles*: the record has a shorter
+//! wait. The *rank* of an instance orders the data from which a recovery could continue.
 
 use std::time::Duration;
 

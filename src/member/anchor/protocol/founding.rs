@@ -3,7 +3,7 @@
 //!
 //! The *record* is the content of the external anchor, and names a cluster by its random *lineage*.
 //! It is *vacant* if it is blank, closed by the last member, or *marked* as rescuing, by an
-//! operator or by automatic recovery. An *idle* record, whose last voter serves nothing, can be
+//! operator or by automatic recovery. An *idle* record, whose last voter is stopping, can be
 //! replaced too, and the functions here then treat it as vacant. The *founder* is the instance
 //! whose compare-and-set replaces the record, after the record's *wait* has let the old leases
 //! expire. The founder saves the new lineage as its *intent* first, so that it recognizes its own

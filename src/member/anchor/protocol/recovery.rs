@@ -7,7 +7,7 @@
 //! passed. The instance with the best *rank*, which is the most recent data, then founds the next
 //! cluster. Both steps obey the wait in the record, whatever the instance's own wait is.
 //!
-//! An *idle* record, whose last voter has stopped serving, is replaced in the same way without a
+//! An *idle* record, whose last voter is stopping, is replaced in the same way without a
 //! mark.
 //!
 //! `own_wait` is this instance's `recover_after`. In a node's `Status`, `recovery` is the cluster
@@ -177,7 +177,7 @@ impl Protocol {
 
         // The probes are out of date after a short pause of this process, so better data counts for
         // a while after it was heard. Under an idle record, one poll interval is enough, because
-        // the last voter, although it serves nothing, renews that record for as long as it lives.
+        // the last voter renews that record for as long as it lives.
         let remembered_for = if record.idle_wait().is_some() { super::POLL_INTERVAL } else { wait };
         let hears_better_data =
             self.better_data_heard_at.is_some_and(|at| facts.now < at + remembered_for);

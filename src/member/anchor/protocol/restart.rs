@@ -64,9 +64,9 @@ impl Protocol {
             && !self.is_below_floor(store.lineage, store.log_end);
         if is_won && is_intact && !Mutant::RestartKeepsWin.active() {
             record.offer = None;
-            // If the winner has gone on alone, the loser's log ends in an earlier term. The index
-            // is left out, because the last entries may be on no voter's disk.
-            record.commit = record.commit.max(Commit { term: store.log_end.term, index: 0 });
+            // If the winner has gone on alone, only the floor now keeps the loser from leading with
+            // the vote of a copy. The store's commit index may lag, so the end of its log counts.
+            record.commit = Commit { term: store.log_end.term, index: store.log_end.index };
         }
 
         // The node is going to serve, and the schedules may then run beyond their positions.

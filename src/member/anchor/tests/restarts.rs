@@ -100,12 +100,12 @@ fn a_restart_ends_a_win_unless_the_store_is_outdated() {
 }
 
 #[test]
-fn a_restart_that_ends_a_win_keeps_the_logs_of_earlier_terms_from_leading() {
+fn a_restart_that_ends_a_win_keeps_shorter_logs_from_leading() {
     let mut member = Instance::restarted();
     member.record().offer = Some(Offer { id: OfferId::MAX, winner: Some(5) });
     member.record().commit = Commit { term: 1, index: 7 };
     member.run(1);
-    assert_eq!(member.record().commit, Commit { term: LOG_END.term, index: 0 });
+    assert_eq!(member.record().commit, REACHED);
 }
 
 #[test]
