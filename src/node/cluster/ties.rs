@@ -180,9 +180,9 @@ impl Node {
     /// Returns whether the record may still have the offer that was confirmed with `partner`.
     ///
     /// If not, a restarted partner is accepted like any other voter, or the two would wait for each
-    /// other forever. That is safe: no process can win that offer any more. If one has won it, either
-    /// the winner has replaced the offer and raised the floor above this member's log, or the winner
-    /// has restarted and lost its win.
+    /// other forever. That is safe: no process can win that offer any more. If one has won it,
+    /// either the winner has replaced the offer and raised the floor above this member's log, or
+    /// the winner has restarted and lost its win.
     fn is_offer_in_record(&self, partner: Partner) -> bool {
         match self.ties.recorded_offer {
             RecordedOffer::Unknown => true,

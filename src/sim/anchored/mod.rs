@@ -286,8 +286,8 @@ impl Deployment {
         self.cluster.machines[at].kill(self.cluster.now + down);
     }
 
-    /// Like [`crash`](Self::crash), for a pod that may be stopping. The new process knows nothing of
-    /// that stop.
+    /// Like [`crash`](Self::crash), for a pod that may be stopping. The new process knows nothing
+    /// of that stop.
     fn restart(&mut self, at: usize, down: Duration) {
         self.crash(at, down);
         let pod = self.pods.get_mut(&at).expect("the pod exists");

@@ -103,7 +103,8 @@ impl Cluster {
         id
     }
 
-    /// Ends the process of a client machine for good, so that the members see its connections close.
+    /// Ends the process of a client machine for good, so that the members see its connections
+    /// close.
     #[cfg(feature = "tcp")]
     pub(super) fn end_client_machine(&mut self, at: usize) {
         let outside = self.machines[at].process_mut().and_then(|process| process.outside.take());

@@ -113,7 +113,8 @@ fn a_failing_anchor_is_only_a_warning_for_a_member_that_has_a_leader() {
 fn a_member_without_a_leader_adds_its_address_but_does_not_renew_the_record() {
     let mut voter = Instance::voter_with_leader(None);
     let before = voter.record().clone();
-    assert_eq!(voter.run(5), None);
+    // The renewal is overdue after 10 s.
+    assert_eq!(voter.run(15), None);
     let nonce = voter.record().nonce;
     assert_ne!(nonce, before.nonce, "no text is written twice");
     assert_eq!(*voter.record(), Record { members: vec!["own:1".to_owned()], nonce, ..before });

@@ -139,7 +139,7 @@ fn an_idle_node_serves_remote_clients_only_for_the_time_that_its_line_covers() {
     voter.member().successor = Successor::CaughtUp;
     assert_eq!(voter.run(3), Some(Step::Suspend));
     assert_eq!(voter.record().idle, Some(seconds(34)));
-    voter.member().successor = Successor::Missing;
+    voter.member().successor = Successor::Joined;
     voter.protocol.set_suspended(seconds(5));
     assert_eq!(voter.run(1), None);
     assert_eq!(voter.record().idle, Some(seconds(5)));

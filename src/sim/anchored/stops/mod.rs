@@ -1,9 +1,9 @@
 //! Stops and recoveries that must lose neither the tree nor a scheduled run
 //! (docs/design/stopping.md, "Tests").
 //!
-//! `scripts.rs`, `handovers.rs` and `workers.rs` have a *script*, a fixed sequence of steps, for each rule.
-//! `phases.rs` ends the process of the only survivor in each phase of a recovery and of a
-//! tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
+//! `scripts.rs`, `handovers.rs` and `workers.rs` have a *script*, a fixed sequence of steps, for
+//! each rule. `phases.rs` ends the process of the only survivor in each phase of a recovery and of
+//! a tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
 //!
 //! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
 //! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has

@@ -25,6 +25,7 @@ use crate::{
 pub(super) const INCIDENTS: &[(&str, Steps)] = &[
     ("one loss", Deployment::lose_one_instance),
     ("one loss", Deployment::lose_one_instance),
+    ("a hung disk", |world, setup| world.lose_one_instance_by(Loss::HungDisk, setup)),
     ("one partition", Deployment::isolate_one_instance),
     ("restarts", Deployment::restart_voters_in_a_tie),
     ("an outage", Deployment::have_an_outage),
@@ -55,13 +56,16 @@ impl Setup {
 }
 
 impl Deployment {
-    /// One instance is lost in any way, possibly after its disk has been slow.
     fn lose_one_instance(&mut self, setup: Setup) -> Result<(), String> {
         let loss = pick(&mut self.rng, &Loss::ALL);
+        self.lose_one_instance_by(loss, setup)
+    }
+
+    /// One instance is lost, possibly after its disk has been slow.
+    fn lose_one_instance_by(&mut self, loss: Loss, mut setup: Setup) -> Result<(), String> {
         let Some(victim) = self.choose_victim()? else { return Ok(()) };
-        let mut setup = setup;
-        if self.rng.chance(500_000) {
-            let sync_time = self.rng.between(Duration::from_millis(150), SYNC_TIME_MAX);
+        if self.rng.chance(700_000) {
+            let sync_time = self.rng.between(SYNC_TIME_MAX * 2 / 3, SYNC_TIME_MAX);
             self.cluster.machines[victim].disk.slow_down(Duration::ZERO, sync_time);
             setup.conditions.commit_latency = setup.conditions.commit_latency.max(sync_time);
             self.run_for(seconds(5))?;
@@ -70,6 +74,11 @@ impl Deployment {
         let mut others = self.pods_of(PRODUCTION);
         others.retain(|pod| *pod != victim);
         let survivor = self.any_of(&others);
+        // The instance that can go on must do so even if it is not the first to reach the anchor.
+        let handicap = self.rng.between(Duration::ZERO, Duration::from_millis(300));
+        self.anchor().slowness.insert(survivor, handicap);
+        setup.latency.read += handicap;
+        setup.latency.write += handicap;
         self.lose(victim, loss, LOSS_TIME);
         let result = self.without_recovery(|world| {
             world.with_pauses_up_to(setup.failover_max(), |world| {

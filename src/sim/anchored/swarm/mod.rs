@@ -184,19 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_with_each_set_of_options_passes() {
-        for options in [Options::None, Options::RecoverAfter, Options::OutlastOutage] {
-            // The other setups take much longer.
-            let is_cheap = |setup: Setup| {
-                setup.instances == 2 && setup.conditions == Conditions::IDEAL && !setup.is_noisy
-            };
-            let seeds = (0..).filter(|seed| {
-                let setup = Setup::draw(*seed);
-                setup.options == options && is_cheap(setup)
-            });
-            for seed in seeds.take(testkit::length::pick(1, 10)) {
-                run_anchor_swarm(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-            }
+    fn runs_of_two_instances_with_the_options_of_the_chart_pass() {
+        // Most other setups take too long without optimization.
+        let seeds = (0..).filter(|seed| {
+            let setup = Setup::draw(*seed);
+            setup.options == Options::OutlastOutage
+                && setup.instances == 2
+                && setup.conditions == Conditions::IDEAL
+        });
+        for seed in seeds.take(testkit::length::pick(1, 20)) {
+            run_anchor_swarm(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         }
     }
 }

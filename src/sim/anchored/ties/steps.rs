@@ -170,8 +170,8 @@ impl Case {
                 .play(("afterwards", |_| Ok(())))
                 .and_then(|()| ensure(world.lineage() == lineage, "the cluster was replaced"));
         }
-        // A recovery or a rescue follows, unless the victim returns. `restore_health` starts another
-        // pod, and rescues the cluster if it does not become healthy by itself.
+        // A recovery or a rescue follows, unless the victim returns. `restore_health` starts
+        // another pod, and rescues the cluster if it does not become healthy by itself.
         world.restore_health(lineage)?;
         world.play(("afterwards", |_| Ok(())))
     }
