@@ -222,7 +222,8 @@ mutants! {
     IgnoresSuccessor, "ignores-successor", "anchor", "a cluster that was replaced keeps running";
     ResumesUnasked, "resumes-unasked", "anchor", "a restart revives a cluster that was rescued";
     TrustsAnyLeader, "trusts-any-leader", "anchor", "a leader that wakes up vouches for a restart";
-    RestartKeepsRescueTime, "restart-keeps-rescue-time", "anchor", "a restart races with a rescue";
+    ResumesBesideUnrelated, "resumes-beside-unrelated", "anchor", "a forgotten cluster restarts";
+    ServesUnderMark, "serves-under-mark", "anchor", "a quorum that returns races with a rescue";
     NeverRenews, "never-renews", "anchor", "the record keeps the addresses of the first members";
     LeavesBlankRecord, "leaves-blank-record", "anchor", "a deleted record is not written again";
     FoundsBeforeExpiry, "founds-before-expiry", "anchor", "a successor skips the record's wait";
@@ -290,6 +291,7 @@ mutants! {
     ConfirmsWhileAlone, "confirms-while-alone", "tie-break", "the winner confirms for the loser";
     TrustsRestartedPartner, "trusts-restarted-partner", "tie-break", "a copy votes beside a winner";
     RestartKeepsWin, "restart-keeps-win", "tie-break", "a restarted winner blocks both voters";
+    KeepsUnusedWin, "keeps-unused-win", "tie-break", "a lost reply disarms the partner for good";
     LoserReplacesOffer, "loser-replaces-offer", "tie-break", "the loser erases its partner's win";
     IgnoresRecordedCommit, "ignores-recorded-commit", "tie-break", "an old store elects itself";
     ClosesBesideLoser, "closes-beside-loser", "tie-break", "a winner's stop ends the loser's tree";

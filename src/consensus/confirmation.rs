@@ -29,13 +29,13 @@ pub(crate) struct Process {
 
 /// The statement that these processes of two voters may go on alone if they win `offer`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Confirmation {
-    pub(crate) offer: OfferId,
+pub(super) struct Confirmation {
+    pub(super) offer: OfferId,
     /// The leader that has proposed the entry.
-    pub(crate) leader: Process,
+    pub(super) leader: Process,
     /// The other voter, or `None` in the entry that promotes that voter. It may still lack entries
     /// that the leader has committed alone, so it must not go on alone yet.
-    pub(crate) follower: Option<Process>,
+    pub(super) follower: Option<Process>,
 }
 
 impl Confirmation {
@@ -43,12 +43,6 @@ impl Confirmation {
     pub(super) fn boot_nonce_of(&self, member: NodeId) -> Option<u64> {
         let mut claimants = [Some(self.leader), self.follower].into_iter().flatten();
         claimants.find(|process| process.member == member).map(|process| process.boot_nonce)
-    }
-
-    /// Returns whether the process with this nonce may try to win the offer.
-    pub(crate) fn names(&self, boot_nonce: u64) -> bool {
-        self.leader.boot_nonce == boot_nonce
-            || self.follower.is_some_and(|follower| follower.boot_nonce == boot_nonce)
     }
 
     fn to_record(self) -> proto::ConfirmationRecord {

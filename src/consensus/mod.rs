@@ -89,7 +89,7 @@ use self::{
 
 pub(crate) use self::{
     command::ChangeError,
-    confirmation::{Confirmation, OfferId, Process},
+    confirmation::{OfferId, Process},
     convert::is_append,
     ended::Ended,
     floor::Commit,

@@ -226,9 +226,14 @@ impl Consensus {
         Some(Partner { member, boot_nonce, offer: confirmation.offer })
     }
 
-    /// Returns the confirmation in force, if it names this process. Unlike
+    /// Returns the offer of the confirmation in force, if that names this process. Unlike
     /// [`partner`](Self::partner), it also does so while the partner is overruled.
-    pub(crate) fn own_confirmation(&self) -> Option<Confirmation> {
+    pub(crate) fn confirmed_offer(&self) -> Option<OfferId> {
+        self.own_confirmation().map(|confirmation| confirmation.offer)
+    }
+
+    /// Returns the confirmation in force, if it names this process.
+    fn own_confirmation(&self) -> Option<Confirmation> {
         let confirmation = self.tie_break.confirmation?;
         // Only the named process may claim the offer. Another process of this member may run on a
         // rolled-back or copied store, which lacks entries that the named one has acknowledged.

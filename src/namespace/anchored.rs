@@ -26,12 +26,17 @@ use crate::{
 };
 
 impl Namespace {
-    /// Converts an empty or a rescued state into the initial state of the cluster `start`.
+    /// Converts an empty or a rescued state into the initial state of the cluster `start`, whose
+    /// founder runs the release `founder`.
     ///
     /// # Errors
     ///
     /// Fails if the limits leave no room for the znode that describes the founding.
-    pub(crate) fn into_anchored(mut self, start: &AnchoredStart) -> Result<Self, OpError> {
+    pub(crate) fn into_anchored(
+        mut self,
+        start: &AnchoredStart,
+        founder: Release,
+    ) -> Result<Self, OpError> {
         let state = &mut self.state;
         assert!(state.sessions.after(None).is_none(), "a new cluster has no sessions");
         // A survivor's state has gone through `into_restored`, which has recorded its ancestry. An
@@ -56,7 +61,7 @@ impl Namespace {
         // anchor needs those of 0.6, and automatic recovery those of 0.7: a member of 0.6 would go
         // on serving while a recovery replaces its cluster.
         let rules = match (has_survivor, start.recovery) {
-            (false, _) => Release::NEWEST_RULES,
+            (false, _) => founder.rules(),
             (true, Some(_)) => Release::V0_7,
             (true, None) => Release::V0_6,
         };

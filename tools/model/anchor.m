@@ -25,8 +25,7 @@ type
     EarlierRecordEndsDistrust,
     LoserReplacesWonOffer,
     ReplacesOfferBeforeDemotion,
-    KeepsOfferOfUnnamedWinner,
-    WinnerClaimsOnce,
+    KeepsUnusedWin,
     IgnoresFloor,
     -- Permits
     EndedPermitRevives,
@@ -89,7 +88,6 @@ type
     lists_voters: boolean;
     offer: enum { Open, Won, Missing };
     winner: OptionalSlot;  -- NOBODY once the winning process has ended
-    is_winner_named: boolean;  -- by the last confirmation
     idle_voter: OptionalSlot;
     idle_wait: Time;
     is_below_floor: Floor;
@@ -451,7 +449,6 @@ procedure end_offer();
 begin
   write.content.offer := Missing;
   write.content.winner := NOBODY;
-  write.content.is_winner_named := false;
   write.ends_offer := true;
 end;
 
@@ -503,9 +500,6 @@ begin
   -- The write ends the loser's distrust, so its floor must exclude every log that still lists the
   -- loser as a voter. Only the floor of a winner that has committed the demotion does.
   return instances[i].named_for != PresentOffer
-    -- A leader that has missed a claim may have confirmed the offer again, after the winner had
-    -- ended. Nobody could use or replace that offer.
-    | (!anchor.is_winner_named & MUTANT != KeepsOfferOfUnnamedWinner)
     | (MUTANT = ReplacesOfferBeforeDemotion & instances[i].overrules)
     | (MUTANT = LoserReplacesWonOffer & anchor.winner != i);
 end;
@@ -515,12 +509,6 @@ end;
 function may_confirm(): boolean;
 begin
   return anchor.offer = Open | (anchor.offer = Won & !write.ends_offer & !have_faults_ended);
-end;
-
-procedure note_named_processes(i: Slot; j: Slot);
-begin
-  anchor.is_winner_named := anchor.winner = i | anchor.winner = j;
-  write.content.is_winner_named := write.content.winner = i | write.content.winner = j;
 end;
 
 function time_to_mark(): Time;
@@ -713,7 +701,7 @@ ruleset i: Slot do
     -- Tie-breaks (docs/design/tie-break.md)
 
     -- Only the reply to a write makes a win, so a process that reads itself as the winner claims
-    -- again, even if its partner is back.
+    -- again if it is still in a tie.
     ruleset closes_gate: boolean do
       rule "claims"
         self.named_for = PresentOffer
@@ -721,15 +709,14 @@ ruleset i: Slot do
         & may_write()
         & !anchor.is_marked
         & reaches_floor(i)
-        & ((anchor.offer = Open & may_time_out())
-          | (anchor.winner = i & MUTANT != WinnerClaimsOnce))
+        & (anchor.offer = Open | anchor.winner = i)
+        & may_time_out()
         & (!closes_gate | writes_idle_line(i))
       ==>
       begin
         send_renewal(i, closes_gate);
         write.content.offer := Won;
         write.content.winner := i;
-        write.content.is_winner_named := true;
         write.reply.wins := true;
         if MUTANT = ClaimKeepsIdleLine & !writes_idle_line(i) then
           write.content.idle_voter := anchor.idle_voter;
@@ -748,7 +735,12 @@ ruleset i: Slot do
     end;
 
     rule "demotes its partner"
-      self.voters = Both & commits(i) & (self.overrules | !have_faults_ended)
+      self.voters = Both
+      & commits(i)
+      & (self.overrules
+        | !have_faults_ended
+        -- The demotion voids a win of which the winner has not learned.
+        | (anchor.offer = Won & self.named_for = PresentOffer & MUTANT != KeepsUnusedWin))
     ==>
     begin
       commit(i);
@@ -782,8 +774,7 @@ ruleset i: Slot do
           end_offer();
           write.content.offer := Open;
         end;
-        write.reply.wins := write.content.winner = i & self.named_for = PresentOffer
-          & MUTANT != WinnerClaimsOnce;
+        write.reply.wins := write.content.winner = i & self.named_for = PresentOffer;
         if RECOVER then
           write.reply.permit := W - T;
         end;
@@ -957,7 +948,6 @@ ruleset i: Slot; j: Slot do
       follower.voters := Both;
       if may_confirm() then
         leader.named_for := PresentOffer;
-        note_named_processes(i, i);
       end;
     end;
 
@@ -968,7 +958,6 @@ ruleset i: Slot; j: Slot do
     begin
       is_new := follower.named_for != PresentOffer;
       commit(i);
-      note_named_processes(i, j);
       name(i, j);
       name(j, i);
       -- The follower's last read may be from before the offer was made, and so lack it too.

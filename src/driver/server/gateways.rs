@@ -57,6 +57,8 @@ pub(super) struct Gateways {
     idle: Vec<ConnectionId>,
     /// The total load of the clients that have left.
     pub(super) closed_load: Load,
+    /// Whether the cluster could be replaced at the last tick.
+    was_replaceable: bool,
 }
 
 #[derive(Debug)]
@@ -168,6 +170,7 @@ impl Gateways {
     /// clients that wait for a session. Another member may be able to serve them, and waiting here
     /// would use up their session's TTL.
     pub(super) fn tick(&mut self, node: &Node) {
+        self.announce_change_of_recovery(node);
         if node.has_leader() && node.refusal().is_none() {
             return;
         }
@@ -272,6 +275,23 @@ impl Gateways {
         let Some(client) = self.client(id) else { return };
         if mem::replace(&mut client.is_replaceable, is_replaceable) != is_replaceable {
             self.deliver(id, GatewayAnswer::Replaceable(is_replaceable));
+        }
+    }
+
+    /// Tells all attached clients at once if the cluster has become replaceable. A closed gate
+    /// confirms no renewal with which they could learn of that.
+    fn announce_change_of_recovery(&mut self, node: &Node) {
+        let is_replaceable = node.is_replaceable();
+        if mem::replace(&mut self.was_replaceable, is_replaceable) || !is_replaceable {
+            return;
+        }
+        let mut attached = Vec::new();
+        for (&gateway, open) in self.open.iter() {
+            let clients = open.clients.iter().filter(|(_, client)| client.attachment.is_some());
+            attached.extend(clients.map(|(&number, _)| ConnectionId::gateway(gateway, number)));
+        }
+        for id in attached {
+            self.announce_recovery(id, node);
         }
     }
 

@@ -46,7 +46,7 @@ pub(in crate::member) enum Standing<'a> {
     /// No node runs. `former` is the last cluster of which the instance was a member.
     Outside { former: Option<Lineage> },
     /// The store has the data of a member, and its node has not started yet.
-    Restarting(StoreFacts),
+    Restarting(&'a StoreFacts),
     /// The node waits to be added to this cluster.
     Joining(Lineage),
     /// The node has the data of a member.
@@ -54,10 +54,11 @@ pub(in crate::member) enum Standing<'a> {
 }
 
 /// The contents of a store whose node has not started yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(in crate::member) struct StoreFacts {
     pub(in crate::member) id: NodeId,
     pub(in crate::member) lineage: Lineage,
+    pub(in crate::member) predecessors: Vec<Lineage>,
     pub(in crate::member) log_end: LogPosition,
 }
 

@@ -113,8 +113,11 @@ pub(in crate::member) struct Protocol {
     contested_zxid: u64,
     /// A cluster that has found this process among the applicants, and so has the same anchor.
     proven_cluster: Option<Lineage>,
-    /// The time at which this process has resumed an existing store, if it has found one.
+    /// The time at which this process has found an existing store, if it has.
     restarted_at: Option<Duration>,
+    /// The cluster whose mark this instance has seen, until a renewal of its own has succeeded. A
+    /// read without the mark would not do, because it may be stale.
+    marked_cluster: Option<Lineage>,
     /// The last time at which the record's cluster was known to have a leader.
     leader_heard_at: Duration,
     /// The last cluster that was seen closed, and the time by which its leases have expired.
@@ -156,6 +159,7 @@ impl Protocol {
             contested_zxid: 0,
             proven_cluster: None,
             restarted_at: None,
+            marked_cluster: None,
             leader_heard_at: Duration::ZERO,
             closed_until: None,
             space_shortage: None,
@@ -229,6 +233,7 @@ impl Protocol {
         if facts.leader_of(self.register.record().and_then(Record::lineage)).is_some() {
             self.leader_heard_at = facts.now;
         }
+        self.track_mark(facts.now);
         self.note_better_data(facts);
         self.track_founder(facts);
         self.track_departure(facts);
@@ -245,7 +250,7 @@ impl Protocol {
         let mut decision = match &facts.standing {
             Standing::InTransition => Decision::default(),
             Standing::Outside { former } => self.decide_as_outsider(*former, facts),
-            Standing::Restarting(store) => self.decide_as_restarted(*store, facts),
+            Standing::Restarting(store) => self.decide_as_restarted(store, facts),
             Standing::Joining(lineage) => self.decide_as_applicant(*lineage, facts),
             Standing::Member(member) => self.decide_as_member(member, facts),
         };
@@ -567,7 +572,11 @@ impl Protocol {
                 && (record.members != own.members
                     || self.is_idling()
                     || self.must_invite(status, facts));
-            has_news || self.must_make_offer(status) || !reading.is_renewed_by_other
+            let has_seen_mark = self.marked_cluster == Some(status.lineage);
+            has_news
+                || has_seen_mark
+                || self.must_make_offer(status)
+                || !reading.is_renewed_by_other
         } else {
             // A learner writes only if the voters are half an interval late, so that a live cluster
             // is not rescued.
@@ -612,11 +621,22 @@ impl Protocol {
                 own.applicants.push(nonce);
             }
         }
-        let is_sent = self.register.replace(own);
+        let is_sent = self.register.replace(own.clone());
         if is_sent {
-            self.note_idle_renewal(status, facts.now);
+            self.note_idle_renewal(&own, facts.now);
         }
         is_sent
+    }
+
+    /// Notes a mark in the record, and forgets it once this instance has overwritten it.
+    fn track_mark(&mut self, now: Duration) {
+        let Some(reading) = self.register.reading() else { return };
+        let Some(record) = &reading.record else { return };
+        if matches!(record.state, State::Rescuing { .. }) {
+            self.marked_cluster = record.lineage();
+        } else if reading.is_just_written(now) {
+            self.marked_cluster = None;
+        }
     }
 
     /// Polls the rescue in progress, and answers its requesters once it has an outcome.

@@ -258,7 +258,7 @@ impl Controller {
             (Lifecycle::Verifying(check), _)
                 if check.verdict(&self.peers, &self.directory, now) == Verdict::Start =>
             {
-                Standing::Restarting(check.store)
+                Standing::Restarting(&check.store)
             }
             (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
             // The delay before a rejoin must not hold up an instance that is leaving.

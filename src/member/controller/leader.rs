@@ -113,6 +113,7 @@ impl Controller {
         let changes = if let Some(anchor) = &self.anchor {
             // A leader that cannot use the anchor must hand over before anything else.
             let mut changes = self.handovers_for_anchor(status, now);
+            changes.extend(anchor.partner_beside_unused_win(status).map(Change::Demote));
             changes.extend(self.anchored_cluster_view(status, leader, now).changes());
             // The last voter suspends its node while it waits for a successor. That node refuses a
             // handover, and the delay after a refusal would hold up the stop.

@@ -335,7 +335,7 @@ impl Controller {
             && known.waiting == current.waiting
             && known.is_stalled == current.is_stalled
             && known.tie == current.tie
-            && known.confirmation == current.confirmation
+            && known.confirmed_offer == current.confirmed_offer
             && known.peers == current.peers
             && known.members == current.members
             && known.synced == current.synced

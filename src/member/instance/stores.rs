@@ -24,7 +24,9 @@ use crate::{
         introduction::LogPosition,
         succession::RescuedState,
     },
-    node::{DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, bootstrap_check::Permit},
+    node::{
+        DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status, bootstrap_check::Permit,
+    },
     wal::WalError,
 };
 
@@ -123,8 +125,10 @@ impl Instance {
             return Err(MemberError::OtherKindOfCluster { dir: self.dir.path.clone(), has_anchor });
         }
 
-        let log_end = LogPosition::end_of(&host.node().status());
-        let store = StoreFacts { id: host.id(), lineage: namespace.lineage(), log_end };
+        let status = host.node().status();
+        let log_end = LogPosition::end_of(&status);
+        let Status { id, lineage, predecessors, .. } = status;
+        let store = StoreFacts { id, lineage, predecessors, log_end };
         let must_wait = self.controller.lock().store_found(store, now);
         self.stores.unverified = Some((host, boot));
         Ok(if must_wait { None } else { self.resume_verified(now) })

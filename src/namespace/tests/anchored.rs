@@ -24,7 +24,10 @@ const LINEAGE: Lineage = Lineage::from_bytes([7; 16]);
 
 /// Founds a cluster on the state `ns`, with `zxid` as the starting point that the anchor gives it.
 fn anchored(ns: Namespace, zxid: u64) -> Fixture {
-    Fixture { ns: ns.into_anchored(&start_at(zxid)).unwrap(), ..Fixture::new() }
+    Fixture {
+        ns: ns.into_anchored(&start_at(zxid), crate::release::Release::OWN).unwrap(),
+        ..Fixture::new()
+    }
 }
 
 /// Returns the parameters of a founding at `zxid`. The *downtime* is the period before the founding
@@ -176,7 +179,7 @@ fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none
         let position = crate::config::StoredPosition { key, is_exact: true, data: "x".into() };
         // The shift keeps each founding ahead of a restore, which adds 2^40 to the zxid.
         let start = AnchoredStart { positions: vec![position.clone()], ..start_at(key << 41) };
-        let ns = ns.into_anchored(&start).unwrap();
+        let ns = ns.into_anchored(&start, crate::release::Release::OWN).unwrap();
         assert_eq!(ns.view().inherited_positions(), [(key, position)].into());
         ns
     };

@@ -25,6 +25,8 @@ pub(in crate::node) struct OwnerInput {
     /// Whether the leader seems to have stopped renewing the anchor's record, which under automatic
     /// recovery means that it will soon stop serving.
     pub(in crate::node) is_record_stale: bool,
+    /// Whether the anchor's record may have a mark, which only a renewal cancels.
+    pub(in crate::node) is_marked: bool,
     /// Whether the node is the last voter, and waits for a successor.
     pub(in crate::node) suspension: Suspension,
     /// The time until which the node may serve during its suspension.

@@ -27,6 +27,8 @@ pub(crate) struct Recorded {
     pub(crate) offer: RecordedOffer,
     /// The latest committed entry of this cluster that any version of the record has named so far.
     pub(crate) commit: crate::consensus::Commit,
+    /// Whether the record may have a mark, after which another cluster may replace this one.
+    pub(crate) is_marked: bool,
 }
 
 /// The state of the offer in the record.
@@ -57,6 +59,7 @@ impl Node {
     #[cfg(feature = "tcp")]
     pub(crate) fn set_recorded(&mut self, recorded: Recorded) {
         self.ties.recorded_offer = recorded.offer;
+        self.owner.is_marked = recorded.is_marked;
         // A member whose log ends before the recorded commit must not lead, unless the operator has
         // accepted the loss of committed entries with this option.
         if !self.config.accept_cut_tail {

@@ -7,8 +7,8 @@
 //!
 //! With a cluster wait, a leader proposes commands and confirms reads only while it has a *permit*,
 //! which it gets by renewing the record (`permits.rs`). It can also inherit one, or extend it
-//! (`promises.rs`). The gate is also closed while a new cluster wait is not applied yet, and while
-//! the node is suspended without a permit (`suspension.rs`).
+//! (`promises.rs`). The gate is also closed while a new cluster wait is not applied yet, while the
+//! node is suspended without a permit (`suspension.rs`), and while a rescue may be under way.
 
 use std::time::Duration;
 
@@ -96,8 +96,10 @@ impl Node {
         if self.log.applied < gate.wait_change_index || self.is_suspended_without_permit() {
             return false;
         }
-        // Without automatic recovery, there is no cluster wait, and no permit is needed.
-        let Some(cluster_wait) = self.namespace.recovery() else { return true };
+        // Without automatic recovery, there is no cluster wait, and no permit is needed. But a
+        // rescue waits only for the leases from before its mark, so a quorum that returns must
+        // cancel that mark before it grants new ones.
+        let Some(cluster_wait) = self.namespace.recovery() else { return !self.owner.is_marked };
         let Some(permit) = &gate.permit else { return false };
         // A permit is valid only under the cluster wait for which it was granted, because that wait
         // determines both its length and the longest TTL.
@@ -124,7 +126,7 @@ impl Node {
     /// Returns [`Waiting::Anchor`] if the gate of the leader, which may be this member, has been
     /// closed for longer than a renewal usually takes.
     pub(in crate::node) fn waits_for_anchor(&self) -> Option<Waiting> {
-        if self.namespace.recovery().is_none() && !self.is_suspended() {
+        if self.namespace.recovery().is_none() && !self.is_suspended() && !self.owner.is_marked {
             return None;
         }
         let waits = if self.leadership.is_some() {

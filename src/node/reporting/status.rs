@@ -20,7 +20,7 @@ use crate::{
     collections::CollectOrdered,
     command::CommandError,
     config::{ClusterWait, Limits},
-    consensus::{Confirmation, OfferId},
+    consensus::OfferId,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
         Mistake, Node, PermitStatus,
@@ -133,8 +133,8 @@ pub struct Status {
     /// The offer of a tie-break that this member should claim in the anchor's record, in order to
     /// go on alone, because the other of two voters is lost.
     pub(crate) tie: Option<OfferId>,
-    /// The confirmation of an offer that is in force, if it names this process.
-    pub(crate) confirmation: Option<Confirmation>,
+    /// The offer of the confirmation in force, if that names this process.
+    pub(crate) confirmed_offer: Option<OfferId>,
     /// Whether a client in another process has been connected within the last seconds.
     pub(crate) has_remote_clients: bool,
     /// Whether the member leads two voters, and the other one could go on alone by a tie-break.
@@ -567,7 +567,7 @@ impl Node {
             is_stalled: self.is_stalled(),
             commit_term: self.consensus.last_commit().term,
             tie: self.tie(),
-            confirmation: self.consensus.own_confirmation(),
+            confirmed_offer: self.consensus.confirmed_offer(),
             has_remote_clients: self.has_remote_clients(),
             partner_can_claim: self.consensus.partner_can_claim(),
             lag: self.lag(),

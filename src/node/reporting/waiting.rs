@@ -82,8 +82,8 @@ pub enum Waiting {
     /// others may elect another leader.
     DiskFull,
     /// The leader has not renewed the record in the anchor, which a cluster with
-    /// [`recover_after`](crate::member::Builder::recover_after) needs in order to serve. Restore
-    /// the members' access to the anchor. The cluster then resumes by itself.
+    /// [`recover_after`](crate::member::Builder::recover_after) needs in order to serve, as does
+    /// one that is being rescued. Restore the members' access to the anchor. The cluster then resumes by itself.
     Anchor,
 }
 

@@ -221,7 +221,7 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         is_stalled: false,
         commit_term: 0,
         tie: None,
-        confirmation: None,
+        confirmed_offer: None,
         has_remote_clients: false,
         partner_can_claim: false,
         removed_applicants: BTreeSet::new(),

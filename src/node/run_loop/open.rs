@@ -345,7 +345,7 @@ fn founding_namespace(config: &Config, backup: Option<&Backup>) -> Result<Namesp
     let Some(start) = &config.anchored else {
         return Ok(namespace);
     };
-    namespace.into_anchored(start).map_err(|error| OpenError::Backup {
+    namespace.into_anchored(start, config.release).map_err(|error| OpenError::Backup {
         why: format!("cannot write `/quorate/founded`: {error}"),
     })
 }

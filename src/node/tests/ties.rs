@@ -281,7 +281,7 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
                 cluster.restart(id(member));
             }
             for &member in informed {
-                let recorded = Recorded { offer: RecordedOffer::Missing, commit };
+                let recorded = Recorded { offer: RecordedOffer::Missing, commit, is_marked: false };
                 cluster.node(id(member)).set_recorded(recorded);
             }
             cluster.run(100);
@@ -295,7 +295,11 @@ fn no_log_that_lacks_the_recorded_commit_leads_or_claims() {
     // A commit of a later term is ahead of the log whatever its index, so even a running leader
     // steps down and gives up the offer.
     let commit = Commit { term: commit.term + 1, index: 1 };
-    cluster.node(leader).set_recorded(Recorded { offer: RecordedOffer::Open(OFFER), commit });
+    cluster.node(leader).set_recorded(Recorded {
+        offer: RecordedOffer::Open(OFFER),
+        commit,
+        is_marked: false,
+    });
     cluster.run(1);
     assert_eq!((cluster.leader(), claimable(&cluster, leader)), (None, None));
 }

@@ -5,7 +5,11 @@
 use std::time::Duration;
 
 use super::{Deployment, PRODUCTION, ensure, recovery::seconds};
-use crate::{member::anchor::State, sim::runner::Runner as _};
+use crate::{
+    id::Lineage,
+    member::anchor::State,
+    sim::{builder::CLUSTER, runner::Runner as _},
+};
 
 impl Deployment {
     /// The winner of a tie is killed while it is idle. It restarts after the next founding, and
@@ -38,8 +42,8 @@ impl Deployment {
         self.expect_no_revival(followers[0], leader)
     }
 
-    /// The only voter restarts just before a rescuer that cannot hear it would found a cluster. Its
-    /// next write is late, so it must have postponed the founding with its first one.
+    /// The only voter restarts just before a rescuer that cannot hear it founds a cluster, and is
+    /// too late to cancel the rescue.
     pub(super) fn restart_at_the_end_of_a_rescue(&mut self) -> Result<(), String> {
         self.scale_to(1)?;
         let old = self.pods_of(PRODUCTION)[0];
@@ -52,7 +56,29 @@ impl Deployment {
         self.cluster.machines[old].start_at(self.cluster.now);
         self.wait("it has a node", |world| world.status(old))?;
         self.anchor().unreachable_from.insert(old);
-        self.without_recovery(|world| world.run_for(seconds(15)))
+        self.forget_writes(PRODUCTION);
+        self.run_for(seconds(15))
+    }
+
+    /// The only voter restarts after so many foundings that the record has forgotten its cluster.
+    pub(super) fn restart_in_a_cluster_that_the_record_has_forgotten(
+        &mut self,
+    ) -> Result<(), String> {
+        self.scale_to(1)?;
+        let old = self.pods_of(PRODUCTION)[0];
+        self.stop(old);
+        self.wait_until_idle()?;
+        self.restart(old, AWAY);
+        self.forget_writes(PRODUCTION);
+        // The next cluster begins from a record whose list of predecessors has overflowed.
+        let mut record = self.anchor().record().ok_or("there is no record")?;
+        record.lineages = vec![Lineage::from_bytes([7; 16])];
+        let now = self.cluster.now;
+        self.anchor().set(Some(record.to_text(CLUSTER)), now);
+        let new = self.start(PRODUCTION);
+        self.wait_until("the next cluster runs", |world| world.is_ready(new))?;
+        self.cluster.machines[old].start_at(self.cluster.now);
+        self.run_for(seconds(20))
     }
 
     /// Starts the pod that is `down`, and then wakes the `frozen` one. Neither reaches the anchor.

@@ -97,7 +97,8 @@ scripts! {
         scale_to_twenty
         restart_a_winner_beside_its_waking_loser
         restart_a_follower_beside_its_waking_leader
-        restart_at_the_end_of_a_rescue;
+        restart_at_the_end_of_a_rescue
+        restart_in_a_cluster_that_the_record_has_forgotten;
 }
 
 /// Simulates instances with an [anchor](crate::member::Anchor). The first seeds each run one script

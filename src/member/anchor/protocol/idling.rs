@@ -40,7 +40,7 @@ pub(super) enum Idling {
     /// offer, which removes the line `idle`, and serve. The line must therefore not be added again.
     Pairing(Leases),
     /// The line is no longer needed, but the record may still have it, so the node stays suspended.
-    Resuming,
+    Resuming(Leases),
 }
 
 /// The leases of a suspended node, which the line `idle` must outlast.
@@ -83,8 +83,10 @@ impl Idling {
 
     fn permit(&mut self) -> Option<&mut IdlePermit> {
         match self {
-            Self::Idle(leases) | Self::Pairing(leases) => leases.permit.as_mut(),
-            Self::Serving | Self::Suspending | Self::Resuming => None,
+            Self::Idle(leases) | Self::Pairing(leases) | Self::Resuming(leases) => {
+                leases.permit.as_mut()
+            }
+            Self::Serving | Self::Suspending => None,
         }
     }
 }
@@ -142,7 +144,7 @@ impl Protocol {
 
     /// Lets the suspended node serve for as long as it has remote clients.
     pub(super) fn track_remote_clients(&mut self, status: &Status, now: Duration) {
-        let permit_time = self.idle_permit_time();
+        let permit_time = self.idle_permit_time(self.register.record());
         let Idling::Idle(leases) = &mut self.idling else { return };
         let has_clients = status.has_remote_clients && !Mutant::IdleRefusesClients.active();
         match &mut leases.permit {
@@ -165,15 +167,18 @@ impl Protocol {
         leases.is_announced = true;
     }
 
-    /// Notes that the next call renews the record. Its success extends the permit, if there is one.
-    pub(super) fn note_idle_renewal(&mut self, status: &Status, now: Duration) {
-        let until = now + self.idle_permit_time();
-        let call = Some(self.register.next_number());
+    /// Notes that the next call writes the line in `record`. Its success extends the permit, if
+    /// there is one.
+    pub(super) fn note_idle_renewal(&mut self, record: &Record, now: Duration) {
         // Without the line, the successor may be serving.
-        let has_line = self.idle_wait(status, now).is_some();
-        if let (Some(permit), true) = (self.idling.permit(), has_line) {
-            *permit =
-                IdlePermit { until: until.max(permit.until), call, is_granted: false, ..*permit };
+        if record.idle.is_none() {
+            return;
+        }
+        let until = now + self.idle_permit_time(Some(record));
+        let call = Some(self.register.next_number());
+        if let Some(permit) = self.idling.permit() {
+            let until = until.max(permit.until);
+            *permit = IdlePermit { until, call, is_granted: false, ..*permit };
         }
     }
 
@@ -208,15 +213,15 @@ impl Protocol {
             }
             Idling::Idle(_) => None,
             Idling::Pairing(_) if has_line && needs_line => None,
-            Idling::Pairing(_) => {
-                self.idling = Idling::Resuming;
+            Idling::Pairing(leases) => {
+                self.idling = Idling::Resuming(leases);
                 self.register.read_now();
                 None
             }
-            Idling::Resuming if !self.has_ended_idling(now) => None,
+            Idling::Resuming(_) if !self.has_ended_idling(now) => None,
             // No record can have the line: either a successor has caught up before the first write,
             // or this member's own write has removed it.
-            Idling::Suspending | Idling::Resuming => {
+            Idling::Suspending | Idling::Resuming(_) => {
                 self.idling = Idling::Serving;
                 Some(Step::Unsuspend)
             }
@@ -225,13 +230,13 @@ impl Protocol {
 
     /// Sets or removes the line `idle` in a `record` that the member with this `status` writes.
     pub(super) fn set_idle_line(&self, record: &mut Record, status: &Status, now: Duration) {
-        record.idle = self.idle_wait(status, now);
+        record.idle = self.idle_wait(record, status, now);
         record.idle_voter = record.idle.map(|_| status.id);
     }
 
     /// Returns the wait for the line, or `None` unless this member can vouch that all leases of its
     /// cluster end within that time.
-    fn idle_wait(&self, status: &Status, now: Duration) -> Option<Duration> {
+    fn idle_wait(&self, record: &Record, status: &Status, now: Duration) -> Option<Duration> {
         let leases = match self.idling {
             Idling::Idle(leases) => leases,
             Idling::Pairing(leases) if self.has_own_line(status) => leases,
@@ -246,7 +251,8 @@ impl Protocol {
                 let ttl_max = wait.map_or(ANCHORED_TTL_MAX, RecoveryWait::ttl_max);
                 leases_end_within = leases_end_within.max(ttl_max);
             }
-            leases_end_within += self.idle_permit_time().max(permit.until.saturating_sub(now));
+            let permit_time = self.idle_permit_time(Some(record));
+            leases_end_within += permit_time.max(permit.until.saturating_sub(now));
         }
         if Mutant::IdlesUnderLease.active() {
             leases_end_within = Duration::ZERO;
@@ -258,10 +264,12 @@ impl Protocol {
         Some(round_up_to_seconds(leases_end_within.max(between_renewals)))
     }
 
-    /// Returns the time for which a renewal lets the suspended node serve, which lasts until the
-    /// next renewal has succeeded.
-    fn idle_permit_time(&self) -> Duration {
-        POLL_INTERVAL + self.register.call_time() * RENEWAL_CALLS + TURNS_TIME
+    /// Returns the time for which the write of `record` lets the suspended node serve, which lasts
+    /// until the next renewal has succeeded.
+    fn idle_permit_time(&self, record: Option<&Record>) -> Duration {
+        let invitation = record.and_then(|record| record.invitation.as_ref());
+        let pause = invitation.map_or(Duration::ZERO, |invitation| invitation.pause);
+        POLL_INTERVAL + self.register.call_time() * RENEWAL_CALLS + TURNS_TIME + pause
     }
 
     /// Returns whether the record has the line `idle` that the member with this `status` wrote.

@@ -4,24 +4,29 @@
 //! The cluster may have been replaced while the member was down. The member therefore needs either
 //! a successful write of its own, or a quorum that runs without it.
 
-use super::{Protocol, READING, blank_record, idling::is_idle_by};
+use super::{OVERDUE, Protocol, READING, blank_record, idling::is_idle_by};
 use crate::{
     consensus::Commit,
     member::{
         anchor::{
             facts::{Decision, Facts, Step, StoreFacts},
-            record::{Record, Relation, State},
+            record::{Record, Relation},
         },
-        introduction::Introduction,
+        introduction::{Introduction, Stage},
     },
     mutant::Mutant,
 };
 
 impl Protocol {
     /// Decides for a member whose node has not started yet.
-    pub(super) fn decide_as_restarted(&mut self, store: StoreFacts, facts: &Facts<'_>) -> Decision {
-        self.restarted_at = Some(facts.now);
-        if self.relation(&[store.lineage]) == Some(Relation::Replaced) {
+    pub(super) fn decide_as_restarted(
+        &mut self,
+        store: &StoreFacts,
+        facts: &Facts<'_>,
+    ) -> Decision {
+        let restarted_at = *self.restarted_at.get_or_insert(facts.now);
+        let relation = self.relation(&[&[store.lineage], &store.predecessors[..]].concat());
+        if relation == Some(Relation::Replaced) {
             return Decision::step(Step::Retire);
         }
         // A read may be stale, but this instance's own write has compared with the latest record.
@@ -41,8 +46,25 @@ impl Protocol {
             self.register.replace(blank_record());
             return Decision::wait(READING);
         };
-        // The cluster has gone on without this member, whose write could make a renewal fail.
-        if self.is_below_floor(store.lineage, store.log_end) && !self.may_amend(&record) {
+        // The record may be that of a distant successor, because it lists only the latest
+        // predecessors. The member gives up its cluster once it could join or found another one,
+        // but first gives its own quorum time to answer.
+        if relation == Some(Relation::Unrelated) && !Mutant::ResumesBesideUnrelated.active() {
+            let can_move = record.is_vacant() || facts.leader_of(record.lineage()).is_some();
+            if can_move && facts.now >= restarted_at + OVERDUE {
+                return Decision::step(Step::Retire);
+            }
+            return Decision::wait(self.split_brain_message());
+        }
+        // The cluster has gone on without this member, whose write could make a renewal fail. A
+        // member without a leader shows that the cluster may need this one again.
+        let is_missed = facts.peers.iter().any(|peer| {
+            peer.stage == Stage::Member
+                && peer.lineage == Some(store.lineage)
+                && peer.leader().is_none()
+        });
+        let is_left_behind = self.is_below_floor(store.lineage, store.log_end) && !is_missed;
+        if is_left_behind && !self.may_amend(&record) {
             return Decision::wait(self.unreachable_cluster_message());
         }
         self.write_back(record, store, facts);
@@ -50,7 +72,7 @@ impl Protocol {
     }
 
     /// Writes `record` again, without the statements that the start of this member makes false.
-    fn write_back(&mut self, mut record: Record, store: StoreFacts, facts: &Facts<'_>) {
+    fn write_back(&mut self, mut record: Record, store: &StoreFacts, facts: &Facts<'_>) {
         // Members that have all moved find each other only through the record.
         if record.age_of_data(store.lineage).is_some() {
             record.list_address(&facts.address);
@@ -69,30 +91,24 @@ impl Protocol {
             record.commit = Commit { term: store.log_end.term, index: store.log_end.index };
         }
 
+        if !is_idle_by(&record, store.lineage, store.id) {
+            // The write is no renewal, or members that keep crashing would prevent a recovery or a
+            // rescue.
+            self.register.amend(record);
+            return;
+        }
         // The node is going to serve, and the schedules may then run beyond their positions.
-        let ends_idling = is_idle_by(&record, store.lineage, store.id);
-        if ends_idling && !Mutant::RestartStaysIdle.active() {
+        if !Mutant::RestartStaysIdle.active() {
             record.idle = None;
             record.put_positions_in_doubt();
         }
-
-        // A rescue waits only for the leases. This member may complete a quorum, which needs time
-        // to cancel the rescue, or it would grant leases just before the founding.
-        let is_rescued = matches!(record.state, State::Rescuing { .. })
-            && !record.is_automatic_mark()
-            && !Mutant::RestartKeepsRescueTime.active();
-        if ends_idling || is_rescued {
-            self.register.replace(record);
-        } else {
-            // The write is no renewal, or members that keep crashing would prevent a recovery.
-            self.register.amend(record);
-        }
+        self.register.replace(record);
     }
 }
 
 /// Returns the term of a leader that has a quorum without the member of `store`. That member's
 /// start gives the cluster no quorum that it did not have.
-fn term_of_quorum_without(store: StoreFacts, facts: &Facts<'_>) -> Option<u64> {
+fn term_of_quorum_without(store: &StoreFacts, facts: &Facts<'_>) -> Option<u64> {
     let others: Vec<&Introduction> = facts
         .peers
         .iter()

@@ -18,8 +18,9 @@ use std::time::Duration;
 
 use super::{Protocol, last_commit};
 use crate::{
-    consensus::{Commit, Confirmation, OfferId},
-    id::Lineage,
+    consensus::{Commit, OfferId},
+    driver::probes::stopping::voters,
+    id::{Lineage, NodeId},
     member::{
         anchor::{
             facts::{Decision, Facts, MemberFacts, Step},
@@ -37,17 +38,16 @@ use crate::{
 pub(super) struct Claims {
     /// The offer that the node wants to be claimed, and the time since which it does.
     tie: Option<(OfferId, Duration)>,
-    /// The confirmation in the node's last status.
-    confirmation: Option<Confirmation>,
-    /// The offer whose win has been passed to the node since the last tie or confirmation began.
+    /// The confirmed offer in the node's last status.
+    confirmed_offer: Option<OfferId>,
+    /// The offer whose win has been passed to the node since the last tie began.
     reported_win: Option<OfferId>,
     /// The term in which this process has last won, unless another member has caught up since.
     won_in_term: Option<u64>,
 }
 
 impl Protocol {
-    /// Returns the offer and the latest commit that the record has for the cluster `lineage`, which
-    /// its node needs in order to ask for a tie-break and to refuse an outdated leader.
+    /// Returns what the node of the cluster `lineage` needs to know of the record.
     pub(in crate::member) fn recorded(&self, lineage: Lineage) -> Recorded {
         let offer = match self.record_of_running_cluster(lineage).map(|record| record.offer) {
             None => RecordedOffer::Unknown,
@@ -55,7 +55,8 @@ impl Protocol {
             Some(Some(Offer { id, winner: None })) => RecordedOffer::Open(id),
             Some(Some(Offer { id, winner: Some(_) })) => RecordedOffer::Won(id),
         };
-        Recorded { offer, commit: self.register.latest_commit(lineage) }
+        let is_marked = self.marked_cluster == Some(lineage) && !Mutant::ServesUnderMark.active();
+        Recorded { offer, commit: self.register.latest_commit(lineage), is_marked }
     }
 
     /// Returns whether this leader could survive the loss of its partner, if it had only one.
@@ -63,6 +64,19 @@ impl Protocol {
         status.release >= Release::V0_8
             && matches!(self.recorded(status.lineage).offer, RecordedOffer::Open(_))
             && !self.is_anchor_failing()
+    }
+
+    /// Returns the partner that this leader must demote, because the two still commit together
+    /// although their offer has been won. The winner may never learn of its win, and until the
+    /// demotion has voided that, the leader cannot replace the offer.
+    pub(in crate::member) fn partner_beside_unused_win(&self, status: &Status) -> Option<NodeId> {
+        let offer = self.record_of_running_cluster(status.lineage)?.offer?;
+        // A demotion that this leader cannot commit would only keep the winner from going on.
+        let commits = status.working_leader().is_some() && status.tie.is_none();
+        if !commits || !is_win_in_force(offer, status) || Mutant::KeepsUnusedWin.active() {
+            return None;
+        }
+        voters(status).find(|id| *id != status.id && status.synced.contains(id))
     }
 
     /// Claims the offer if the node is in a tie, and passes a win to the node. Returns `None` where
@@ -83,19 +97,10 @@ impl Protocol {
         // because the partner can no longer use the offer.
         let is_just_written =
             self.register.reading().is_some_and(|last| last.is_just_written(facts.now));
-        let has_won = offer.winner == Some(boot_nonce)
-            && status.confirmation.is_some_and(|confirmation| confirmation.offer == offer.id);
-        if has_won && is_just_written {
+        if offer.winner == Some(boot_nonce) && is_just_written {
             self.claims.reported_win = Some(offer.id);
             self.claims.won_in_term = Some(status.term);
             return Some(Decision::step(Step::BreakTie { offer: offer.id, boot_nonce }));
-        }
-
-        // The reply to this member's claim was lost. No leader replaces the offer while the win
-        // could be used, so the member completes its claim even if the tie has ended.
-        if has_won && self.claims.tie.is_none() {
-            self.claim(record, offer.id, status, facts.now);
-            return None;
         }
 
         // The node may claim only the offer that both voters have confirmed in their log.
@@ -229,14 +234,11 @@ impl Protocol {
             self.claims.won_in_term = None;
         }
 
-        if status.confirmation != self.claims.confirmation {
-            self.claims.confirmation = status.confirmation;
-            // The node forgets a win when the voters change.
-            self.claims.reported_win = None;
+        if status.confirmed_offer != self.claims.confirmed_offer {
+            self.claims.confirmed_offer = status.confirmed_offer;
             // A record from before the offer would make the node accept a copy of its partner.
-            let recorded = self.register.record().and_then(|record| record.offer);
-            let confirmed = status.confirmation.map(|confirmation| confirmation.offer);
-            if confirmed.is_some() && confirmed != recorded.map(|offer| offer.id) {
+            let recorded = self.register.record().and_then(|record| Some(record.offer?.id));
+            if status.confirmed_offer.is_some() && status.confirmed_offer != recorded {
                 self.register.read_now();
             }
         }
@@ -259,13 +261,10 @@ impl Protocol {
     }
 }
 
-/// Returns whether the member with this `status` is bound by a confirmation under which the winner
-/// of `offer` may go on alone.
+/// Returns whether `offer` has been won, and its confirmation still binds the member with this
+/// `status`.
 fn is_win_in_force(offer: Offer, status: &Status) -> bool {
-    let (Some(winner), Some(confirmation)) = (offer.winner, status.confirmation) else {
-        return false;
-    };
-    confirmation.offer == offer.id && confirmation.names(winner)
+    offer.winner.is_some() && status.confirmed_offer == Some(offer.id)
 }
 
 /// The time for which a voter that is leaving, or whose disk is nearly full, leaves the offer to

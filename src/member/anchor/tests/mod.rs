@@ -45,6 +45,8 @@ use crate::{
 
 /// The cluster that the record names at first.
 const OLD: Lineage = Lineage::from_bytes([1; 16]);
+/// The predecessor that the store of a restarting member names.
+const OLDEST: Lineage = Lineage::from_bytes([3; 16]);
 /// Another cluster. It is the successor of `OLD` if a record lists it before `OLD`.
 const OTHER: Lineage = Lineage::from_bytes([2; 16]);
 /// The end of the log in the instance's kept data, or in its store while it restarts.
@@ -192,13 +194,11 @@ impl Instance {
     /// Takes one turn after 100 ms, and answers its call.
     fn turn(&mut self) -> Option<Step> {
         self.now += Duration::from_millis(100);
+        let id = NodeId::new(1).unwrap();
+        let store = StoreFacts { id, lineage: OLD, predecessors: vec![OLDEST], log_end: LOG_END };
         let standing = match &self.position {
             Position::Outside { former } => Standing::Outside { former: *former },
-            Position::Restarting => Standing::Restarting(StoreFacts {
-                id: NodeId::new(1).unwrap(),
-                lineage: OLD,
-                log_end: LOG_END,
-            }),
+            Position::Restarting => Standing::Restarting(&store),
             Position::Joining => Standing::Joining(OLD),
             Position::Member(member) => Standing::Member(MemberFacts {
                 status: &member.status,

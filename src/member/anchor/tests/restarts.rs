@@ -6,7 +6,7 @@ use crate::{
     member::{
         anchor::record::{Invitation, Offer},
         directory::Location,
-        introduction::PeerEntry,
+        introduction::{PeerEntry, Stage},
     },
 };
 
@@ -86,7 +86,7 @@ fn a_restart_ends_a_win_unless_the_store_is_outdated() {
     for (offer, lineage, floor, is_kept) in [
         (won, OLD, REACHED, false),
         (won, OLD, MISSED, true),
-        (won, OTHER, REACHED, true),
+        (won, OLDEST, REACHED, true),
         (open, OLD, REACHED, true),
     ] {
         let mut member = Instance::restarted();
@@ -109,22 +109,55 @@ fn a_restart_that_ends_a_win_keeps_shorter_logs_from_leading() {
 }
 
 #[test]
-fn a_restart_postpones_only_an_operators_rescue() {
+fn a_restart_postpones_no_rescue_and_its_node_serves_only_after_a_renewal() {
     let marked = State::Rescuing { allows_empty: true };
-    // A wait of 5 s identifies an automatic mark.
-    for (state, wait, renews) in
-        [(State::Running, 20, false), (marked, 5, false), (marked, 30, true)]
+    let mut member = Instance { position: Position::Restarting, ..Instance::new(marked, 30) };
+    assert_eq!(member.run(1), Some(Step::Resume));
+    assert_eq!((member.record().state, member.record().renewal), (marked, 0));
+    assert!(member.protocol.recorded(OLD).is_marked && !member.protocol.recorded(OTHER).is_marked);
+
+    // Another voter cancels the rescue, but the read that shows this could be stale.
+    member.position = Instance::voter_with_leader(Some(2)).position;
+    member.record().state = State::Running;
+    for fails_writes in [true, false] {
+        member.fails_writes = fails_writes;
+        for _ in 0..6 {
+            member.record().renewal += 1;
+            member.run(1);
+        }
+        assert_eq!(member.protocol.recorded(OLD).is_marked, fails_writes);
+    }
+}
+
+#[test]
+fn a_member_never_resumes_on_the_record_of_an_unrelated_cluster() {
+    for (state, has_leader, retires) in
+        [(State::Running, false, false), (State::Running, true, true), (State::Closed, false, true)]
     {
-        let mut member = Instance { position: Position::Restarting, ..Instance::new(state, wait) };
-        assert_eq!(member.run(1), Some(Step::Resume));
-        assert_eq!((member.record().state, member.record().renewal != 0), (state, renews));
+        let mut member = Instance { position: Position::Restarting, ..Instance::new(state, 0) };
+        member.record().lineages = vec![OTHER];
+        if has_leader {
+            member.hear_leader(OTHER);
+        }
+        assert_eq!(member.run(9), None);
+        member.assert_waits_for("the anchor names another cluster");
+        assert_eq!(member.run(2), retires.then_some(Step::Retire));
+        assert_eq!(member.writes, 0);
     }
 }
 
 #[test]
 fn a_member_that_was_left_behind_does_not_compete_with_slow_renewals() {
-    for (floor, waits) in [(REACHED, false), (MISSED, true)] {
-        let mut member = Instance::restarted();
+    // The leader 0 is none, so that peer needs this member.
+    let peer =
+        |leader| Some(Introduction { stage: Stage::Member, ..answer(2, leader, 2, &[], &[]) });
+    for (floor, peer, waits) in [
+        (REACHED, None, false),
+        (MISSED, None, true),
+        (MISSED, peer(3), true),
+        (MISSED, peer(0), false),
+    ] {
+        let mut member = Instance { peer, ..Instance::restarted() };
         member.record().commit = floor;
         member.record().invitation = Some(Invitation { pause: Duration::ZERO, nonces: Vec::new() });
         for renewal in 1..5 {

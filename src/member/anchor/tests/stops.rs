@@ -294,7 +294,7 @@ fn an_idle_record_is_replaced_after_its_wait_unless_its_leader_or_its_data_answe
 #[test]
 fn a_restarted_member_ends_only_its_own_idleness_before_it_resumes() {
     // The restarted member is voter 1 of `OLD`. The positions stay exact if the record stays idle.
-    for (lineage, voter, is_exact) in [(OLD, 1, false), (OLD, 2, true), (OTHER, 1, true)] {
+    for (lineage, voter, is_exact) in [(OLD, 1, false), (OLD, 2, true), (OLDEST, 1, true)] {
         let idle = is_exact.then_some(seconds(2));
         let mut restarted =
             Instance { position: Position::Restarting, ..Instance::beside_idle_record() };

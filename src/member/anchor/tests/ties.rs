@@ -12,7 +12,7 @@
 
 use super::*;
 use crate::{
-    consensus::{Commit, Confirmation, OfferId, Process},
+    consensus::{Commit, OfferId},
     member::anchor::record::Offer,
     node::RecordedOffer,
     release::Release,
@@ -26,12 +26,6 @@ const WON: Offer = Offer { id: ID, winner: Some(0) };
 const LOST: Offer = Offer { id: ID, winner: Some(5) };
 /// The step that tells the node of its win.
 const BREAK_TIE: Option<Step> = Some(Step::BreakTie { offer: ID, boot_nonce: 0 });
-
-/// Returns the confirmation of the offer `ID` for this instance, and a partner with this nonce.
-fn confirmation(boot_nonce: u64) -> Option<Confirmation> {
-    let process = |id, boot_nonce| Process { member: NodeId::new(id).unwrap(), boot_nonce };
-    Some(Confirmation { offer: ID, leader: process(1, 0), follower: Some(process(2, boot_nonce)) })
-}
 
 impl Instance {
     /// Returns voter 1 under the rules of release 0.8, whose record has `offer` and is up to date.
@@ -47,7 +41,7 @@ impl Instance {
     fn in_tie(offer: Option<Offer>) -> Self {
         let mut voter = Self::with_offer(None, offer);
         voter.member().status.tie = Some(ID);
-        voter.member().status.confirmation = confirmation(5);
+        voter.member().status.confirmed_offer = Some(ID);
         voter
     }
 }
@@ -80,7 +74,7 @@ fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_of
 #[test]
 fn a_leader_leaves_a_win_alone_that_its_partner_may_still_use() {
     let mut bound = Instance::with_offer(Some(1), Some(LOST));
-    bound.member().status.confirmation = confirmation(5);
+    bound.member().status.confirmed_offer = Some(ID);
     // This leader was deposed before the offer was confirmed, and does not know that yet.
     let mut outdated = Instance::with_offer(Some(1), Some(LOST));
     outdated.record().commit.term = 1;
@@ -88,12 +82,6 @@ fn a_leader_leaves_a_win_alone_that_its_partner_may_still_use() {
         assert_eq!(leader.run(12), None);
         assert_eq!(leader.record().offer, Some(LOST));
     }
-
-    // The offer was confirmed again after the winner had restarted.
-    let mut leader = Instance::with_offer(Some(1), Some(LOST));
-    leader.member().status.confirmation = confirmation(6);
-    leader.run(2);
-    assert!(leader.record().offer.is_some_and(|offer| offer.winner.is_none()));
 }
 
 #[test]
@@ -101,22 +89,38 @@ fn a_follower_reads_the_record_at_once_if_it_has_not_seen_the_confirmed_offer() 
     for (offer, reads) in [(None, 2), (Some(OPEN), 1)] {
         let mut follower = Instance::with_offer(Some(2), offer);
         follower.run(1);
-        follower.member().status.confirmation = confirmation(5);
+        follower.member().status.confirmed_offer = Some(ID);
         follower.run(2);
         assert_eq!(follower.reads, reads);
     }
 }
 
 #[test]
-fn a_winner_whose_reply_was_lost_completes_its_claim_after_the_tie() {
-    for (confirmed, step) in [(confirmation(5), BREAK_TIE), (None, None)] {
-        // A follower's renewal would complete the claim too, so there is none here.
-        let mut voter = Instance::with_offer(None, Some(WON));
-        let status = &mut voter.member().status;
-        (status.confirmation, status.commit_term, status.commit) = (confirmed, 2, 9);
-        assert_eq!(voter.run(3), step);
-        let floor = if step.is_some() { Commit { term: 2, index: 9 } } else { Commit::default() };
-        assert_eq!(voter.record().commit, floor);
+fn a_claim_raises_the_floor_to_the_commit_of_the_claimant() {
+    let mut voter = Instance::in_tie(Some(OPEN));
+    (voter.member().status.commit_term, voter.member().status.commit) = (2, 9);
+    assert_eq!(voter.run(1), BREAK_TIE);
+    assert_eq!(voter.record().commit, Commit { term: 2, index: 9 });
+}
+
+#[test]
+fn a_leader_demotes_a_partner_that_keeps_up_beside_an_unused_win() {
+    let partner = NodeId::new(2).unwrap();
+    for (offer, is_synced, demotes) in
+        [(LOST, true, true), (LOST, false, false), (OPEN, true, false)]
+    {
+        let mut leader = Instance::with_offer(Some(1), Some(offer));
+        leader.run(1);
+        let mut status = leader.member().status.clone();
+        status.confirmed_offer = Some(ID);
+        status.members.insert(partner, MemberEntry::new(true, None));
+        status.synced.extend(is_synced.then_some(partner));
+        assert_eq!(leader.protocol.partner_beside_unused_win(&status), demotes.then_some(partner));
+        for in_trouble in
+            [Status { is_stalled: true, ..status.clone() }, Status { tie: Some(ID), ..status }]
+        {
+            assert_eq!(leader.protocol.partner_beside_unused_win(&in_trouble), None);
+        }
     }
 }
 
@@ -186,7 +190,7 @@ fn a_tie_is_claimed_at_once_unless_the_voter_leaves_or_its_disk_is_nearly_full()
         let mut voter = Instance::with_offer(Some(2), Some(OPEN));
         voter.run(2);
         change(&mut voter);
-        voter.member().status.confirmation = confirmation(5);
+        voter.member().status.confirmed_offer = Some(ID);
         voter.member().status.tie = Some(ID);
         let since = voter.now;
         assert_eq!((0..30).find_map(|_| voter.turn()), BREAK_TIE);
@@ -262,13 +266,6 @@ fn a_win_is_passed_on_again_if_the_tie_returns() {
     voter.run(1);
     voter.member().status.tie = Some(ID);
     assert_eq!(voter.run(1), BREAK_TIE);
-
-    // The node forgets its win when it is demoted. It may then be promoted under the same offer.
-    voter.member().status.tie = None;
-    voter.member().status.confirmation = None;
-    assert_eq!(voter.run(2), None);
-    voter.member().status.confirmation = confirmation(5);
-    assert_eq!(voter.run(2), BREAK_TIE);
 }
 
 /// A closed record would make the loser delete its tree, which may be the only other copy.
@@ -285,7 +282,7 @@ fn a_winner_keeps_the_losers_address_and_stays_idle_unless_another_member_has_ca
         // The winner elects itself in the next term.
         let status = &mut winner.member().status;
         (status.term, status.leader, status.tie) = (1, Some(status.id), None);
-        status.confirmation = None;
+        status.confirmed_offer = None;
         status.synced.retain(|_| has_caught_up);
         winner.run(6);
         assert_eq!(winner.record().members.len(), if has_caught_up { 1 } else { 2 });

@@ -135,7 +135,7 @@ fn empty(settings: Settings) -> Controller {
 
 /// Returns the store of member 1, with an empty log.
 fn own_store() -> StoreFacts {
-    StoreFacts { id: id(1), lineage: OWN, log_end: Default::default() }
+    StoreFacts { id: id(1), lineage: OWN, predecessors: Vec::new(), log_end: Default::default() }
 }
 
 /// Returns the entry that a peer reports for a member at `address`.

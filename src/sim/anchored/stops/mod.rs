@@ -207,6 +207,6 @@ mod tests {
     #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
         // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
-        assert_eq!([scripts::cases().len(), phases::cases().len()], [74, 96]);
+        assert_eq!([scripts::cases().len(), phases::cases().len()], [78, 96]);
     }
 }

@@ -1,6 +1,8 @@
 //! A remote client beside the last instance while that waits for a successor
 //! (docs/design/stopping.md, "Idling").
 
+use std::time::Duration;
+
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{
     anchored::{ensure, scenarios::Script},
@@ -10,13 +12,32 @@ use crate::sim::{
 impl Deployment {
     /// The successor comes later than the worker's TTL, as after the drain of a machine.
     fn serve_a_worker_until_the_successor_comes(&mut self) -> Result<(), String> {
+        self.hand_over_beside_a_worker(Duration::ZERO, seconds(12))
+    }
+
+    /// The renewals pause for the successor's application, and each takes 6 s.
+    fn serve_a_worker_through_a_handover_at_a_slow_anchor(&mut self) -> Result<(), String> {
+        self.hand_over_beside_a_worker(seconds(3), Duration::ZERO)
+    }
+
+    /// Checks that a worker keeps its lock if the successor starts `delay` after the first idle
+    /// record, and if each call to the anchor takes at least `call_time`.
+    fn hand_over_beside_a_worker(
+        &mut self,
+        call_time: Duration,
+        delay: Duration,
+    ) -> Result<(), String> {
         self.start_with_schedules(1)?;
         let worker = self.start_worker_with_lock()?;
         let token = self.newest_token();
+        let latency = &mut self.anchor().latency;
+        latency.read = latency.read.max(call_time);
+        latency.write = latency.write.max(call_time);
+        self.run_for(4 * call_time)?;
         self.without_recovery(|world| {
             world.stop(0);
             world.wait_until_idle()?;
-            world.run_for(seconds(12))?;
+            world.run_for(delay)?;
             world.start(PRODUCTION);
             world.wait_until("the old pod has left", |world| !world.pods.contains_key(&0))?;
             world.run_for(seconds(12))?;
@@ -98,4 +119,5 @@ pub(super) const SCRIPTS: &[Script] = scripts! {
     kill_the_idle_instance_beside_a_worker
     connect_a_worker_to_an_idle_instance_without_its_anchor
     kill_the_idle_instance_after_its_worker_has_gone
+    serve_a_worker_through_a_handover_at_a_slow_anchor
 };

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use super::{BOUND, LARGE_WRITE_BYTES, Loss};
 use crate::{
+    consensus::OfferId,
     member::{
         anchor::{Patience, State},
         readiness,
@@ -400,8 +401,8 @@ impl Deployment {
         })
     }
 
-    /// The follower wins, but learns of that only after the partition has healed. The leader must
-    /// leave the offer alone until the win has been used, and a new offer must follow.
+    /// The follower wins, but never learns of that. The leader must leave the offer alone while it
+    /// cannot reach the winner. Once it can, it must be able to survive the winner's loss again.
     fn lose_the_reply_to_a_claim_beside_a_leader(&mut self) -> Result<(), String> {
         let leader = self.leader(PRODUCTION).ok_or("there is no leader")?;
         self.without_recovery(|world| {
@@ -411,18 +412,30 @@ impl Deployment {
             let won = world.anchor().record().ok_or("there is no record")?;
             world.heal();
             world.anchor().unreachable_from.insert(1 - leader);
-            // Either may be elected now. Only the old leader's new offer would be a fault.
+            // Either may be elected now, but only the old leader can use the anchor.
             world.wait("there is a leader", |world| world.leader(PRODUCTION))?;
             if let Some(client) = world.cluster.client(world.cluster.machines[leader].id) {
                 let id = world.status(leader).ok_or("the leader is down")?.id;
                 drop(client.with_identities(Identities::superuser()).transfer_leader(id));
             }
-            world.run_for(seconds(6))?;
-            let offer = world.anchor().record().and_then(|record| record.offer);
-            ensure(offer == won.offer, "the loser has replaced the offer")?;
-            world.heal();
-            world.wait_for_confirmation()
+
+            let replaced = world.run_until(seconds(12), |world| {
+                let offer = world.anchor().record()?.offer?;
+                (Some(offer) != won.offer)
+                    .then(|| world.may_use_win(1 - leader, won.offer.map(|won| won.id)))
+            })?;
+            let is_win_usable = replaced.ok_or("the won offer stays in the record")?;
+            ensure(!is_win_usable, "the loser has replaced an offer that the winner could use")?;
+            world.wait_for_confirmation()?;
+            world.kill(1 - leader);
+            world.expect_survival(leader, 0, seconds(5))
         })
+    }
+
+    /// Returns whether `pod` could go on alone if it learned that it has won `offer`.
+    fn may_use_win(&self, pod: usize, offer: Option<OfferId>) -> bool {
+        let claimable = self.cluster.machines[pod].node().and_then(|node| node.claimable_offer());
+        claimable.is_some() && claimable == offer
     }
 
     /// Returns the pods that lead as the only voter.
