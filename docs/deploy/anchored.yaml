@@ -194,7 +194,7 @@ spec:
             - { name: DATA, value: /data }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
             - { name: RECOVER_AFTER_SECONDS, value: "20" }
-            - { name: OUTLAST_OUTAGE_SECONDS, value: "300" }
+            - { name: OUTLAST_OUTAGE_SECONDS, value: "60" }
             - { name: PORT_HTTP, value: "8000" }
             - { name: PORT_MEMBERS, value: "7001" }
             - { name: PORT_PROBES, value: "8080" }

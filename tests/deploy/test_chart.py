@@ -3,6 +3,8 @@
 
 import base64
 import json
+import re
+import shutil
 import subprocess
 import unittest
 from contextlib import ExitStack
@@ -123,6 +125,43 @@ class Chart(unittest.TestCase):
         self.assertIn('{ name: "shop", port: 80 }', self.render(IMAGE | ROUTE))
         # Argo CD would undo each step of the autoscaler.
         self.assertNotIn("replicas:", self.render(EVERYTHING))
+
+    def test_an_outage_of_a_minute_is_outlasted_by_default(self) -> None:
+        self.assertEqual(variables(self.objects(IMAGE))["OUTLAST_OUTAGE_SECONDS"], "60")
+        for seconds in 0, 300:
+            objects = self.objects(IMAGE | {"cluster": {"outlastOutageSeconds": seconds}})
+            self.assertEqual(variables(objects)["OUTLAST_OUTAGE_SECONDS"], str(seconds))
+
+    def test_the_flags_of_an_upgrade_decide_whether_a_new_default_applies(self) -> None:
+        """Checks the table in docs/upgrading.md, "From 0.8 to 0.9"."""
+        former = shutil.copytree(CHART, self.plane.directory / "former")
+        defaults = former / "values.yaml"
+        defaults.write_text(re.sub(r"(outlastOutageSeconds:) \d+", r"\1 300", defaults.read_text()))
+        image = "--set=image.repository=shop,image.tag=1"
+        own_value = "--set=cluster.outlastOutageSeconds=120"
+
+        def run(*command: str) -> str:
+            result = self.plane.run(*command)
+            self.assertEqual(result.returncode, 0, result.stderr)
+            return result.stdout
+
+        def upgraded(release: str, flags: list[str]) -> str:
+            manifest = run("helm", "upgrade", release, str(CHART), "--dry-run=server", *flags)
+            [seconds] = re.findall(r'OUTLAST_OUTAGE_SECONDS, value: "(\d+)"', manifest)
+            return seconds
+
+        run("helm", "install", "unset", str(former), image)
+        run("helm", "install", "set", str(former), image, own_value)
+        for flags, expected in [
+            ([], ("60", "120")),
+            (["--reset-then-reuse-values", image], ("60", "120")),
+            (["--reuse-values", image], ("300", "120")),
+            (["--reuse-values", "--set=cluster.outlastOutageSeconds=60"], ("60", "60")),
+            (["--reset-values", image], ("60", "60")),
+            ([image], ("60", "60")),
+        ]:
+            with self.subTest(flags):
+                self.assertEqual((upgraded("unset", flags), upgraded("set", flags)), expected)
 
     def test_only_the_ports_of_the_application_are_open_to_all(self) -> None:
         for values, expected in (IMAGE, {8000}), (EVERYTHING, {8000, 9090}):

@@ -25,7 +25,7 @@ use crate::{KubernetesLease, report::with_causes};
 /// | `PORT_MEMBERS` | the port for other members and for remote clients | 7001 |
 /// | `CLUSTER_NAME` | the name of the cluster, which must never change | the argument `cluster` |
 /// | `RECOVER_AFTER_SECONDS` | [`Builder::recover_after`]: 20 to 3600, or `off` | 20 |
-/// | `OUTLAST_OUTAGE_SECONDS` | [`Builder::outlast_anchor_outage`]: 0 to 3600 | 300 |
+/// | `OUTLAST_OUTAGE_SECONDS` | [`Builder::outlast_anchor_outage`]: 0 to 3600 | 60 |
 ///
 /// **With the defaults, a cluster that has lost its quorum recovers by itself, and may lose data.**
 ///
@@ -155,7 +155,7 @@ const STANDALONE: &str = "STANDALONE";
 /// The default of `RECOVER_AFTER_SECONDS`, which is the shortest wait that quorate allows.
 const RECOVER_AFTER: Duration = Duration::from_secs(20);
 /// The default of `OUTLAST_OUTAGE_SECONDS`. docs/recovery.md explains both times.
-const OUTAGE: Duration = Duration::from_secs(300);
+const OUTAGE: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -176,7 +176,7 @@ mod tests {
             data: "/data",
             address: "10.0.0.7:7001".parse().unwrap(),
             recover_after: Some(Duration::from_secs(20)),
-            outage: Duration::from_secs(300),
+            outage: Duration::from_secs(60),
         };
         assert_eq!(Pod::read(&pod_with(&[]), "orders").unwrap(), expected);
     }
@@ -199,6 +199,12 @@ mod tests {
             outage: Duration::ZERO,
         };
         assert_eq!(Pod::read(&environment, "orders").unwrap(), expected);
+    }
+
+    #[test]
+    fn an_outage_may_be_longer_than_the_default() {
+        let environment = pod_with(&[("OUTLAST_OUTAGE_SECONDS", "300")]);
+        assert_eq!(Pod::read(&environment, "orders").unwrap().outage, Duration::from_secs(300));
     }
 
     #[test]

@@ -38,7 +38,7 @@ cluster:
   recoverAfterSeconds: 20
   # Two or more replicas go on for this long without the API server. If all voters are lost at
   # once, new pods also wait for this long. From 0 to 3600.
-  outlastOutageSeconds: 300
+  outlastOutageSeconds: 60
 
 # The members authenticate each other with a secret, and no pod starts without it.
 secret:

@@ -137,7 +137,7 @@ impl Builder {
     /// builder
     ///     .anchor(lease, tokio::spawn)
     ///     .recover_after(Duration::from_secs(20))
-    ///     .outlast_anchor_outage(Duration::from_secs(300))
+    ///     .outlast_anchor_outage(Duration::from_secs(60))
     /// # }
     /// ```
     #[doc(alias = "failsafe", alias = "grace_period")]
