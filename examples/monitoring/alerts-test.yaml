@@ -189,8 +189,8 @@ tests:
         exp_samples: [{ labels: '{instance="bad"}', value: 1 }]
   - interval: 1m
     input_series:
-      - { series: 'quorate_anchor_outage_remaining_seconds{instance="bad"}', values: 0x7 300-60x4 }
-      - { series: 'quorate_anchor_outage_remaining_seconds{instance="good"}', values: 0x9 300 0x9 }
+      - { series: 'quorate_anchor_outage_remaining_seconds{instance="bad"}', values: 0x9 40 0x9 }
+      - { series: 'quorate_anchor_outage_remaining_seconds{instance="good"}', values: 0x20 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="QuorateWithoutAnchor",alertstate="firing"})
         eval_time: 10m

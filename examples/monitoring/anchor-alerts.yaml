@@ -3,9 +3,10 @@
 groups:
   - name: quorate-anchor
     rules:
+      # With the chart's defaults, the gauge is positive only from 10 s to 80 s after the last renewal.
+      # A `for` could delay this warning until the cluster has paused.
       - alert: QuorateWithoutAnchor
         expr: quorate_anchor_outage_remaining_seconds > 0
-        for: 30s
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster }} runs without its anchor, and pauses in {{ $value | humanizeDuration }}."
