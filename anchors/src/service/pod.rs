@@ -28,6 +28,10 @@ use crate::{KubernetesLease, report::with_causes};
 /// | `OUTLAST_OUTAGE_SECONDS` | [`Builder::outlast_anchor_outage`]: 0 to 3600 | 60 |
 ///
 /// **With the defaults, a cluster that has lost its quorum recovers by itself, and may lose data.**
+/// Two or more replicas serve through `OUTLAST_OUTAGE_SECONDS` without the API server. In return,
+/// if all voters are lost at once, no new pod is ready for [longer than
+/// that](Builder::outlast_anchor_outage). The default of `RECOVER_AFTER_SECONDS` also limits
+/// TTLs to 10 s, so raise it before you raise [`Builder::session_ttl`].
 ///
 /// For development, `STANDALONE=yes` selects [`Member::standalone`], which needs no other variable.
 /// It is refused beside `LEASE` or `POD_IP`, because every pod would then be the leader. Such a

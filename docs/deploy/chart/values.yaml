@@ -36,8 +36,9 @@ cluster:
   # A cluster that has lost its quorum recovers by itself after this time, and may lose data. From 20
   # to 3600, or "off" to wait for a rescue. docs/recovery.md helps to choose this time and the next.
   recoverAfterSeconds: 20
-  # Two or more replicas go on for this long without the API server. If all voters are lost at
-  # once, new pods also wait for this long. From 0 to 3600.
+  # Two or more replicas go on for this long without the API server. In return, if all voters are
+  # lost at once, no new pod is ready for longer than this, so the whole service is down
+  # (docs/recovery.md, "The price"). From 0 to 3600.
   outlastOutageSeconds: 60
 
 # The members authenticate each other with a secret, and no pod starts without it.

@@ -84,10 +84,12 @@ impl Builder {
     /// **The cluster then depends on the anchor.** It pauses when an outage of the anchor has
     /// lasted for `wait` less the limit on TTLs, and resumes by itself afterwards. That limit is
     /// half of `wait`, and at most 30 s. With two or more replicas,
-    /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause.
+    /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause, and with it the
+    /// recovery from the loss of all voters.
     ///
-    /// - With 20 s, jobs run again within 30 s, whichever instances are killed. No lock is held
-    ///   twice and tokens keep growing, even if the old cluster is only cut off or paused.
+    /// - With 20 s, jobs run again within 30 s, whichever instances are killed, apart from that
+    ///   delay. No lock is held twice and tokens keep growing, even if the old cluster is only cut
+    ///   off or paused.
     /// - A recovery ends all sessions, and continues from the best survivor. **It can lose
     ///   acknowledged writes, or the whole tree** if no instance with data answers.
     /// - Calls such as `lead` and `schedule` continue in the new cluster.
@@ -117,12 +119,14 @@ impl Builder {
     /// [anchor](Self::anchor) that lasts up to `outage`. Default: zero, which adds nothing.
     ///
     /// The cluster must have two or more voters, and keep them and its leader during the outage.
+    /// A leader ignores the option [just after a restart](crate::manual::recovery#crash-loops).
     ///
-    /// **If such a cluster loses all its voters at once, the recovery is delayed by a little more
-    /// than `outage`**, unless an operator [rescues](crate::Member::rescue) the cluster. Calls at
-    /// the start of a process allow for that delay before they time out. While the anchor works,
-    /// this option delays neither an orderly stop, nor the recovery of a cluster that had a single
-    /// replica, or in which at least one voter survives.
+    /// **If such a cluster loses all its voters at once, no new instance is ready for [longer than
+    /// `outage`](crate::manual::recovery#the-price)**, so the whole service is down, unless an
+    /// operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a process allow
+    /// for that delay before they time out. While the anchor works, this option delays neither an
+    /// orderly stop, nor the recovery of a cluster that had a single replica, or in which at least
+    /// one voter survives.
     ///
     /// The cluster follows the option of its leader, so a rolling update can add, change or remove
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.
