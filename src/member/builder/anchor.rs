@@ -38,8 +38,9 @@ impl Builder {
     ///   locks.
     /// - The first start waits about 17 s for an existing cluster to appear. A later one waits up
     ///   to 32 s for the leases of the previous cluster to expire. Calls allow for either wait:
-    ///   their timeout counts only once the member has started, or at the latest after 40 s plus
-    ///   any `recover_after`.
+    ///   their timeout counts only once the member has started, or at the latest after [the
+    ///   longest normal start](crate::manual::anchor_events#starting), which includes any wait for
+    ///   a recovery.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
     /// - **Call [`shutdown`](crate::Member::shutdown) before the process exits**, which hands over
@@ -48,7 +49,7 @@ impl Builder {
     ///   including that wait, or five minutes while a successor is waiting for the tree. The
     ///   timeout of [`leave_on_stop`](Self::leave_on_stop) replaces both limits.
     /// - Schedules continue from one cluster to the next, even with an empty tree.
-    /// - The TTL of a session or lease is at most 30 s.
+    /// - The TTL of a session or lease is at most 30 s, and at most half of any `recover_after`.
     /// - An instance that listens on all interfaces announces the address of its default route,
     ///   unless you set [`advertise`](Self::advertise).
     ///
