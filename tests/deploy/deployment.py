@@ -99,10 +99,6 @@ class Deployment:
         self.set_value("cluster.recoverAfterSeconds", "off")
         self.set_value("readinessProbe.httpGet.path", "/quorum")
 
-    def outlast_outage(self, seconds: int | None) -> None:
-        """Changes or turns off `outlast_anchor_outage`."""
-        self.set_value("cluster.outlastOutageSeconds", seconds or 0)
-
     def start_traffic(self) -> None:
         self.traffic = Traffic(self.kubelet)
 

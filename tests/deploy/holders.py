@@ -5,7 +5,7 @@ All pods read the same clock, so their times can be compared.
 
 import re
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import groupby, pairwise
 
 # A line without its end is still being written.
 HOLDING = re.compile(r"^holding (\w+) token=(\d+) at=([\d.]+)\n", re.MULTILINE)
@@ -52,6 +52,10 @@ class History:
         pairs = pairwise(self.claims["leader"])
         return max(later.at - earlier.at for earlier, later in pairs if later.at > since)
 
+    def origins(self) -> list[str]:
+        """Returns `empty` or `survivor` for each cluster that has served."""
+        return [next(bills).origin for _, bills in groupby(self.bills, lambda bill: bill.lineage)]
+
     def check_no_write_lost(self) -> None:
         """`check` allows a new cluster to lose writes, and this does not."""
         for earlier, later in pairwise(self.bills):
@@ -68,10 +72,8 @@ class History:
                     f"an overlap or a lower token of the {claim}: {earlier}, then {later}"
                 )
 
-        origins = [bill.origin for bill in self.bills[:1]]
         for earlier, later in pairwise(self.bills):
             if later.lineage == earlier.lineage:
                 assert later.count > earlier.count, f"a lost write: {earlier}, then {later}"
-            else:
-                origins.append(later.origin)
+        origins = self.origins()
         assert origins == expected_origins, f"the clusters were {origins}, not {expected_origins}"

@@ -147,7 +147,6 @@ def reinstall(service: Deployment, recovers: bool = True, keeps_account: bool = 
         service.disable_recovery()
     if not keeps_account:
         # A stop that is not recorded looks like the loss of all voters.
-        service.outlast_outage(None)
         service.load(service.render())
         service.edit(r".*resource-policy: keep.*\n", "")
         service.kubelet.allows_failures = True

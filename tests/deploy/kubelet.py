@@ -24,6 +24,7 @@ from sandbox import PATH, Sandbox
 NODES = ("node-a", "node-b", "node-c")
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 RESTART_SECONDS = 2
+BACK_OFF_SECONDS_MAX = 300
 HTTP_PORT = 8000
 PROBE_PORT = 8080
 MEMBER_PORT = 7001
@@ -133,6 +134,8 @@ class Pod:
         self.is_lost = False
         self.starts = 0
         self.exit_codes: list[int] = []
+        # The delays of the next restarts. After these, `Kubelet.restart_seconds` applies.
+        self.back_offs: Iterator[int] = iter(())
 
         scratch = {volume["name"] for volume in self.spec["volumes"] if "emptyDir" in volume}
         mounts = self.container["volumeMounts"]
@@ -273,8 +276,10 @@ class Pod:
         self.is_backing_off = True
         self.report(is_ready=False)
         since = time.monotonic()
+        back_off = next(self.back_offs, None)
         while not (self.kubelet.closed.wait(0.2) or self.is_lost or self.is_terminating):
-            if time.monotonic() >= since + self.kubelet.restart_seconds:
+            delay = self.kubelet.restart_seconds if back_off is None else back_off
+            if time.monotonic() >= since + delay:
                 self.start_process()
                 return
 
@@ -334,6 +339,17 @@ class Probe:
         connection = HTTPConnection(self.ip, self.port, self.spec["timeoutSeconds"])
         status, self.answer = fetch(connection, "GET", self.spec["httpGet"]["path"])
         return status == 200
+
+
+def real_back_offs(stage: int) -> Iterator[int]:
+    """Yields the delays of a real kubelet: none, and then 10 s, which double up to five minutes.
+
+    It skips the delays between the first and `stage`.
+    """
+    yield 0
+    while True:
+        yield stage
+        stage = min(2 * stage, BACK_OFF_SECONDS_MAX)
 
 
 def fetch(connection: HTTPConnection, method: str, path: str) -> tuple[int, str]:

@@ -1,10 +1,10 @@
 """The events of docs/failures.md, with `recover_after` and under HTTP traffic.
 
-No scenario calls a rescue. Except for that of a tie-break, pauses are only reported, because they
-depend on the load of the machine. The simulator checks their bounds.
+No scenario calls a rescue. Each uses the chart's defaults, unless a value is its subject.
 
-The chart also sets `outlast_anchor_outage`, to longer than any wait here. A scenario removes or
-shortens it if it loses all voters at once, or expects an outage to pause the cluster.
+The times of a tie-break, of the loss of all voters and of a crash loop are checked. Other pauses
+are only reported, because they depend on the load of the machine. The simulator checks their
+bounds.
 """
 
 import math
@@ -13,6 +13,7 @@ import select
 import signal
 import socket
 import statistics
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -29,18 +30,27 @@ from anchored_scenarios import (
     uninterrupted,
 )
 from deployment import MANIFEST, Deployment
-from kubelet import HTTP_PORT, NODES, Pod
+from kubelet import HTTP_PORT, NODES, Pod, real_back_offs
 from postgres import Postgres
 from sandbox import HOST, HOST_IPV6
 
+# The chart's defaults, and the wait of a new pod that follows from them.
 RECOVER_AFTER_SECONDS = 20
+OUTLAST_SECONDS = 60
+LONGER_WAIT_SECONDS = 90
+# The limits of the manual.
 TIE_BREAK_SECONDS = 3
-OUTAGE_SECONDS = 120
-SHORT_OUTLAST_SECONDS = 40
+ALL_LOST_SECONDS = 105
+CRASH_LOOP_SECONDS = 120
+# A bad image crashes once it has had a quorum for long enough to renew the record. Without a
+# quorum, it crashes at the end of its life.
+BRIEF_QUORUM_SECONDS = 3
+BRIEF_LIFE_SECONDS = 10
+# A pod that takes orders for this long does not depend on such a brief return.
+STEADY_SECONDS = 12
 
 
 def kills(service: Deployment) -> None:
-    service.outlast_outage(None)
     service.start()
     with measured(service, "the holder"):
         lose(service, [service.job_leader()])
@@ -51,19 +61,49 @@ def kills(service: Deployment) -> None:
         lose(service, service.pods())
 
 
-def all_voters_lost(service: Deployment) -> None:
+def all_voters_lost(service: Deployment, replicas: int) -> None:
     """The new pods must wait for as long as the old ones could go on without the anchor."""
-    service.outlast_outage(SHORT_OUTLAST_SECONDS)
-    service.start()
+    service.start(replicas)
     await_renewal(service)
     old = service.pods()
     lost = time.time()
     with measured(service), recovery(service, "empty"):
         lose(service, old)
+        served = await_service(service, old, replicas) - lost
     names = {pod.name for pod in old}
     holdings = chain(*service.history().claims.values())
     waited = min(held.at for held in holdings if held.pod not in names) - lost
-    assert waited >= SHORT_OUTLAST_SECONDS, f"a new pod held a claim after only {waited:.1f} s"
+    assert waited >= OUTLAST_SECONDS, f"a new pod held a claim after only {waited:.1f} s"
+    expect_service_within(service, served, ALL_LOST_SECONDS)
+
+
+def await_service(service: Deployment, old: list[Pod], count: int = 1) -> float:
+    """Returns the time from which `count` new pods have been ready, and have kept taking orders."""
+    since: dict[Pod, float] = {}
+
+    def steady() -> list[float]:
+        return sorted(start for start in since.values() if start + STEADY_SECONDS <= time.time())
+
+    def have_served() -> bool:
+        for pod in set(service.pods()).difference(old):
+            if pod.is_ready and takes_order(pod):
+                since.setdefault(pod, time.time())
+            else:
+                since.pop(pod, None)
+        return len(steady()) >= count
+
+    service.until("new pods to serve", have_served)
+    return steady()[count - 1]
+
+
+def expect_service_within(service: Deployment, seconds: float, limit: int) -> None:
+    service.figures.append(f"new pods served after {seconds:.1f} s")
+    assert seconds <= limit, f"new pods served only after {seconds:.1f} s"
+
+
+def takes_order(pod: Pod) -> bool:
+    """Places an order of a new customer, whose lock is free."""
+    return pod.http("POST", f"/orders/{time.time_ns()}", HTTP_PORT)[0] == 200
 
 
 def node_with_two_voters(service: Deployment) -> None:
@@ -78,8 +118,6 @@ def node_with_two_voters(service: Deployment) -> None:
 
 def one_of_two(service: Deployment, is_holder: bool) -> None:
     """The lost pod is the Raft leader once, and the follower once."""
-    # A leader that can outlast the loss of its anchor need not hand over in `transfer_leadership`.
-    service.outlast_outage(None)
     service.start(2)
     for loses_raft_leader in True, False:
         holder = service.job_leader()
@@ -121,7 +159,7 @@ def longest_pause_of_orders(pod: Pod) -> float:
     """Places orders of new customers for over a TTL. Returns the longest time without one."""
     times = [time.monotonic()]
     while time.monotonic() < times[0] + 12:
-        if pod.http("POST", f"/orders/{time.time_ns()}", HTTP_PORT)[0] == 200:
+        if takes_order(pod):
             times.append(time.monotonic())
         time.sleep(0.05)
     return max(later - earlier for earlier, later in pairwise([*times, time.monotonic()]))
@@ -166,18 +204,74 @@ def killed_in_shutdown(service: Deployment, grace: int, hook: int = 0) -> None:
 
 def crash_loop_fixed(service: Deployment, replicas: int) -> None:
     """A bad image fails only after its rollout, and the fix arrives during a long back-off."""
-    if replicas > 1:
-        service.outlast_outage(None)
     service.start(replicas)
     service.update()
     service.settle()
-    restart(service, service.pods())
-    service.settle()
+    await_renewal(service)
+    old = service.pods()
     service.kubelet.restart_seconds = math.inf
     with measured(service), recovery(service, "empty"):
-        for pod in service.pods():
+        for pod in old:
             pod.crash()
+        fixed = time.time()
         service.update()
+        served = await_service(service, old) - fixed
+    expect_service_within(service, served, CRASH_LOOP_SECONDS)
+
+
+def crash_loop_with_returns(service: Deployment, replicas: int, back_off: int) -> None:
+    """The old pods regain a quorum at each restart. The fix arrives as a `back_off` begins."""
+    service.start(replicas)
+    await_renewal(service)
+    old = service.pods()
+    with crashing(service, old, back_off) as returns:
+        service.until("the back-off", lambda: all(len(pod.exit_codes) >= 2 for pod in old))
+        assert returns, "the old pods have not regained a quorum"
+        fixed = time.time()
+        service.update()
+        served = await_service(service, old) - fixed
+        service.until("the rollout", service.is_rolled_out)
+    later_returns = sum(at > fixed for at in returns)
+    service.figures.append(f"{later_returns} restarts regained a quorum after the fix")
+    service.figures.append(f"rolled out after {time.time() - fixed:.0f} s")
+    expect_service_within(service, served, CRASH_LOOP_SECONDS)
+    assert all(pod.starts == 1 for pod in service.pods()), "a fixed pod has restarted"
+    service.await_work(service.pods())
+    # Whether the tree is kept depends on whether a fixed pod has joined during a return.
+    service.origins = service.history().origins()
+
+
+@contextmanager
+def crashing(service: Deployment, pods: list[Pod], back_off: int) -> Iterator[list[float]]:
+    """Crashes `pods` now, and soon after each restart. Collects the times of their quorums."""
+    returns: list[float] = []
+    ended = threading.Event()
+
+    def crash_after_each_start(pod: Pod) -> None:
+        pod.crash()
+        while not ended.wait(0.2):
+            if pod.was_killed:
+                continue
+            end = time.monotonic() + BRIEF_LIFE_SECONDS
+            while time.monotonic() < end and not ended.wait(0.2):
+                if has_quorum(pod):
+                    returns.append(time.time())
+                    ended.wait(BRIEF_QUORUM_SECONDS)
+                    break
+            pod.crash()
+
+    # A pod may crash while it terminates.
+    service.kubelet.allows_failures = True
+    for pod in pods:
+        pod.back_offs = real_back_offs(back_off)
+    threads = [service.kubelet.spawn(partial(crash_after_each_start, pod)) for pod in pods]
+    try:
+        yield returns
+    finally:
+        ended.set()
+        for thread in threads:
+            thread.join()
+    service.kubelet.allows_failures = False
 
 
 def majority_cut_off(service: Deployment) -> None:
@@ -196,18 +290,18 @@ def majority_cut_off(service: Deployment) -> None:
 
 
 def leader_without_anchor(service: Deployment) -> None:
-    service.outlast_outage(None)
     service.start()
     leader = service.raft_leader()
     with uninterrupted(service):
         leader.sandbox.block(ports=[service.plane.port])
-        time.sleep(PATIENCE_SECONDS)
+        time.sleep(LONGER_WAIT_SECONDS)
         assert service.raft_leader() is not leader
         service.settle()
 
 
-def anchor_down(service: Deployment) -> None:
-    service.outlast_outage(None)
+def anchor_down(service: Deployment, outlasts: bool) -> None:
+    if not outlasts:
+        service.set_value("cluster.outlastOutageSeconds", 0)
     service.start()
     with uninterrupted(service):
         service.set_anchor_reachable(False)
@@ -216,7 +310,8 @@ def anchor_down(service: Deployment) -> None:
         time.sleep(RECOVER_AFTER_SECONDS)
         service.settle()
     service.set_anchor_reachable(False)
-    expect_wait_for_anchor(service, service.pods())
+    wait = LONGER_WAIT_SECONDS if outlasts else RECOVER_AFTER_SECONDS
+    expect_wait_for_anchor(service, service.pods(), wait)
     service.set_anchor_reachable(True)
     service.settle()
     service.until("the end of the alert", lambda: not any(map(waits_for_anchor, service.pods())))
@@ -235,13 +330,18 @@ def api_server_stopped(service: Deployment, replicas: int) -> None:
         return True
 
     with uninterrupted(service):
+        stopped = time.monotonic()
         with service.plane.outage():
             earlier_orders = len(traffic.tokens)
-            service.throughout(OUTAGE_SECONDS, "no order fails", has_no_failure)
+            service.throughout(2 * RECOVER_AFTER_SECONDS, "no order fails", has_no_failure)
             service.await_work(service.pods())
-            orders = len(traffic.tokens) - earlier_orders
             remaining = max(map(outage_remaining, service.pods()))
-            assert 0 < remaining < 300, f"the cluster claims that it can go on for {remaining} s"
+            assert 0 < remaining < OUTLAST_SECONDS, f"the cluster claims {remaining} s more"
+            time.sleep(max(0, stopped + OUTLAST_SECONDS - time.monotonic()))
+            orders = len(traffic.tokens) - earlier_orders
+        # The start of the API server adds to the outage.
+        outage = time.monotonic() - stopped
+        service.note(f"the API server is ready after {outage:.0f} s")
         await_renewal(service)
         service.throughout(RECOVER_AFTER_SECONDS, "no order fails", has_no_failure)
         service.settle()
@@ -250,12 +350,11 @@ def api_server_stopped(service: Deployment, replicas: int) -> None:
     assert any("runs without its anchor" in line for line in service.warnings())
     assert not any(map(outage_remaining, service.pods()))
     service.history().check_no_write_lost()
-    service.figures.append(f"{orders} orders without the API server")
+    service.figures.append(f"{orders} orders without the API server, back after {outage:.0f} s")
 
 
 def anchor_only_for_new_pods(service: Deployment) -> None:
     """The new pod must not start an empty tree while the old ones answer."""
-    service.outlast_outage(None)
     service.start()
     old = service.pods()
     for pod in old:
@@ -269,7 +368,6 @@ def anchor_only_for_new_pods(service: Deployment) -> None:
 
 
 def cloned_namespace(service: Deployment) -> None:
-    service.outlast_outage(None)
     service.start()
     clone = Deployment(service.plane, "recovering-clone", service.logs)
     with closing(clone), uninterrupted(service):
@@ -277,7 +375,8 @@ def cloned_namespace(service: Deployment) -> None:
         clone.apply(replicas=1)
         clone.until("a pod", clone.pods)
         [pod] = clone.pods()
-        clone.throughout(PATIENCE_SECONDS, "the clone waits", lambda: not pod.is_ready)
+        patience = LONGER_WAIT_SECONDS + PATIENCE_SECONDS
+        clone.throughout(patience, "the clone waits", lambda: not pod.is_ready)
         pod.sandbox.block(peers=[original.ip for original in service.pods()])
         clone.settle(founded="empty")
         pod.sandbox.block()
@@ -287,7 +386,6 @@ def cloned_namespace(service: Deployment) -> None:
 
 
 def option_changed(service: Deployment) -> None:
-    service.outlast_outage(None)
     service.start(1)
     for change, seconds in ("=60", 60), ("=off", None), ("=20", 20):
         service.kubectl("set", "env", "deployment/orders", f"RECOVER_AFTER_SECONDS{change}")
@@ -301,7 +399,6 @@ def postgres_kills(service: Deployment) -> None:
 
 
 def postgres_restarts(service: Deployment) -> None:
-    service.outlast_outage(None)
     with database(service) as server:
         service.start()
         with uninterrupted(service):
@@ -390,9 +487,11 @@ def recovery(service: Deployment, origin: str) -> Iterator[None]:
     assert (logged() - earlier, counted()) == (1, 1), (service.warnings(), counted())
 
 
-def expect_wait_for_anchor(service: Deployment, pods: list[Pod]) -> None:
-    """Checks an outage that has just begun, for as long as its alert needs to fire."""
-    stopped = time.time() + RECOVER_AFTER_SECONDS
+def expect_wait_for_anchor(
+    service: Deployment, pods: list[Pod], wait: int = LONGER_WAIT_SECONDS
+) -> None:
+    """Checks an outage that has just begun, until its alert fires. Claims must end by `wait`."""
+    stopped = time.time() + wait
     service.until("the metric of the alert", lambda: all(map(waits_for_anchor, pods)))
     service.throughout(PATIENCE_SECONDS, "it stays", lambda: all(map(waits_for_anchor, pods)))
     history = service.history()
@@ -445,7 +544,7 @@ EVENTS: dict[str, Callable[[Deployment], None]] = {
     "holder_of_two": partial(one_of_two, is_holder=True),
     "standby_of_two": partial(one_of_two, is_holder=False),
     "kills": kills,
-    "all_voters_lost": all_voters_lost,
+    **{f"all_voters_lost_{count}": partial(all_voters_lost, replicas=count) for count in (3, 2)},
     "postgres_kills": postgres_kills,
     "postgres_restarts": postgres_restarts,
     "postgres_address_hangs": postgres_address_hangs,
@@ -455,9 +554,17 @@ EVENTS: dict[str, Callable[[Deployment], None]] = {
     "spot_notice": partial(killed_in_shutdown, grace=15),
     "stop_hook": partial(killed_in_shutdown, grace=30, hook=15),
     **{f"crash_loop_{count}": partial(crash_loop_fixed, replicas=count) for count in (3, 1)},
+    **{
+        f"crash_loop_{count}_back_off_{seconds}": partial(
+            crash_loop_with_returns, replicas=count, back_off=seconds
+        )
+        for count, stages in [(3, (10, 20, 40, 80, 160, 300)), (2, (10,)), (1, (10,))]
+        for seconds in stages
+    },
     "majority_cut_off": majority_cut_off,
     "leader_without_anchor": leader_without_anchor,
-    "anchor_down": anchor_down,
+    "anchor_down": partial(anchor_down, outlasts=True),
+    "anchor_down_without_outlasting": partial(anchor_down, outlasts=False),
     **{
         f"api_server_stopped_{count}": partial(api_server_stopped, replicas=count)
         for count in (3, 2)
