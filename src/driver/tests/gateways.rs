@@ -74,6 +74,31 @@ fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
     testbed.wait(back.set(&path("/a"), "mine", None)).expect("in sequence");
 }
 
+/// The closed gate confirms no renewal, so the news cannot wait for one.
+#[cfg(feature = "tcp")]
+#[test]
+fn a_client_learns_at_once_that_the_cluster_of_a_suspended_node_may_be_replaced() {
+    let mut testbed = Testbed::sole_voter(|config| config);
+    let key = testbed.session(1).key();
+    let gateway = testbed.client(1).gateway(|| {});
+    gateway.send(vec![(7, attach(key.session, key.secret))]);
+    let answer = next_response(&mut testbed, &gateway, 7);
+    assert!(matches!(answer, GatewayAnswer::Session(Ok(_))), "{answer:?}");
+    testbed.run(Duration::from_secs(6));
+
+    let suspended = testbed.client(1).on_node(|node| {
+        node.suspend();
+        node.status().has_remote_clients
+    });
+    assert_eq!(testbed.wait(suspended), Ok(true));
+    assert_eq!(next_response(&mut testbed, &gateway, 7), GatewayAnswer::Replaceable(true));
+
+    gateway.send(vec![(7, GatewayRequest::Leave)]);
+    testbed.run(Duration::from_secs(6));
+    let status = testbed.client(1).status();
+    assert!(!testbed.wait(status).unwrap().has_remote_clients);
+}
+
 #[test]
 fn a_client_takes_its_session_back_only_after_it_was_told_of_the_move() {
     let mut testbed = Testbed::new();
