@@ -460,8 +460,14 @@ impl Deployment {
             return Ok(());
         };
         let nodes = self.pods.keys().filter_map(|at| self.cluster.machines[*at].node());
-        let members = nodes.filter(|node| node.namespace().lineage() == lineage);
-        let Some(zxid) = members.map(|node| node.namespace().zxid()).max() else { return Ok(()) };
+        let trees = nodes.map(|node| node.namespace()).filter(|tree| tree.lineage() == lineage);
+        let Some(newest) = trees.max_by_key(|tree| tree.zxid()) else { return Ok(()) };
+        let zxid = newest.zxid();
+        // The leader's change of the cluster wait takes a zxid, but is no write of a client.
+        let changes_wait = newest.recovery().is_some_and(|setting| setting.zxid == zxid);
+        if changes_wait && self.idle_zxid.is_some_and(|last| last.as_u64() + 1 == zxid.as_u64()) {
+            self.idle_zxid = Some(zxid);
+        }
         ensure(zxid <= *self.idle_zxid.get_or_insert(zxid), "an idle cluster has served a write")
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Departure {
     pub(super) is_awaited: bool,
     /// The last time at which `is_awaited` was `true`.
     awaited_at: Option<Duration>,
+    /// Whether the last turn has found that the last voter waits for no successor any longer.
+    has_waited: bool,
     /// Whether this instance has stopped its node as the last member.
     closes: bool,
 }
@@ -60,6 +62,7 @@ impl Protocol {
             waits_since: now,
             is_awaited: false,
             awaited_at: None,
+            has_waited: false,
             closes: false,
         });
     }
@@ -95,6 +98,8 @@ impl Protocol {
         match facts.standing {
             // The instance has its data, but cannot rank that at present, so the last result stays.
             Standing::InTransition | Standing::Restarting(_) => {}
+            // A winner that cannot write its idle record must not hold up the next cluster.
+            Standing::Member(_) if departure.has_waited => departure.is_awaited = false,
             _ => departure.is_awaited = self.has_waiting_successor(facts),
         }
         if departure.is_awaited {
@@ -113,7 +118,9 @@ impl Protocol {
         // A closed record would make the loser of a tie delete its tree. The winner leaves the idle
         // record instead, just as a kill would.
         let leaves_record = self.is_lone_winner() && !Mutant::ClosesBesideLoser.active();
-        self.departure.as_mut()?.closes = has_waited && !leaves_record;
+        let departure = self.departure.as_mut()?;
+        departure.has_waited = has_waited;
+        departure.closes = has_waited && !leaves_record;
         if !has_waited {
             None
         } else if !leaves_record {

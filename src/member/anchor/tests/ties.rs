@@ -303,3 +303,20 @@ fn a_winner_keeps_the_losers_address_and_stays_idle_unless_another_member_has_ca
         assert_eq!(winner.record().idle.is_some(), !has_caught_up);
     }
 }
+
+#[test]
+fn a_winner_without_its_anchor_does_not_stay_for_a_successor_that_it_cannot_admit() {
+    let mut winner = Instance::in_tie(Some(OPEN));
+    assert_eq!(winner.run(1), BREAK_TIE);
+    let member = winner.member();
+    (member.status.term, member.status.leader, member.status.tie) = (1, NodeId::new(1), None);
+    (member.is_last_voter, member.successor) = (true, Successor::Waiting);
+    winner.fails_reads = true;
+    winner.run(6);
+    winner.protocol.leave(Patience::DEFAULT, winner.now);
+    assert_eq!(winner.run(29), None);
+    assert!(winner.protocol.is_awaited(winner.now));
+    // The last quarter of the patience is left for the write.
+    assert_eq!(winner.run(12), None);
+    assert!(!winner.protocol.is_awaited(winner.now));
+}
