@@ -73,7 +73,8 @@ impl Protocol {
         let offer = self.record_of_running_cluster(status.lineage)?.offer?;
         // A demotion that this leader cannot commit would only keep the winner from going on.
         let commits = status.working_leader().is_some() && status.tie.is_none();
-        if !commits || !is_win_in_force(offer, status) || Mutant::KeepsUnusedWin.active() {
+        let ignores_win = Mutant::KeepsUnusedWin.active() || Mutant::LoserReplacesOffer.active();
+        if !commits || !is_win_in_force(offer, status) || ignores_win {
             return None;
         }
         voters(status).find(|id| *id != status.id && status.synced.contains(id))
@@ -159,7 +160,7 @@ impl Protocol {
         let mut addresses = member.addresses.clone();
         // The loser's address stays after its removal, so that a new instance finds the loser's
         // tree if the winner is lost.
-        if self.is_lone_winner() {
+        if self.is_lone_winner() && !Mutant::LoserWrites.active() {
             let former = self.addresses().iter().filter(|old| !member.addresses.contains(old));
             addresses.extend(former.cloned());
         }
