@@ -79,9 +79,14 @@ fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
 #[test]
 fn a_client_learns_at_once_that_the_cluster_of_a_suspended_node_may_be_replaced() {
     let mut testbed = Testbed::sole_voter(|config| config);
-    let key = testbed.session(1).key();
     let gateway = testbed.client(1).gateway(|| {});
-    gateway.send(vec![(7, attach(key.session, key.secret))]);
+    let open = GatewayRequest::Open {
+        secret: Secret::from_bytes([1; 16]),
+        ttl: Duration::from_secs(30),
+        identities: Identities::none(),
+        seen: Zxid::ZERO,
+    };
+    gateway.send(vec![(7, open)]);
     let answer = next_response(&mut testbed, &gateway, 7);
     assert!(matches!(answer, GatewayAnswer::Session(Ok(_))), "{answer:?}");
     testbed.run(Duration::from_secs(6));

@@ -83,7 +83,8 @@ pub enum Waiting {
     DiskFull,
     /// The leader has not renewed the record in the anchor, which a cluster with
     /// [`recover_after`](crate::member::Builder::recover_after) needs in order to serve, as does
-    /// one that is being rescued. Restore the members' access to the anchor. The cluster then resumes by itself.
+    /// one that is being rescued. Restore the members' access to the anchor. The cluster then
+    /// resumes by itself.
     Anchor,
 }
 

@@ -110,9 +110,9 @@ fn a_leader_demotes_a_partner_that_keeps_up_beside_an_unused_win() {
         [(LOST, true, true), (LOST, false, false), (OPEN, true, false)]
     {
         let mut leader = Instance::with_offer(Some(1), Some(offer));
+        leader.member().status.confirmed_offer = Some(ID);
         leader.run(1);
         let mut status = leader.member().status.clone();
-        status.confirmed_offer = Some(ID);
         status.members.insert(partner, MemberEntry::new(true, None));
         status.synced.extend(is_synced.then_some(partner));
         assert_eq!(leader.protocol.partner_beside_unused_win(&status), demotes.then_some(partner));
