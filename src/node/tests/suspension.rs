@@ -92,3 +92,18 @@ fn a_suspended_node_serves_until_its_permit_ends_or_it_is_suspended_again() {
         assert!(cluster.answer(id(1), late).is_none());
     }
 }
+
+#[test]
+fn a_leader_that_has_seen_a_mark_serves_nothing_and_names_the_anchor() {
+    let mut cluster = Cluster::elected(1);
+    cluster.node(id(1)).set_recorded(Recorded { is_marked: true, ..Recorded::default() });
+    let write = cluster.submit(id(1), plain(create("/late")));
+    cluster.run(30);
+    assert!(cluster.answer(id(1), write).is_none());
+    assert_eq!(cluster.node(id(1)).status().waiting, Some(Waiting::Anchor));
+
+    cluster.node(id(1)).set_recorded(Recorded::default());
+    cluster.run(2);
+    cluster.reply(id(1), write).unwrap();
+    assert_eq!(cluster.node(id(1)).status().waiting, None);
+}

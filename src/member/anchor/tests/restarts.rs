@@ -2,11 +2,13 @@
 
 use super::*;
 use crate::{
+    config::RecoveryWait,
     consensus::{Commit, OfferId},
     member::{
         anchor::record::{Invitation, Offer},
         directory::Location,
         introduction::{PeerEntry, Stage},
+        settings::AnchorSettings,
     },
 };
 
@@ -170,5 +172,32 @@ fn a_member_that_was_left_behind_does_not_compete_with_slow_renewals() {
             // The renewal is overdue after 10 s.
             assert_eq!(member.run(7), Some(Step::Resume));
         }
+    }
+}
+
+#[test]
+fn a_member_resumes_after_it_has_written_a_blank_record_in_place_of_a_missing_one() {
+    let mut member = Instance { record: None, ..Instance::restarted() };
+    assert_eq!(member.run(1), Some(Step::Resume));
+    assert_eq!(member.record().state, State::Blank);
+}
+
+#[test]
+fn a_restarted_leader_asks_for_the_longer_wait_only_after_a_minute() {
+    let anchor = Some(AnchorSettings {
+        ip: [10, 0, 0, 1].into(),
+        machine: None,
+        recover_after: RecoveryWait::new(RecoveryWait::MIN),
+        outage: Some(Duration::from_secs(60)),
+        waits_for_successor: true,
+    });
+    let protocol = Protocol::new(&Settings { anchor, ..settings() });
+    let mut member = Instance { protocol, ..Instance::restarted() };
+    assert_eq!(member.run(1), Some(Step::Resume));
+    member.position = Instance::under_setting(1).position;
+    // The extensions outlast the outage by a margin of 20 s.
+    for (seconds, extended) in [(58, 0), (4, 80)] {
+        let Some(Step::RequestPermit(needs)) = member.run(seconds) else { panic!("it is silent") };
+        assert_eq!(needs.extended_time, Duration::from_secs(extended));
     }
 }
