@@ -158,18 +158,18 @@ impl Probe {
     }
 }
 
-/// Writes a new text, and tries once more after an error that may be throttling.
+/// Writes a new text, and tries again after an error that may be throttling.
 ///
 /// The test's own writes follow each other closely. If the store's client does not retry, a limit
 /// on their rate would otherwise fail every run at the same step.
 async fn write(object: &Object, condition: PutMode) -> io::Result<Outcome> {
-    match object.put(random_text(), condition.clone()).await {
-        Err(error) if error.kind() == ErrorKind::Other => {
-            sleep(THROTTLE_PAUSE).await;
-            object.put(random_text(), condition).await
+    for _ in 0..THROTTLE_RETRIES {
+        match object.put(random_text(), condition.clone()).await {
+            Err(error) if error.kind() == ErrorKind::Other => sleep(THROTTLE_PAUSE).await,
+            result => return result,
         }
-        result => result,
     }
+    object.put(random_text(), condition).await
 }
 
 fn random_text() -> String {
@@ -187,6 +187,10 @@ const UPDATED_OUTDATED: &str = "an update of an outdated version";
 /// racing write that arrives later. The pause begins after the response, so a slow network only
 /// widens the gap.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(1500);
+/// A run that fails starts over and writes again, which throttles the other instances. With only
+/// one retry, twenty instances can keep failing each other's runs. The pauses of two retries still
+/// fit into one call of a member, so that it learns of a lasting error.
+const THROTTLE_RETRIES: u32 = 2;
 /// The range of the random pause, which is several times as long as a store takes for a write. The
 /// network's delay does not matter, because a collision happens within the store.
 const SPREAD_MS: u64 = 500;
