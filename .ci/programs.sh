@@ -122,105 +122,105 @@ adapt_anchors() {
     edit 's/^testkit = { /&package = "released-testkit", /' "$manifest"
 }
 
+# Each edit of a released program gives one of these reasons:
+#
+# - Harness: it concerns how the test is built or run, a hidden item, or a race in the test.
+# - Correction: the test asserts a wrong result.
+# - Contradiction: the tests of other releases assert the opposite, so no tree can pass both.
+#
+# A change that needs any other edit breaks programs, and must not be made.
 patch_programs() {
-    # It checks the style of that release's own files.
+    # Harness: it checks the style of that release's own files.
     rm -r tests/tidy
     case $release in
         0.1 | 0.2)
             use_built_examples 'pub(crate)' tests/processes/example.rs
-            # A repeated boot nonce made a node acknowledge writes that never happened, and is now
-            # refused.
+            # Correction: a repeated boot nonce made a node acknowledge writes that never happened,
+            # and is now refused.
             edit 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
-            # The test must set its watch before it closes the session, or the znode may be gone.
+            # Harness: the test must set its watch before it closes the session, or the znode may be
+            # gone.
             edit '53{h;d};54G' tests/zookeeper/sessions.rs
             ;;
         0.3 | 0.4)
             use_built_examples pub testkit/src/example.rs
-            # A shutdown now gives the job of a lock its notice, during which writes still succeed.
+            # Contradiction: these releases cancel the job of a lock when a shutdown begins. All
+            # later ones give it notice, during which its term lasts and writes succeed.
             edit '/member.put("\/late", "")/d' tests/integration/service/in_process.rs
-            # The term of a lock now lasts through the notice of a shutdown.
             edit '/let closed = service.close();/{n;s/!term.is_held()/term.is_stopping()/}' \
                 tests/integration/service/shutdown.rs
             ;;
         *)
             use_built_examples pub testkit/src/example.rs
+            # Harness: the directory of this test was removed above.
             edit '/^\[\[test\]\]$/{N;/"tidy"/{N;N;d}}' tests/Cargo.toml
             ;;
     esac
     case $release in
         0.1)
-            # These use `quorate::fuzz` and `Replica`, which are hidden.
+            # Harness: these use `quorate::fuzz` and `Replica`, which are hidden.
             rm -r tests/allocation.rs benches/namespace
             edit '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
-            # The number of steps in which a snapshot is written was never a guarantee.
+            # Harness: this checks the test's own coverage, by the steps that a snapshot takes.
             edit '/staged_behind > 20/d' tests/power_cut.rs
-            # A container has no owner, as in ZooKeeper.
+            # Correction: a container has no owner, as in ZooKeeper.
             edit '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
-            # A single server now listens for an existing cluster before its first start.
+            # Correction: a single server that founded a cluster at once could found a second one.
+            # It now listens for an existing cluster first.
             edit '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
-            # The example of this test can crash in glibc, when threads exit while they are being
-            # detached.
+            # Harness: the example of this test can crash in glibc, when threads exit while they are
+            # being detached.
             edit 's/^#\[test\]$/& #[ignore]/' tests/processes/kills.rs
             ;;
         0.2)
-            # The command is killed within the TTL of 4 s, and `lock` then waits 1 s to close its
-            # session. The original bound holds only if the session was requested before the server
-            # had a leader.
+            # Harness: the command is killed within the TTL of 4 s, and `lock` then waits 1 s to
+            # close its session. The original bound holds only if the session was requested before
+            # the server had a leader.
             edit '/lost.elapsed() </s/from_secs(4)/from_secs(5)/' cli/tests/commands.rs
             ;;
         0.3)
-            # The test expects an upgrade to end with the rules of its own package's version.
+            # Harness: the test takes the newest rules from its own package's version.
             edit "s/let own = format!(.*/let own = \"$newest_rules\";/" \
                 tests/integration/storage/releases.rs
             ;;
         0.4)
-            # The test expects an upgrade to end with the rules of 0.4.
+            # Harness: the test names the newest rules, which were those of 0.4.
             edit "s/release, Release { major: 0, minor: 4 }/release.to_string(), \"$newest_rules\"/" \
                 tests/integration/storage/releases.rs
-            # Its bound holds for one pattern of losses. With others, 0.4 itself takes up to 90 s.
+            # Harness: its bound holds for one pattern of losses. With others, 0.4 itself takes up
+            # to 90 s.
             edit 's/run_for(50 \* SECOND)/run_for(150 * SECOND)/' \
                 tests/integration/embedding/datagrams.rs
             ;;
         0.5)
-            # A unit test builds a `ClientLoad`, which is hidden, and now has the client's name.
+            # Harness: a unit test builds a `ClientLoad`, which is hidden, and now has a name.
             edit 's/^            connection: (1, number),$/& name: None,/' cli/src/clients.rs
+            ;;
+        0.8)
+            # Contradiction: only this release removes the path of a lock with its last holder.
+            edit '/"the semaphore is left"/d' cli/tests/commands/shared_locks.rs
             ;;
     esac
     if since 0.5 && [ "$release" != "$newest_rules" ]; then
-        # The test expects an upgrade to end with the rules of its own release.
+        # Harness: the test names the newest rules, which were those of its own release.
         local rules="major: ${newest_rules%.*}, minor: ${newest_rules#*.}"
         edit "/^const NEWEST_RULES/s/major: 0, minor: [0-9]*/$rules/" \
             tests/integration/storage/releases.rs
-    fi
-    if since 0.3 && ! since 0.8; then
-        expect_no_path_after_release
     fi
     if [ "$release" != 0.1 ]; then
         ignore_later_metrics
     fi
     case $release in
         0.2 | 0.3 | 0.4)
-            # The warning now names the port, and says that the certificate has already expired.
+            # Correction: the warning said that an expired certificate would end soon.
             edit 's/"warning: the certificate ends"/"warning: the certificate of"/' \
                 tests/processes/trust.rs
             ;;
     esac
 }
 
-# These tests read the path of a lock after its release, which now removes that path.
-expect_no_path_after_release() {
-    local tests=tests/integration/service
-    edit '/sim.read("\/control"), value("")/d' "$tests/writes.rs"
-    edit 's/\(Linearizable).wait()\).unwrap().children.len()$/\1.map_or(0, |page| page.children.len())/' \
-        "$tests/remote.rs"
-    edit '/"ls", "\/job\/leases"/d' cli/tests/commands/shared_locks.rs
-    local if_missing='if page.as_ref().is_err_and(|error| error.op().is_some())'
-    edit "s/^ *names = page.ok()/$if_missing { names = Some(Vec::new()); return true; } &/" \
-        "$tests/shutdown.rs"
-}
-
-# The tests of a release compare all metrics with its own manual, which lacks those that were added
-# later. Each metric in that manual is still compared.
+# Harness: the tests of a release compare all metrics with its own manual, which lacks those that
+# were added later. Each metric in that manual is still compared.
 ignore_later_metrics() {
     local has_row='include_str!("../docs/observing.md").contains(&format!("| `{name}` |"))'
     echo "fn is_released(name: &str) -> bool { $has_row }" >>tests/metrics.rs
@@ -230,8 +230,8 @@ ignore_later_metrics() {
         tests/metrics.rs
 }
 
-# use_built_examples VISIBILITY FILE: replaces the module that builds examples for the tests. Its
-# selection of packages would compile the library again.
+# use_built_examples VISIBILITY FILE: replaces the module that builds examples for the tests.
+# Harness: its selection of packages would compile the library again.
 use_built_examples() {
     rm "$2"
     cat >"$2" <<EOF

@@ -24,7 +24,7 @@ pub struct EntryRecord {
 pub struct CommandRecord {
     #[prost(
         oneof = "command_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub kind: ::core::option::Option<command_record::Kind>,
 }
@@ -66,6 +66,9 @@ pub mod command_record {
         /// highest value is endless. It is the only command of its entry.
         #[prost(uint32, tag = "15")]
         SetRecovery(u32),
+        /// Since release 0.9.
+        #[prost(message, tag = "16")]
+        ReapUnused(super::ReapUnused),
     }
 }
 /// A session's transaction, applied exactly once and in sequence order.
@@ -540,6 +543,16 @@ pub struct ReapNode {
     #[prost(uint64, tag = "2")]
     pub czxid: u64,
 }
+/// Deletes transient containers before their grace period has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReapUnused {
+    /// Each path is preceded by its length, as a varint.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub paths: ::prost::bytes::Bytes,
+    /// A container stays if it has had a child after this zxid.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+}
 /// Makes the members compare their states as of the entry at `index`, which precedes this command.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompareStates {
@@ -616,7 +629,7 @@ pub struct StatRecord {
     pub ttl_ms: u64,
     #[prost(bool, tag = "14")]
     pub null: bool,
-    /// Since release 0.8: a container that is removed together with its last child.
+    /// Since release 0.8: a container that a recipe has created.
     #[prost(bool, tag = "15")]
     pub transient: bool,
 }

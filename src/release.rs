@@ -48,8 +48,12 @@ impl Release {
     /// from another use of its sequence number.
     pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
 
+    /// Gives the containers of recipes a grace period again, which 0.8 had taken from them, and
+    /// adds the command that ends it early when there are too many.
+    pub(crate) const V0_9: Self = Self { major: 0, minor: 9 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
-    pub(crate) const NEWEST_RULES: Self = Self::V0_8;
+    pub(crate) const NEWEST_RULES: Self = Self::V0_9;
 
     /// The release of this build. Code that depends on a rule must name the release that introduced
     /// the rule, and never this constant, which changes with each release.

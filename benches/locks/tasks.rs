@@ -33,8 +33,10 @@ pub(crate) fn measure(dir: &Path, load: Load) -> Outcome<Row> {
             samples_ns.extend(handler??);
         }
         let client = members[0].client();
-        if let Some(left) = client.exists(&PARENT.parse()?, Consistency::Linearizable).await? {
-            return Err(format!("released locks have left {} znodes", 1 + left.children).into());
+        let parent = client.exists(&PARENT.parse()?, Consistency::Linearizable).await?;
+        let left = parent.map_or(0, |stat| stat.children);
+        if left > UNUSED_PATHS_MAX + load.handlers as u64 {
+            return Err(format!("released locks have left {left} znodes").into());
         }
         Ok(Row { throughput: Throughput { elapsed, samples_ns }, memory_bytes })
     })
@@ -75,3 +77,5 @@ async fn handle_requests(
 }
 
 const PARENT: &str = "/locks";
+/// The number of unused paths at which the leader removes some (docs/recipes.md).
+const UNUSED_PATHS_MAX: u64 = 12_500;

@@ -104,8 +104,8 @@ impl AclCommand {
         // erasing data that another client has written since the read.
         let put_guard = match stat {
             None => Some(Check::Exists(false)),
-            // A container, such as the path of a lock, would be deleted with its ACL once it has no
-            // children. One with data stays a container, because the put would erase the data.
+            // A container, such as the path of a lock, would be deleted with its ACL once it is
+            // unused. One with data stays a container, because the put would erase the data.
             Some(stat) if stat.lifetime == Lifetime::Container && stat.data_length == 0 => {
                 Some(Check::Version(stat.version))
             }
@@ -129,7 +129,7 @@ impl AclCommand {
             txn = txn.guard(Guard { path: path.clone(), check });
         }
         let written = match client.txn(txn).wait() {
-            // This is common: the path of a lock comes and goes with its holders.
+            // Under the rules of 0.8, the path of a lock comes and goes with its holders.
             Err(error) if has_changed(&error) => return Ok(None),
             written => written.map_err(|error| self.explain_refusal(error))?,
         };

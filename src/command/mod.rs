@@ -90,6 +90,9 @@ pub(crate) enum Command {
     Expire { lease: LeaseId },
     /// Deletes a container or TTL znode if it still has this `czxid` and is due.
     ReapNode { path: Path, czxid: Zxid },
+    /// Deletes those of `paths` that are transient containers, and have been empty since the
+    /// transaction `since` or longer, although their grace period has not ended.
+    ReapUnused { paths: Vec<Path>, since: Zxid },
     /// Records the id of a member's store, if that is not known yet. From then on, the peers reject
     /// any other store under that member's id.
     PinStore { node: NodeId, store: StoreId },
@@ -293,6 +296,14 @@ impl Command {
                 path: Bytes::copy_from_slice(path.as_str().as_bytes()),
                 czxid: czxid.as_u64(),
             }),
+            Self::ReapUnused { paths, since } => {
+                let mut bytes = BytesMut::new();
+                for path in paths {
+                    encode_varint(path.as_str().len() as u64, &mut bytes);
+                    bytes.extend_from_slice(path.as_str().as_bytes());
+                }
+                Kind::ReapUnused(proto::ReapUnused { paths: bytes.freeze(), since: since.as_u64() })
+            }
             Self::PinStore { node, store } => Kind::PinStore(proto::PinStore {
                 node: node.as_u64(),
                 store: Bytes::copy_from_slice(store.as_bytes()),
@@ -356,6 +367,10 @@ impl Command {
             Kind::ReapNode(record) => {
                 Self::ReapNode { path: path(&record.path)?, czxid: Zxid::new(record.czxid) }
             }
+            Kind::ReapUnused(record) => Self::ReapUnused {
+                paths: unused_paths(&record.paths)?,
+                since: Zxid::new(record.since),
+            },
             Kind::PinStore(record) => Self::PinStore {
                 node: NodeId::new(record.node).ok_or(CommandError::Field("node"))?,
                 store: StoreId::from_bytes(
@@ -448,6 +463,21 @@ fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
     Ok(items)
 }
 
+fn unused_paths(mut bytes: &[u8]) -> Result<Vec<Path>, CommandError> {
+    let mut paths = Vec::new();
+    while !bytes.is_empty() {
+        if paths.len() == UNUSED_PATHS_MAX {
+            return Err(CommandError::Field("number of paths"));
+        }
+        let length = decode_varint(&mut bytes).ok().and_then(|length| usize::try_from(length).ok());
+        let parts = length.and_then(|length| bytes.split_at_checked(length));
+        let (first, rest) = parts.ok_or(CommandError::Malformed("path"))?;
+        paths.push(path(first)?);
+        bytes = rest;
+    }
+    Ok(paths)
+}
+
 fn path(bytes: &[u8]) -> Result<Path, CommandError> {
     Path::from_bytes(bytes).map_err(|_| CommandError::Field("path"))
 }
@@ -474,6 +504,9 @@ fn secret(hash: &[u8]) -> Result<SecretHash, CommandError> {
 
 /// The maximum number of keep-alives in a command: at most 55 KiB, which fits any frame or entry.
 pub(crate) const KEEP_ALIVES_MAX: usize = 1_000;
+/// The maximum number of paths in a `ReapUnused`. Its removals are one transaction, which a watch
+/// must take as a whole.
+pub(crate) const UNUSED_PATHS_MAX: usize = 32;
 /// The maximum size of a varint.
 const LENGTH_BYTES_MAX: usize = 10;
 /// The number of `EntryRecord.commands` in proto/quorate.proto.

@@ -248,7 +248,7 @@ settings! {
     /// (*replicated*). Default: false, which rejects the write.
     quotas_only_warn: bool = false, "soft quotas", 0..=1 => 19 quotas_only_warn;
     /// Time for which a container is kept after its last child is deleted (*replicated*). Default:
-    /// 60 s.
+    /// 60 s. The paths of locks can [go earlier](crate::manual::recipes#paths-and-conflicts).
     container_grace: Duration = Duration::from_secs(60), "container_grace", 0..=1 << 40
         => 14 container_grace_us;
     /// Maximum number of sessions and leases that the leader expires per renewal interval, earliest

@@ -1,12 +1,12 @@
-//! The amount of log that a member keeps while it is far from its limits (docs/design/snapshots.md,
-//! "Schedule" and "The log in memory").
+//! The amounts of log and of unused znodes that a member keeps while it is far from its limits
+//! (docs/design/snapshots.md, "Schedule" and "The log in memory").
 
 use std::time::Duration;
 
 use super::Limits;
 
-/// The amounts of log that a member normally keeps in memory, and writes between two snapshots.
-/// `Limits` has the maximums, `log_tail_bytes_max` and `snapshot_log_bytes`.
+/// The amounts that a member normally keeps in memory, and writes between two snapshots. `Limits`
+/// has the maximums for the log, `log_tail_bytes_max` and `snapshot_log_bytes`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
     /// The size of the in-memory log while no member lags.
@@ -15,21 +15,29 @@ pub(crate) struct Retention {
     pub(crate) snapshot_bytes: usize,
     /// The least time between snapshots, unless the log reaches `Limits::snapshot_log_bytes`.
     pub(crate) snapshot_gap: Duration,
+    /// The number of empty transient containers that keep their whole grace period.
+    pub(crate) unused_containers: usize,
 }
 
 impl Retention {
     pub(super) fn new(limits: &Limits) -> Self {
         let tail_bytes = TAIL_BYTES.min(limits.log_tail_bytes_max);
+        let usual = Self {
+            tail_bytes,
+            snapshot_bytes: SNAPSHOT_BYTES,
+            snapshot_gap: SNAPSHOT_GAP,
+            unused_containers: UNUSED_CONTAINERS,
+        };
         // With the default `snapshot_log_bytes`, snapshots are taken long before the log reaches
         // that size. An application that sets another size expects that size to apply.
         if limits.snapshot_log_bytes == Limits::default().snapshot_log_bytes {
-            return Self { tail_bytes, snapshot_bytes: SNAPSHOT_BYTES, snapshot_gap: SNAPSHOT_GAP };
+            return usual;
         }
         // `snapshot_log_bytes` counts only the data of entries. A log of many small entries grows
         // much faster on disk, so its growth there triggers a snapshot too, but only after a long
         // gap.
         let snapshot_bytes = SNAPSHOT_BYTES.max(limits.snapshot_log_bytes);
-        Self { tail_bytes, snapshot_bytes, snapshot_gap: CONFIGURED_SNAPSHOT_GAP }
+        Self { snapshot_bytes, snapshot_gap: CONFIGURED_SNAPSHOT_GAP, ..usual }
     }
 }
 
@@ -47,3 +55,5 @@ const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
 /// unless the limits are configured. The default itself stays higher, because founders of all
 /// releases must produce the same bootstrap snapshot (docs/design/releases.md, "Limits").
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;
+/// The unused paths of locks that are kept. They take about 4 MiB.
+const UNUSED_CONTAINERS: usize = 10_000;

@@ -148,6 +148,7 @@ pub(super) fn entries() -> Vec<Vec<u8>> {
             txns.map(|txn| Command::SessionTxn { session, epoch: 1, seq: 2, acked: 0, txn })
         },
     ));
+    commands.push(Command::ReapUnused { paths: Vec::from_iter(some_path()), since: Zxid::new(9) });
     commands.push(Command::CompareStates { index: 9, version: 1, digest: 5 });
     let parts: Vec<Bytes> = commands.iter().map(Command::encode).collect();
     let one = |part: &Bytes| Entry::encode(1, 2, std::slice::from_ref(part)).to_vec();

@@ -389,8 +389,7 @@ pub(super) fn special_of(
             StoredAcl::shared_with_parent(acl, parent)
         }
     };
-    // `since_us` is the start of a TTL or a grace period. A *transient* container is removed
-    // together with its last child. It has no grace period, which a start of 0 indicates.
+    // Under the rules of 0.8, a start of 0 says that a container skips its grace period.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
     // The ACL of a new znode has had 0 changes.
     let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };

@@ -57,7 +57,9 @@ impl Namespace {
     /// Deletes a znode if it is still due and has not been recreated.
     pub(super) fn reap_node(&mut self, path: Path, czxid: Zxid) -> Applied {
         let state = &self.state;
-        let Some(end_us) = state.tree.lifetime_end(&path, czxid) else {
+        let znode = state.tree.get(path.as_str());
+        let znode = znode.filter(|znode| znode.czxid == czxid && !znode.skips_grace(state.release));
+        let Some(end_us) = znode.and_then(|znode| state.tree.deadlines.lifetime_end(znode)) else {
             return Applied::NotReaped { path };
         };
         // The replicated clock can lag by up to a tick when a znode is written, so a margin of one

@@ -1,8 +1,7 @@
 //! Transaction execution: checks the guards, then applies the operations atomically at one zxid.
 //!
 //! See docs/design/tree.md, "One transaction". A *move* gives a znode another owner, by deleting it
-//! and creating it again. A *transient* container is one that is removed together with its last
-//! child.
+//! and creating it again.
 //!
 //! Each comparison with a `Release` keeps the behaviour of earlier releases while their members may
 //! still run, because all members must reach the same state (docs/design/releases.md, "Rules in
@@ -120,7 +119,7 @@ enum Creation {
     Addition,
     /// The path was free, and the transaction creates missing parents, as that of a recipe does.
     /// The znode is such a parent, or the target of the create. If it is a container, it is
-    /// transient under the rules of 0.8.
+    /// transient from the rules of 0.8 on.
     ForRecipe,
     /// The znode replaces one that was just deleted, in order to change its owner. Only its growth
     /// is checked against the quotas.
@@ -162,7 +161,11 @@ impl<'a> Run<'a> {
         let at = namespace.stamp();
         let Namespace { state, changes, acls_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
-        let creates_parents = txn.creates_parents() && state.release >= Release::V0_6;
+        // A ZooKeeper connection asks for parents to make up for a removal that only the rules of
+        // 0.8 have. Later it would bring back a znode that a client has deleted on purpose.
+        let is_obsolete = txn.is_for_zookeeper() && state.release >= Release::V0_9;
+        let creates_parents =
+            txn.creates_parents() && state.release >= Release::V0_6 && !is_obsolete;
         Self {
             state,
             changes,
@@ -386,8 +389,6 @@ impl<'a> Run<'a> {
             && !mode.is_sequential()
             && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
         let ignores_quotas = is_reserved || matches!(creation, Creation::Move { .. });
-        // The containers of a ZooKeeper client are never transient: an empty one stays for a grace
-        // period.
         let is_transient = creation == Creation::ForRecipe
             && !self.zookeeper
             && lifetime == Lifetime::Container

@@ -26,6 +26,7 @@ mod access;
 mod anchored;
 #[cfg(feature = "driver")]
 mod contents;
+mod deadlines;
 mod digest;
 mod ending;
 mod estimate;
@@ -39,6 +40,7 @@ mod names;
 mod numbering;
 mod overflow;
 mod past;
+mod prompt_removal;
 mod put;
 mod quota;
 mod range;
@@ -51,8 +53,8 @@ mod session;
 mod sessions;
 mod snapshot;
 mod table;
-mod transient;
 mod tree;
+mod unused;
 mod view;
 mod walk;
 mod weight;
@@ -84,6 +86,7 @@ pub(crate) use self::{
     scans::{PageReader, Scans},
     session::SessionState,
     snapshot::{Decoder, Encoder},
+    unused::UnusedContainer,
 };
 pub use self::{
     past::{Diff, Difference, DifferenceKind, Past, PastError},
@@ -202,8 +205,9 @@ impl Namespace {
     ) -> Applied {
         let applied = self.dispatch(command);
         if !self.changes.is_empty() {
-            // The containers that a recipe has created go at once with their last child.
-            self.remove_unused_containers();
+            if self.state.release == Release::V0_8 {
+                self.remove_emptied_containers();
+            }
             notify(&self.changes, self);
             self.keep_changes();
         }
@@ -256,6 +260,7 @@ impl Namespace {
             Command::KeepAlives(ref items) => self.apply_keep_alives(items),
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { ref path, czxid } => self.reap_node(path.clone(), czxid),
+            Command::ReapUnused { ref paths, since } => self.reap_unused(paths, since),
             // This command records a member's store in the log.
             Command::PinStore { store, .. } => {
                 // The node records the store itself. Store ids are random, so the first one also
@@ -355,8 +360,8 @@ impl Namespace {
 
     /// Returns a superuser's view of the current tree, in O(1).
     pub(crate) fn view(&self) -> View {
-        let Frozen { lineage, zxid, clock_us, tree, sessions, .. } = &self.state;
-        View::new((*lineage, *zxid, *clock_us), tree.clone(), sessions.clone())
+        let Frozen { lineage, zxid, clock_us, release, tree, sessions, .. } = &self.state;
+        View::new((*lineage, *zxid, *clock_us), *release, tree.clone(), sessions.clone())
     }
 
     /// Returns the current tree and its history, in O(1).
@@ -485,7 +490,7 @@ impl Namespace {
 
     /// Returns whether any deadline is pending on the replicated clock.
     pub(crate) fn has_deadlines(&self) -> bool {
-        !self.state.sessions.is_empty() || self.state.tree.has_deadlines()
+        !self.state.sessions.is_empty() || self.state.tree.deadlines.any(self.state.release)
     }
 
     /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
@@ -503,14 +508,13 @@ impl Namespace {
     /// proposes, so members need not agree on it. Unlike `reap_node`, this can therefore add that
     /// margin under the rules of every release.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
-        let Frozen { tree, parameters, .. } = &self.state;
-        let with_czxid = |(_, path): &(u64, Arc<str>)| {
+        let Frozen { tree, parameters, release, .. } = &self.state;
+        let with_czxid = |(_, path): (u64, &Arc<str>)| {
             let znode = tree.get(path)?;
             Some((Path::from_shared_checked(Arc::clone(path)), znode.czxid))
         };
-        let due =
-            tree.expiring().take_while(|(end_us, _)| parameters.with_margin(*end_us) <= clock_us);
-        due.take(max).filter_map(with_czxid).collect()
+        let is_due = |end_us| parameters.with_margin(end_us) <= clock_us;
+        tree.deadlines.ended(*release, is_due, max).into_iter().filter_map(with_czxid).collect()
     }
 
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
@@ -643,8 +647,8 @@ impl Namespace {
 
     /// Returns the zxid and times of the next transaction.
     fn stamp(&self) -> Stamp {
-        let Frozen { zxid, wall_ms, clock_us, .. } = self.state;
-        Stamp { zxid: zxid.next(), wall_ms, clock_us }
+        let Frozen { zxid, wall_ms, clock_us, release, .. } = self.state;
+        Stamp { zxid: zxid.next(), wall_ms, clock_us, release }
     }
 
     /// Returns the time to which a TTL is added to get the deadline of a session or lease. It is

@@ -10,7 +10,6 @@
 //! it.
 //!
 //! Invariants:
-//! - `due` has one entry for each znode with a [`Znode::lifetime_end`], and no other.
 //! - `schedules` has the path of each znode whose data is the marker of a schedule, and no other.
 //! - The root exists. Every other znode's parent exists, is not ephemeral, and lists it.
 //! - An operation that fails has changed nothing.
@@ -22,10 +21,11 @@ use imbl::{OrdMap, OrdSet};
 use crate::{
     config::Parameters,
     cost::{self, Unit},
-    id::{LeaseId, Zxid},
+    id::LeaseId,
     mutant::Mutant,
     namespace::{
         access::special_of,
+        deadlines::Deadlines,
         digest::{self, Sum},
         history::{Change, Parent},
         numbering::Numbering,
@@ -45,13 +45,11 @@ use crate::{
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: Table,
-    /// The znodes that the cluster will reap, ordered by the end of their lifetime.
-    due: OrdSet<(u64, Arc<str>)>,
+    /// The znodes that the cluster will reap.
+    pub(super) deadlines: Deadlines,
     /// The paths of the schedules, which are recipes that run jobs at set times. The members copy
     /// their progress to the anchor, and find them here without a walk.
     pub(super) schedules: OrdSet<Arc<str>>,
-    /// The delay before an empty container is reaped.
-    grace_us: u64,
     /// Quotas by the path of the subtree's root.
     pub(super) quotas: OrdMap<Arc<str>, Metered>,
     /// Whether hard quotas are treated as soft.
@@ -75,9 +73,8 @@ impl Tree {
     pub(super) fn empty(parameters: &Parameters) -> Self {
         Self {
             nodes: Table::new(),
-            due: OrdSet::new(),
+            deadlines: Deadlines::new(parameters.container_grace_us),
             schedules: OrdSet::new(),
-            grace_us: parameters.container_grace_us,
             quotas: OrdMap::new(),
             quotas_only_warn: parameters.quotas_only_warn != 0,
             sum: Sum::default(),
@@ -88,14 +85,7 @@ impl Tree {
     /// Applies new limits. A new grace period also applies to containers that are already empty.
     pub(super) fn set_limits(&mut self, parameters: &Parameters) {
         self.quotas_only_warn = parameters.quotas_only_warn != 0;
-        let grace_us = parameters.container_grace_us;
-        let grace_before = std::mem::replace(&mut self.grace_us, grace_us);
-        if grace_before == grace_us {
-            return;
-        }
-        let end = |path: &str| self.get(path).and_then(|znode| znode.lifetime_end(grace_us));
-        let due = self.due.iter().filter_map(|(_, path)| Some((end(path)?, Arc::clone(path))));
-        self.due = due.collect();
+        self.deadlines.set_grace(parameters.container_grace_us, |path| self.nodes.get(path));
     }
 
     /// Creates the rootless placeholder for a remote client.
@@ -103,9 +93,8 @@ impl Tree {
     pub(super) fn absent() -> Self {
         Self {
             nodes: Table::new(),
-            due: OrdSet::new(),
+            deadlines: Deadlines::new(0),
             schedules: OrdSet::new(),
-            grace_us: 0,
             quotas: OrdMap::new(),
             quotas_only_warn: false,
             sum: Sum::default(),
@@ -116,8 +105,8 @@ impl Tree {
     /// Inserts the root, or a znode that its parent already lists. Returns the hash of its path.
     pub(super) fn place(&mut self, znode: Znode) -> u64 {
         let path = znode.path();
-        if let Some(end_us) = znode.lifetime_end(self.grace_us) {
-            self.due.insert((end_us, Arc::from(path)));
+        if let Some(deadline) = self.deadlines.of(&znode) {
+            self.deadlines.insert(deadline, Arc::from(path));
         }
         if is_schedule(znode.data()) {
             self.schedules.insert(Arc::from(path));
@@ -193,8 +182,8 @@ impl Tree {
             }
             parent.add_child(path.name());
             parent.children_changed(at);
-            // Starting a lifetime makes a transient parent an ordinary container (see `New`).
-            if new.is_for_zookeeper && parent.skips_grace() {
+            // A ZooKeeper client may use the parent again without checking that it exists.
+            if new.is_for_zookeeper && parent.skips_grace(at.release) {
                 parent.restart_lifetime(at.clock_us);
             }
         });
@@ -339,22 +328,6 @@ impl Tree {
         change
     }
 
-    /// Returns the znodes that will be reaped, with the ends of their lifetimes, earliest first.
-    pub(super) fn expiring(&self) -> impl Iterator<Item = &(u64, Arc<str>)> {
-        self.due.iter()
-    }
-
-    /// Returns whether any znode is scheduled to be reaped.
-    pub(super) fn has_deadlines(&self) -> bool {
-        !self.due.is_empty()
-    }
-
-    /// Returns the [`Znode::lifetime_end`] of the znode at `path`, if it was created at `czxid`.
-    pub(super) fn lifetime_end(&self, path: &Path, czxid: Zxid) -> Option<u64> {
-        let znode = self.get(path.as_str()).filter(|znode| znode.czxid == czxid)?;
-        znode.lifetime_end(self.grace_us)
-    }
-
     pub(super) fn get(&self, path: &str) -> Option<&Znode> {
         cost::count(Unit::Visit, 1);
         self.nodes.get(path)
@@ -397,17 +370,17 @@ impl Tree {
         let znode = self.nodes.get_mut(path)?;
         let hash_before = digest::of_znode(hash, znode);
         self.sum.remove(hash_before);
-        let before = znode.lifetime_end(self.grace_us);
+        let before = self.deadlines.of(znode);
         let result = change(znode);
         self.sum.add(digest::of_znode(hash, znode));
-        let after = znode.lifetime_end(self.grace_us);
+        let after = self.deadlines.of(znode);
         if before != after {
             let path: Arc<str> = Arc::from(path);
             if let Some(before) = before {
-                self.due.remove(&(before, Arc::clone(&path)));
+                self.deadlines.remove(before, Arc::clone(&path));
             }
             if let Some(after) = after {
-                self.due.insert((after, path));
+                self.deadlines.insert(after, path);
             }
         }
         Some((result, hash_before))
@@ -416,7 +389,7 @@ impl Tree {
     /// Saves the indexes in O(1), for [`put_back`](Self::put_back). `undo` restores only `quotas`.
     pub(super) fn indexes(&self) -> Indexes {
         Indexes {
-            due: self.due.clone(),
+            deadlines: self.deadlines.clone(),
             schedules: self.schedules.clone(),
             quotas: self.quotas.clone(),
             sum: self.sum,
@@ -424,9 +397,9 @@ impl Tree {
     }
 
     /// Restores the saved indexes after all later changes were [undone](Self::undo).
-    pub(super) fn put_back(&mut self, Indexes { due, schedules, quotas, sum }: Indexes) {
+    pub(super) fn put_back(&mut self, Indexes { deadlines, schedules, quotas, sum }: Indexes) {
         self.schedules = schedules;
-        self.due = due;
+        self.deadlines = deadlines;
         self.quotas = quotas;
         self.sum = sum;
     }
@@ -502,8 +475,8 @@ impl Tree {
     /// must update the parent's children and the usage of enclosing quotas.
     fn take_out(&mut self, path: Arc<str>, above: Parent, at: Stamp) -> Change {
         let znode = self.nodes.remove(&path).unwrap_or_default();
-        if let Some(end_us) = znode.lifetime_end(self.grace_us) {
-            self.due.remove(&(end_us, Arc::clone(&path)));
+        if let Some(deadline) = self.deadlines.of(&znode) {
+            self.deadlines.remove(deadline, Arc::clone(&path));
         }
         if is_schedule(znode.data()) {
             self.schedules.remove(&path);
@@ -545,9 +518,9 @@ impl Tree {
             let before = parent.as_parent();
             parent.remove_child(name(path));
             parent.children_changed(at);
-            // The grace period of a container starts when its last child is deleted. A transient
-            // container skips it, and is removed at the end of the same command.
-            let has_grace = parent.lifetime() == Lifetime::Container && !parent.skips_grace();
+            // The grace period of a container starts when its last child is deleted.
+            let has_grace =
+                parent.lifetime() == Lifetime::Container && !parent.skips_grace(at.release);
             if has_grace && parent.children() == 0 {
                 parent.restart_lifetime(at.clock_us);
             }
@@ -576,7 +549,7 @@ impl Tree {
 
 /// The data that a tree maintains in addition to its znodes.
 pub(super) struct Indexes {
-    due: OrdSet<(u64, Arc<str>)>,
+    deadlines: Deadlines,
     schedules: OrdSet<Arc<str>>,
     quotas: OrdMap<Arc<str>, Metered>,
     sum: Sum,
@@ -595,10 +568,9 @@ pub(super) struct New<'a> {
     pub(super) version: u64,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
-    /// Whether the znode is a *transient* container, which is removed together with its last child.
+    /// See [`Special::is_transient`](super::znode::Special::is_transient).
     pub(super) is_transient: bool,
-    /// Whether a ZooKeeper client creates the znode. A transient parent then becomes an ordinary
-    /// container, because such a client may use the parent again without checking that it exists.
+    /// Whether a ZooKeeper client creates the znode.
     pub(super) is_for_zookeeper: bool,
     /// `None` to inherit the parent's ACL.
     pub(super) acl: Option<&'a Acl>,

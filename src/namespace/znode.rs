@@ -18,6 +18,7 @@ use crate::{
     namespace::{access::StoredAcl, history::Parent, names::Names},
     op::{Identities, Lifetime, NameBounds, OpError, Stat},
     path::Path,
+    release::Release,
     time::as_micros,
 };
 
@@ -83,13 +84,11 @@ pub(super) struct Special {
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
     /// The start of the lifetime on the replicated clock: for a container, the deletion of its last
-    /// child; otherwise the last change to the data. It is 0 for a transient container. If a
-    /// command empties more of those than it may remove, it sets this time for the rest, which then
-    /// have a grace period like ordinary containers.
+    /// child; otherwise the last change to the data. A transient container starts with 0.
     pub(super) since_us: u64,
-    /// Whether the znode is a *transient* container, which is removed together with its last child
-    /// instead of after a grace period. The flag stays when `since_us` is set, so only
-    /// `skips_grace` tells whether that still applies. Invariant: only a container has this flag.
+    /// Whether the znode is a *transient* container: one that a recipe has created, and that may be
+    /// removed before its grace period ends (docs/design/tree.md, "The parents of a lock").
+    /// Invariant: only a container has this flag.
     pub(super) is_transient: bool,
 }
 
@@ -223,9 +222,6 @@ impl Znode {
             Lifetime::Unlimited => return None,
             // As in ZooKeeper, a container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
-            // A transient container needs no deadline. The command that empties it also removes it,
-            // or makes it an ordinary container.
-            Lifetime::Container if self.skips_grace() => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
         };
@@ -406,10 +402,10 @@ impl Attributes {
         self.special.as_ref().is_some_and(|special| special.is_transient)
     }
 
-    /// Returns whether this is a transient container that is still removed with its last child.
-    /// Setting `since_us` makes it an ordinary one, which has a grace period.
-    pub(super) fn skips_grace(&self) -> bool {
-        self.is_transient() && self.since_us() == 0
+    /// Returns whether this container has no grace period, and is removed with its last child. Only
+    /// the rules of 0.8 have such containers. Setting `since_us` makes one an ordinary container.
+    pub(super) fn skips_grace(&self, release: Release) -> bool {
+        release == Release::V0_8 && self.is_transient() && self.since_us() == 0
     }
 
     /// Returns the number of changes to the ACL.
@@ -447,12 +443,13 @@ pub(super) enum Write {
     PutWithTtl(Duration),
 }
 
-/// The zxid and times of a transaction.
+/// The zxid and times of a transaction, and the rules under which it is applied.
 #[derive(Clone, Copy)]
 pub(super) struct Stamp {
     pub(super) zxid: Zxid,
     pub(super) wall_ms: u64,
     pub(super) clock_us: u64,
+    pub(super) release: Release,
 }
 
 /// Copies `data` into its own allocation, so that it does not keep a larger buffer alive. Empty

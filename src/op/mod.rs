@@ -493,7 +493,7 @@ pub struct Stat {
     pub null: bool,
     /// The number of children.
     pub children: u64,
-    /// Whether this is a container that is removed together with its last child
+    /// Whether this is a container that a recipe has created, and that may be removed early
     /// (docs/design/tree.md, "The parents of a lock").
     pub(crate) is_transient: bool,
 }

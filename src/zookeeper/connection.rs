@@ -70,9 +70,7 @@ pub struct Connection {
     member_requests: Vec<GatewayRequest>,
     /// The bytes for the client that have not been sent.
     outbox: Outbox,
-    /// The parents of locks that the client has seen. A parent that a `Service` has created for a
-    /// lock is removed with its last child, possibly just before the client creates a child in it.
-    /// That request then creates the parent again, instead of failing.
+    /// The parents of locks that the client has seen, which matter only under the rules of 0.8.
     seen_paths: SeenPaths,
     /// The session's password: a random one for a new session, or else the one in the handshake.
     secret: Secret,

@@ -51,7 +51,7 @@ pub(crate) struct Surveyor {
     /// The subtrees of the jobs that the last scan has found.
     known: Vec<Path>,
     /// The czxid of the last leader's claim in each election, and when it was seen. An election
-    /// without candidates leaves no znode, so only this memory can show it as vacant.
+    /// without candidates is an empty znode, so only this memory can show it as vacant.
     elections: BTreeMap<Path, (Zxid, Instant)>,
 }
 

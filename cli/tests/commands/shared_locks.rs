@@ -77,7 +77,7 @@ fn permits_limit_the_number_of_jobs() {
     release(first);
     third.wait_for("token");
     [second, third].into_iter().for_each(release);
-    assert!(!server.say(&["ls"]).contains("job"), "the semaphore is left");
+    assert_eq!(server.say(&["ls", "/job/leases"]), "");
 }
 
 #[test]

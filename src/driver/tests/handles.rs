@@ -14,7 +14,7 @@ use super::*;
 use crate::{client::Completion, config::ConfigError, node::ReadOp};
 
 /// The missing ancestors of a contender's znode are created as containers, which are deleted
-/// together with their last child.
+/// a grace period after their last child.
 #[test]
 fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
     let mut testbed = Testbed::new();
@@ -24,6 +24,9 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
         let found = client.exists(&path(place), Consistency::Linearizable);
         testbed.wait(found).expect("read").is_some()
     };
+    let mut limits = testbed.wait(client.status()).expect("it runs").limits;
+    limits.container_grace = Duration::from_secs(2);
+    testbed.wait(client.set_limits(limits)).expect("in range");
     let mut token = Zxid::ZERO;
     for _ in 0..2 {
         for place in ["/locks/a", "/kept/b"] {
@@ -32,7 +35,10 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
             assert!(guard.token() > token, "a token grows, also in a folder that was made anew");
             token = guard.token();
             testbed.wait(guard.release()).expect("released");
+            assert!(is_there(&mut testbed, place), "the next contender may come at once");
         }
+        // Each level has its own grace period.
+        testbed.run(Duration::from_secs(6));
         assert!(!is_there(&mut testbed, "/locks") && !is_there(&mut testbed, "/kept/b"));
         assert!(is_there(&mut testbed, "/kept"));
     }

@@ -224,18 +224,17 @@ impl Fixture {
     }
 }
 
-/// The parents that a create makes (`with_parents`) are containers. Under the rules of 0.8 they
-/// are *transient*: the command that deletes the last child removes them too, without a grace
-/// period.
+/// The parents that a create makes (`with_parents`) are containers. Under the rules of 0.8, the
+/// command that deletes the last child removes them too, without a grace period.
 #[test]
 fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_0_8() {
-    use crate::release::Release;
     // The expected znodes are the root and the remaining containers. Of the six containers, the
     // rules of 0.8 remove `subtree_nodes_max` at once.
-    for (release, expected) in [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2)] {
+    let cases = [(Release::V0_7, 1 + 6), (Release::V0_8, 1 + 2), (Release::V0_9, 1 + 6)];
+    for (release, expected) in cases {
         let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 4, ..parameters() });
         fixture.ns.state.release = release;
-        // A transient container is marked by a grace period that starts at time 0. The clock must
+        // A container without a grace period is marked by a start at time 0. The clock must
         // leave 0, by any amount, so that a real grace period differs from that mark.
         fixture.advance(7);
         let holders = ["/a/b/c/x", "/d/e/f/x"];
@@ -249,4 +248,81 @@ fn a_command_removes_a_bounded_number_of_containers_and_only_under_the_rules_of_
         assert!(fixture.ns.has_deadlines());
         check_indexes(&restored(&fixture.ns, 50));
     }
+}
+
+impl Fixture {
+    /// Takes and releases a lock at `at`, with `while_held` in between.
+    fn use_lock(&mut self, at: &str, while_held: impl IntoIterator<Item = Op>) {
+        let holder = format!("{at}/holder");
+        let join = Txn::new(create(&holder, "", CreateMode::Persistent)).with_parents(true);
+        self.plain(join).result.unwrap();
+        self.plain(Txn::all(while_held).then(delete(&holder, None))).result.unwrap();
+    }
+
+    fn has(&self, at: &str) -> bool {
+        self.ns.view().stat(&path(at)).unwrap().is_some()
+    }
+}
+
+#[test]
+fn a_written_path_that_the_rules_of_0_8_have_kept_is_reaped_after_the_upgrade() {
+    let mut fixture = Fixture::with(Parameters { container_grace_us: 100, ..quick() });
+    fixture.ns.state.release = Release::V0_8;
+    fixture.advance(7);
+    fixture.use_lock("/lock", [Op::Set { path: path("/lock"), data: "a".into(), version: None }]);
+    let czxid = fixture.ns.view().stat(&path("/lock")).unwrap().unwrap().czxid;
+    fixture.advance(1_000);
+    // A member of 0.8 would keep the znode, and stop at the command of 0.9.
+    assert!(!fixture.ns.has_deadlines() && fixture.due().is_empty());
+    assert!(!fixture.reap("/lock", czxid));
+    assert_eq!(fixture.ns.unused_container_count(), 0);
+
+    fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::V0_9 });
+    assert!(fixture.ns.has_deadlines());
+    assert_eq!(fixture.due(), [(path("/lock"), czxid)]);
+    assert!(fixture.reap("/lock", czxid));
+}
+
+#[test]
+fn only_the_path_of_a_recipe_that_is_still_unused_is_removed_early() {
+    for release in [Release::V0_8, Release::V0_9] {
+        let mut fixture = Fixture::with(quick());
+        fixture.ns.state.release = Release::V0_9;
+        fixture.advance(7);
+        fixture.plain(create("/own", "", CreateMode::Container)).result.unwrap();
+        let names = ["/unused", "/used-again", "/held", "/put", "/own"];
+        for name in names {
+            fixture.use_lock(name, []);
+        }
+        fixture.plain(create("/held/holder", "", CreateMode::Persistent)).result.unwrap();
+        fixture.plain(Op::Put { path: path("/put"), data: "".into() }).result.unwrap();
+        fixture.use_lock("/last", []);
+        assert_eq!(fixture.ns.unused_container_count(), 3);
+        let since = fixture.ns.zxid();
+        fixture.use_lock("/used-again", []);
+
+        fixture.ns.state.release = release;
+        let before = fixture.ns.zxid();
+        let paths = names.into_iter().chain(["/last", "/last", "/absent", "/"]).map(path).collect();
+        fixture.ns.apply(Command::ReapUnused { paths, since });
+        let is_removed = release == Release::V0_9;
+        assert_eq!(names.map(|name| fixture.has(name)), [!is_removed, true, true, true, true]);
+        assert_eq!(fixture.has("/last"), !is_removed);
+        assert_eq!(fixture.ns.zxid(), if is_removed { before.next() } else { before });
+        check_indexes(&restored(&fixture.ns, 50));
+    }
+}
+
+#[test]
+fn an_unused_container_tells_how_often_and_for_how_long_it_was_used() {
+    let mut fixture = Fixture::with(Parameters { advance_us_max: u64::MAX, ..quick() });
+    fixture.ns.state.release = Release::V0_9;
+    for (second, name) in [(1, "/often"), (2, "/often"), (3, "/once"), (4, "/often")] {
+        fixture.ns.begin_entry(1_000_000, second * 1_000);
+        fixture.use_lock(name, []);
+    }
+    fixture.ns.begin_entry(5_000_000, 9_000);
+    let unused = fixture.ns.unused_containers();
+    let unused = Vec::from_iter(unused.iter().map(|it| (&**it.path, it.uses, it.period.as_secs())));
+    assert_eq!(unused, [("/once", 1, 0), ("/often", 3, 3)]);
 }

@@ -25,7 +25,6 @@ fn random_commands_match_the_model_1() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn random_commands_match_the_model_2() {
     check_against_model(2);
 }
@@ -46,19 +45,19 @@ fn step_count() -> u64 {
     length::pick(5_000, 250_000)
 }
 
-/// Runs under the rules of the first release for an odd `seed`, and under the newest for an even
-/// one.
+/// Runs under the rules of the first release for an odd `seed`. For an even one, the first half
+/// runs under the rules of 0.8, and the second under the newest.
 fn check_against_model(seed: u64) {
     let parameters = tight();
     let mut model = Model::new(parameters);
     let mut ns = Namespace::new(parameters);
     let (mut random, mut reached) = (Random::new(seed), BTreeSet::new());
     let mut puts = BTreeSet::new();
-    if seed % 2 == 0 {
-        let raise = Command::RaiseRelease { origin: None, release: Release::NEWEST_RULES };
-        apply_to_both(&mut ns, &mut model, raise);
-    }
     for step in 0..step_count() {
+        if seed % 2 == 0 && step % (step_count() / 2) == 0 {
+            let release = if step == 0 { Release::V0_8 } else { Release::NEWEST_RULES };
+            apply_to_both(&mut ns, &mut model, Command::RaiseRelease { origin: None, release });
+        }
         if random.below(4) == 0 {
             // An advance of 120 exceeds the `advance_us_max` of `tight`, and must be cut to 100.
             // The wall clock drifts up, but also jumps back.

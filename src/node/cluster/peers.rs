@@ -418,6 +418,7 @@ impl ForwardedCommands {
                 Ok(
                     Command::Expire { .. }
                     | Command::ReapNode { .. }
+                    | Command::ReapUnused { .. }
                     | Command::PinStore { .. }
                     | Command::AwaitVoters { .. }
                     | Command::SetRecovery(_)

@@ -132,7 +132,7 @@ impl Node {
     /// after which the members should compare their states again.
     pub(super) fn process_command(&mut self, command: &Command, is_covered: bool) -> bool {
         if let Some(leadership) = &mut self.leadership {
-            if matches!(command, Command::ReapNode { .. }) {
+            if matches!(command, Command::ReapNode { .. } | Command::ReapUnused { .. }) {
                 // The reaper, which removes expired znodes, waits until its last batch is applied.
                 leadership.reaper.record_reap();
             }

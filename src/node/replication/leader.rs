@@ -444,7 +444,7 @@ impl Node {
         leadership.queue_resent_keep_alives(renewal_us);
 
         // Removals queue behind the client commands that already wait.
-        let removals = leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits);
+        let removals = leadership.reaper.next_batch(&self.namespace, clock_us, &self.config);
         for command in removals {
             leadership.push(command);
         }

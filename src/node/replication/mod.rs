@@ -26,4 +26,5 @@ pub(super) mod permits;
 pub(super) mod promises;
 pub(super) mod reaper;
 pub(super) mod stall;
+mod surplus;
 pub(super) mod suspension;

@@ -1,8 +1,7 @@
 //! Paces a leader's removal of empty containers and expired TTL znodes (docs/design/sessions.md,
 //! "Reaping").
 //!
-//! Pacing is local to the leader. The log only gets `ReapNode` commands, which every release can
-//! apply.
+//! The pace and the choice of znodes are local to the leader. Applying a removal checks it again.
 //!
 //! A *container* is a znode that is removed some time after its last child. A znode is *due* once
 //! its deadline on the replicated clock has passed. A *renewal* is the periodic entry by which the
@@ -10,10 +9,12 @@
 
 use bytes::Bytes;
 
+use super::surplus::surplus;
 use crate::{
-    command::Command,
-    config::Limits,
+    command::{Command, UNUSED_PATHS_MAX},
+    config::Config,
     namespace::{Change, Namespace},
+    path::Path,
 };
 
 /// Decides when a leader proposes a batch of removals, and how large that batch is.
@@ -42,7 +43,7 @@ impl Reaper {
         self.created = self.created.saturating_add(created);
     }
 
-    /// Records that a `ReapNode` command was applied, whether or not it removed its znode.
+    /// Records that a command of a batch was applied, whether or not it removed anything.
     pub(in crate::node) fn record_reap(&mut self) {
         // The command may be from an earlier leader, and then was never counted.
         self.in_flight = self.in_flight.saturating_sub(1);
@@ -53,13 +54,14 @@ impl Reaper {
         self.is_active = true;
     }
 
-    /// Returns the next batch of encoded commands for the znodes that are due at `clock_us`, or an
-    /// empty batch if it is too early for another one.
+    /// Returns the next batch of encoded commands, or an empty batch if it is too early for another
+    /// one. It removes a surplus of unused containers, or else the znodes that are due at
+    /// `clock_us`.
     pub(in crate::node) fn next_batch(
         &mut self,
         namespace: &Namespace,
         clock_us: u64,
-        limits: &Limits,
+        config: &Config,
     ) -> Vec<Bytes> {
         if !namespace.has_deadlines() {
             // Without deadlines there are no renewals and no batches, so nothing else would reset
@@ -67,29 +69,31 @@ impl Reaper {
             self.created = 0;
         }
         // Until the previous batch is applied, a search would find its znodes again.
-        if !self.is_active || !self.has_ticked || self.in_flight > 0 {
+        if self.in_flight > 0 {
             return Vec::new();
         }
 
-        // A fixed batch size would fall behind clients that pipeline more creates than that.
-        let count_max = limits.reaps_max.saturating_add(std::mem::take(&mut self.created));
+        // Due znodes come first. They take one batch per tick, whereas a flood of new names could
+        // take every batch, and keep TTL znodes from expiring.
         let mut batch = Vec::new();
-        let mut bytes = 0;
-        for (path, czxid) in namespace.due_nodes(clock_us, count_max) {
-            // The zxid of the creation keeps the command from removing a later znode at this path.
-            let command = Command::ReapNode { path, czxid }.encode();
-            bytes += command.len();
-            batch.push(command);
-            // Paths can be long. Leave room in the uncommitted log for client writes.
-            if bytes >= limits.uncommitted_bytes_max / 2 {
-                break;
-            }
+        if self.is_active && self.has_ticked {
+            batch = self.reap_due(namespace, clock_us, config);
+            self.is_active = !batch.is_empty();
+            self.has_ticked = false;
         }
-
-        self.is_active = !batch.is_empty();
-        self.has_ticked = false;
+        if batch.is_empty() {
+            batch = reap_surplus(namespace, config);
+        }
         self.in_flight = batch.len();
         batch
+    }
+
+    fn reap_due(&mut self, namespace: &Namespace, clock_us: u64, config: &Config) -> Vec<Bytes> {
+        // A fixed batch size would fall behind clients that pipeline more creates than that.
+        let count_max = config.limits.reaps_max.saturating_add(std::mem::take(&mut self.created));
+        let due = namespace.due_nodes(clock_us, count_max).into_iter();
+        // The zxid of the creation keeps the command from removing a later znode at this path.
+        encode_batch(&mut due.map(|(path, czxid)| Command::ReapNode { path, czxid }), config)
     }
 
     /// Returns whether the next tick may start a batch.
@@ -98,3 +102,46 @@ impl Reaper {
         self.is_active
     }
 }
+
+/// Returns the commands that bring the number of unused containers down to its bound.
+fn reap_surplus(namespace: &Namespace, config: &Config) -> Vec<Bytes> {
+    let kept = config.retention.unused_containers;
+    // The choice examines every container. Waiting for a quarter more spreads that cost, so that
+    // at most five are examined for each removal.
+    if namespace.unused_container_count() <= kept + kept / 4 {
+        return Vec::new();
+    }
+    let mut chosen = surplus(namespace.unused_containers(), kept).into_iter();
+    let mut commands = std::iter::from_fn(|| {
+        let mut paths: Vec<Path> = Vec::new();
+        let mut bytes = 0;
+        for path in chosen.by_ref().take(UNUSED_PATHS_MAX) {
+            bytes += path.as_str().len();
+            paths.push(path);
+            if bytes >= COMMAND_BYTES {
+                break;
+            }
+        }
+        (!paths.is_empty()).then(|| Command::ReapUnused { paths, since: namespace.zxid() })
+    });
+    encode_batch(&mut commands, config)
+}
+
+fn encode_batch(commands: &mut dyn Iterator<Item = Command>, config: &Config) -> Vec<Bytes> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for command in commands {
+        let command = command.encode();
+        bytes += command.len();
+        batch.push(command);
+        // Paths can be long. Leave room in the uncommitted log for client writes.
+        if bytes >= config.limits.uncommitted_bytes_max / 2 {
+            break;
+        }
+    }
+    batch
+}
+
+/// The total length of paths at which a `ReapUnused` ends. It is half of the lowest limit on
+/// uncommitted entries, so that the command fits wherever the removal of a single znode does.
+const COMMAND_BYTES: usize = 512;

@@ -111,9 +111,11 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     // Only a leader may expire a lease or reap a znode, so these must not be forwarded.
     let expire = Command::Expire { lease: crate::LeaseId::new(1).expect("valid") }.encode();
     let path = "/good".parse().expect("valid");
+    let paths = vec![crate::Path::clone(&path)];
+    let reap_unused = Command::ReapUnused { paths, since: crate::Zxid::new(1) }.encode();
     let reap = Command::ReapNode { path, czxid: crate::Zxid::new(1) }.encode();
     let term = cluster.nodes[&leader].status().term;
-    let bad = [Bytes::from(bad), Bytes::from_static(&[1, 2, 3]), expire, reap];
+    let bad = [Bytes::from(bad), Bytes::from_static(&[1, 2, 3]), expire, reap, reap_unused];
     // The follower has not used these frame numbers yet, so no frame is dropped as a duplicate.
     for (commands, number) in bad.into_iter().zip(1_000..) {
         let frame = Frame {

@@ -169,3 +169,76 @@ fn long_paths_end_a_batch_early() {
     }
     assert_eq!(znodes(&cluster, leader), 1);
 }
+
+/// Takes and releases a lock, whose missing parents are created as a recipe's are.
+fn use_lock(lock: &str) -> Txn {
+    let holder = format!("{lock}/holder");
+    let release = Op::Delete { path: holder.parse().expect("valid"), version: None };
+    Txn::all([create_op(&holder, CreateMode::Persistent), release]).with_parents(true)
+}
+
+/// Returns three voters that keep `kept` unused containers, and their leader.
+fn keeping(kept: usize) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::new(3);
+    for node in cluster.nodes.values_mut() {
+        node.config.retention.unused_containers = kept;
+    }
+    let leader = cluster.elect();
+    cluster.run(2);
+    (cluster, leader)
+}
+
+fn exists(cluster: &Cluster, at: NodeId, path: &str) -> bool {
+    cluster.nodes[&at].view().stat(&path.parse().expect("valid")).expect("readable").is_some()
+}
+
+#[test]
+fn unused_containers_keep_their_grace_period_up_to_the_bound_and_a_quarter_more() {
+    let (mut cluster, leader) = keeping(40);
+    for n in 0..50 {
+        cluster.write(leader, use_lock(&format!("/{n}"))).expect("written");
+    }
+    cluster.run(20);
+    assert_eq!(znodes(&cluster, leader), 1 + 50);
+    cluster.write(leader, use_lock("/last")).expect("written");
+    cluster.run(1);
+    assert_eq!(znodes(&cluster, leader), 1 + 40);
+    assert!(exists(&cluster, leader, "/last") && !exists(&cluster, leader, "/0"));
+}
+
+#[test]
+fn a_nested_flood_neither_grows_the_tree_nor_delays_a_ttl_nor_displaces_an_election() {
+    for locks_per_tick in [10, 40] {
+        let (mut cluster, leader) = keeping(40);
+        let at = follower(&cluster);
+        cluster.write(at, use_lock("/jobs/mailer/leader")).expect("written");
+        cluster.write(at, create_op("/ttl", CreateMode::Ttl(LIFETIME)).into()).expect("created");
+        for tick in 0..25 {
+            for n in 0..locks_per_tick {
+                cluster.submit(at, plain(use_lock(&format!("/orders/{tick}-{n}/payment"))));
+            }
+            cluster.run(1);
+            // Each unused container may have a parent of its own.
+            let count = znodes(&cluster, leader);
+            assert!(count <= 5 + 2 * 50, "{count} znodes after {tick} ticks");
+        }
+        assert!(exists(&cluster, at, "/jobs/mailer/leader") && !exists(&cluster, at, "/ttl"));
+        cluster.assert_agreement();
+    }
+}
+
+#[test]
+fn a_surplus_is_proposed_once_and_in_commands_of_bounded_size() {
+    for (name_bytes, sizes) in [(3, &[32, 8][..]), (300, &[2; 20])] {
+        let (mut cluster, leader) = keeping(10);
+        let locks = (0..50).map(|n| use_lock(&format!("/{n:0>name_bytes$}")));
+        let ops = Vec::from_iter(locks.flat_map(|txn| Vec::from_iter(txn.ops().cloned())));
+        cluster.write(leader, Txn::all(ops).with_parents(true)).expect("written");
+        cluster.run(5);
+        let logged = cluster.logged(leader).into_iter().filter_map(|command| match command {
+            Command::ReapUnused { paths, .. } => Some(paths.len()),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(logged), sizes);
+    }
+}

@@ -347,11 +347,10 @@ fn a_job_that_returns_resigns_first() {
     let (token, left) = testbed.until("it is done", |testbed| {
         let token = poll(&mut first)?;
         let view = testbed.hosts[0].as_ref()?.node().view();
-        Some((token, view.stat(&Path::new("/leader").ok()?).ok()?))
+        Some((token, view.stat(&Path::new("/leader").ok()?).ok()??.children))
     });
     let token = token.expect("it returned");
-    // The election's znode is a container that is removed together with its last claim.
-    assert_eq!(left, None, "nobody stands for election any more");
+    assert_eq!(left, 0, "nobody stands for election any more");
     let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
     let next = testbed.finish(&mut second).expect("it is free");
     assert!(next > token);

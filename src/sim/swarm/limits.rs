@@ -36,6 +36,8 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
         tail_bytes: limits.log_tail_bytes_max / 8,
         snapshot_bytes: 2 * limits.snapshot_log_bytes,
         snapshot_gap: Duration::from_secs(2),
+        // The paths of the recipes then often go early, between any two steps of a caller.
+        unused_containers: 2,
     };
     config.limits(limits).retention(retention)
 }

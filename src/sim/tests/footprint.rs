@@ -22,7 +22,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns five members with a leader, which keep 2 KiB of their logs in memory. `snapshot_bytes`
 /// is the growth of the log on disk that triggers a snapshot.
 fn cluster(seed: u64, snapshot_bytes: usize) -> Cluster {
-    let retention = Retention { tail_bytes: 2 << 10, snapshot_bytes, snapshot_gap: SECOND };
+    let retention = Retention {
+        tail_bytes: 2 << 10,
+        snapshot_bytes,
+        snapshot_gap: SECOND,
+        unused_containers: 100,
+    };
     // With even seeds, a disk thread writes the log. With odd ones, the host does so in its turns.
     let builder = Cluster::builder().seed(seed).nodes(5).disk_thread(seed % 2 == 0);
     // A snapshot includes the history of changes, so a short history keeps snapshots small.

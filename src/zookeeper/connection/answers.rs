@@ -15,6 +15,7 @@ use crate::{
     node::{ReadOutcome, RequestError},
     op::{OpError, Outcome},
     path::Path,
+    release::Release,
     zookeeper::{
         acl::{code_of, code_of_op, stat_of, user_of},
         code::{ErrorCode, OpCode, WatcherType},
@@ -156,9 +157,6 @@ impl Connection {
         op: OpCode,
         result: Result<Outcome, Error>,
     ) {
-        // Remember what the client learns about the path. The release of a lock can remove a parent
-        // that the client has just found to exist. `seen_paths` decides whether the client's next
-        // create below that parent then creates the parent again, instead of failing.
         match &result {
             Ok(Outcome::Created { path, .. }) => self.seen_paths.forget(path.as_str()),
             Err(Error::Request(RequestError::Op(OpError::NodeExists { path }))) => {
@@ -344,11 +342,12 @@ impl Connection {
             view::read(&request, tree, session.session, self.numbering, &mut watch, &mut body);
         if let Request::GetChildren(asked) | Request::GetChildren2(asked) = &request {
             // The `PathChildrenCache` of the client library Curator stops for good if a path that
-            // it has just checked is missing. If this client saw the path as a transient container,
-            // a parent that is removed with its last lock, the missing path therefore counts as
-            // empty.
-            let is_missing = result == Err(ErrorCode::NoNode);
-            if is_missing && asked.watch && self.seen_paths.was_transient(asked.path) {
+            // it has just checked is missing. A path that a release may have removed therefore
+            // counts as empty.
+            let may_be_released = tree.release == Release::V0_8
+                && result == Err(ErrorCode::NoNode)
+                && self.seen_paths.was_transient(asked.path);
+            if may_be_released && asked.watch {
                 // The failed read has already written a part of its response.
                 body.clear();
                 result = view::watch_no_children(&request, asked.path, &mut watch, &mut body);

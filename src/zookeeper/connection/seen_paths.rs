@@ -1,8 +1,8 @@
 //! The parents of locks that a client has seen, so that their removal does not make its create fail
 //! (docs/design/zookeeper.md, "Paths that a release removes").
 //!
-//! A `Service` that acquires a lock creates its missing parents as *transient containers*, which
-//! are removed together with their last child when the lock is released.
+//! Under the rules of 0.8, the release of a lock removes its parents if they are transient
+//! containers. Later rules have no such removal, and ignore the request to restore a path.
 //!
 //! The client libraries Curator and kazoo first make sure that each parent of a lock exists, and
 //! then create a child. A release can remove a transient parent between the two steps. Curator

@@ -1,8 +1,8 @@
 //! A client's create below the path of a lock, just after releasing the lock has removed that path.
 //!
-//! A `Service` creates the parents of a lock as transient containers, which go with their last
-//! child. A ZooKeeper client creates parents step by step, and does not expect one that it has just
-//! seen to vanish. So its connection remembers such a path, and creates it again.
+//! Under the rules of 0.8, the parents that a `Service` creates for a lock go with their last child.
+//! A ZooKeeper client creates parents step by step, and does not expect one that it has just seen
+//! to vanish. So its connection remembers such a path, and creates it again.
 //!
 //! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
 //! a client's index and its session, and `ask` returns ZooKeeper's error code, 0 for success. Six
@@ -10,8 +10,10 @@
 
 use super::world::{World, create, open};
 use crate::{
+    config::Limits,
     op::{CreateMode, Op, Txn},
     path::Path,
+    release::Release,
     zookeeper::{code::flag, record::*, *},
 };
 
@@ -19,6 +21,10 @@ const NO_NODE: i32 = -101;
 const NODE_EXISTS: i32 = -110;
 
 impl World {
+    fn of_0_8() -> Self {
+        Self::of_release(1, Limits::default(), Release::V0_8)
+    }
+
     /// Creates `/locks/a/holder` with its parents, as a service's acquisition does.
     fn acquire(&mut self) {
         let path = Path::new("/locks/a/holder").unwrap().into();
@@ -54,7 +60,7 @@ fn a_contender_is_created_whenever_a_release_interrupts_the_creation_of_its_pare
     // and the create of its contender.
     for acquires_at in 0..5 {
         for releases_at in acquires_at + 1..6 {
-            let mut world = World::new();
+            let mut world = World::of_0_8();
             let (client, _) = world.connect();
             let mut step = 0;
             let mut ask = |request: Request<'_>| {
@@ -81,7 +87,7 @@ fn a_contender_is_created_whenever_a_release_interrupts_the_creation_of_its_pare
 
 #[test]
 fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
-    let mut world = World::new();
+    let mut world = World::of_0_8();
     let (informed, _) = world.connect();
     let (stranger, _) = world.connect();
     world.acquire();
@@ -100,7 +106,7 @@ fn only_a_client_that_has_seen_the_path_gets_it_back_and_its_containers_stay() {
 
 #[test]
 fn a_path_that_the_client_itself_has_deleted_does_not_come_back() {
-    let mut world = World::new();
+    let mut world = World::of_0_8();
     let (client, _) = world.connect();
     world.acquire();
     assert_eq!(world.ask(client, &exists("/locks/a")), 0);
@@ -113,7 +119,7 @@ fn a_path_that_the_client_itself_has_deleted_does_not_come_back() {
 
 #[test]
 fn a_path_below_which_a_client_has_created_a_znode_is_no_longer_removed_at_once() {
-    let mut world = World::new();
+    let mut world = World::of_0_8();
     let (client, _) = world.connect();
     world.acquire();
     // This create makes `/locks/a` an ordinary container, because kazoo uses a path again without
@@ -126,7 +132,7 @@ fn a_path_below_which_a_client_has_created_a_znode_is_no_longer_removed_at_once(
 
 #[test]
 fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
-    let mut world = World::new();
+    let mut world = World::of_0_8();
     let (client, _) = world.connect();
     let list = |watch| Request::GetChildren2(WatchedRequest { path: "/locks/a", watch });
     assert_eq!(world.ask(client, &list(true)), NO_NODE);
@@ -143,4 +149,22 @@ fn a_client_that_has_seen_the_path_can_watch_its_children_after_the_release() {
     world.acquire();
     let children_changed = 4;
     assert_eq!(world.events(client), [(children_changed, "/locks/a".to_owned())]);
+}
+
+#[test]
+fn under_later_rules_a_released_path_stays_and_a_deleted_one_is_missing_as_in_zookeeper() {
+    let mut world = World::new();
+    let (client, _) = world.connect();
+    let watch = Request::GetChildren(WatchedRequest { path: "/locks/a", watch: true });
+    world.acquire();
+    assert_eq!(world.ask(client, &exists("/locks/a")), 0);
+    assert_eq!(world.ask(client, &watch), 0);
+    world.release();
+    let children_changed = 4;
+    assert_eq!(world.events(client), [(children_changed, "/locks/a".to_owned())]);
+    assert_eq!(world.ask(client, &exists("/locks/a")), 0);
+
+    world.write(Op::Delete { path: "/locks/a".parse().unwrap(), version: None }.into());
+    assert_eq!(world.ask(client, &watch), NO_NODE);
+    assert_eq!(world.ask(client, &create("/locks/a/x", flag::EPHEMERAL)), NO_NODE);
 }

@@ -85,7 +85,7 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
         process::{Command, Stdio},
     };
 
-    use quorate::Consistency;
+    use quorate::{List, node::Consistency};
     use testkit::example;
 
     use super::fixture::{LONG_TTL, wait_until};
@@ -106,8 +106,8 @@ fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
                 .spawn()
                 .unwrap();
             let ephemerals = || {
-                let stat = member.client().exists(&path(&parent), Consistency::Linearizable);
-                stat.wait().unwrap().map_or(0, |stat| stat.children)
+                let list = List::of(path(&parent));
+                member.client().list(list, Consistency::Linearizable).wait().unwrap().children.len()
             };
             let mut line = String::new();
             BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();

@@ -182,14 +182,7 @@ fn children(service: &Service, parent: &str) -> Vec<String> {
     let mut names = None;
     wait_until(|| {
         let page = service.client().list(List::of(path(parent)), Consistency::Linearizable).wait();
-        names = match page {
-            Ok(page) => Some(page.children.into_iter().map(|child| child.name).collect()),
-            // The lock's znode is a container, which is deleted after its last holder.
-            Err(error) if matches!(error.op(), Some(quorate::OpError::NoNode { .. })) => {
-                Some(Vec::new())
-            }
-            Err(_) => None,
-        };
+        names = page.ok().map(|page| page.children.into_iter().map(|child| child.name).collect());
         names.is_some()
     });
     names.unwrap()

@@ -17,13 +17,10 @@ use quorate::{CreateMode, List, Op, Rights, Txn, client::Error, node::Consistenc
 
 use super::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
-/// Empties a container, and runs until it has been reaped. Any container that became empty earlier
-/// would have been reaped by then too.
+/// Takes and releases a lock, and runs until its parent has been reaped. By then, so have all other
+/// empty containers.
 fn await_reaping(sim: &mut Sim) {
     let service = sim.service(sim.peer);
-    // A container that a lock creates is deleted together with its last child. One that is created
-    // explicitly waits for the grace period.
-    sim.wait(service.client().create(&path("/control"), "", CreateMode::Container)).unwrap();
     sim.wait(service.with_lock("/control/a/b/c", |_| ready(()))).unwrap();
     assert_eq!(sim.read("/control"), value(""));
     sim.run_for(10 * Sim::CONTAINER_GRACE);
@@ -53,9 +50,6 @@ fn values_put_on_the_parents_of_a_held_lock_stay() {
 fn a_value_put_on_a_container_that_is_about_to_be_reaped_stays() {
     on_member_and_remote(|mut sim| {
         let service = sim.service(sim.local);
-        let container = path("/shards/3/leader");
-        sim.wait(service.put("/shards/3", "")).unwrap();
-        sim.wait(service.client().create(&container, "", CreateMode::Container)).unwrap();
         sim.wait(service.lead("/shards/3/leader", |_| ready(()))).unwrap();
         sim.run_for(Sim::CONTAINER_GRACE / 2);
         sim.wait(service.put("/shards/3/leader", "")).unwrap();

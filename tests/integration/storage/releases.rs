@@ -43,7 +43,7 @@ pub(crate) const V0_6: Release = Release { major: 0, minor: 6 };
 pub(crate) const V0_7: Release = Release { major: 0, minor: 7 };
 pub(crate) const V0_8: Release = Release { major: 0, minor: 8 };
 /// The release to whose rules a cluster upgrades once all its members run this build.
-const NEWEST_RULES: Release = Release { major: 0, minor: 8 };
+const NEWEST_RULES: Release = Release { major: 0, minor: 9 };
 
 #[test]
 fn stores_of_0_1_open_whole_and_are_upgraded() {

@@ -1,6 +1,5 @@
-//! The containers that `tests/stores/transient/mod.rs` left behind are still *transient*: they are
-//! removed with their last child, and not after a grace period. Those of the last round are only in
-//! the log.
+//! The containers that `tests/stores/transient/mod.rs` left behind. Those of the last round are only
+//! in the log, which is replayed under the rules of 0.8.
 
 use fixtures::world::{World, numbers};
 use quorate::List;

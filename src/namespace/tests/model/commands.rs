@@ -128,6 +128,11 @@ impl Random {
             3 if self.one_in(2) => Command::CloseSession { session, epoch, seq },
             4 | 5 => self.keep_alives(model, session, (epoch, acked)),
             6 => Command::Expire { lease: self.lease(model, session) },
+            7 if self.one_in(2) => {
+                let paths = (0..self.below(6)).map(|_| path(&self.node(model))).collect();
+                let since = Zxid::new(model.zxid.saturating_sub(self.below(8)));
+                Command::ReapUnused { paths, since }
+            }
             7 => {
                 let at = self.node(model);
                 // A wrong `czxid` stands for an earlier znode of the same name.

@@ -26,6 +26,7 @@ use crate::{
     },
     op::{Detail, Identities, List, OpError, Owned, Rights, Usage},
     path::Path,
+    release::Release,
 };
 
 /// Asserts that every kind of read of the view matches the model.
@@ -324,7 +325,8 @@ pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
     }
     owners.sort();
     due.sort();
-    assert!(state.tree.expiring().map(|(end_us, path)| (*end_us, path.to_string())).eq(due));
+    let indexed = state.tree.deadlines.ended(Release::NEWEST_RULES, |_| true, usize::MAX);
+    assert!(indexed.into_iter().map(|(end_us, path)| (end_us, path.to_string())).eq(due));
     assert_eq!(owned, owners);
     assert_eq!((state.tree.len(), state.tree.weight.bytes), (count, bytes));
     assert_eq!(state.tree.weight.owned, owned.len() as u64);

@@ -124,7 +124,7 @@ pub(in crate::namespace) struct Node {
     /// The replicated clock when the data was replaced.
     touched_us: u64,
     /// The start of the grace period: the replicated clock when the last child was deleted. It
-    /// stays 0 while a container is transient.
+    /// stays 0 while a container skips that period.
     emptied_us: u64,
     /// The ACL entries. Empty means the open ACL.
     acl: Vec<Grant>,
@@ -248,6 +248,7 @@ impl Model {
             }
             Command::Expire { lease } => self.expire(lease),
             Command::ReapNode { path, czxid } => self.reap(path, czxid),
+            Command::ReapUnused { paths, since } => self.reap_unused(&paths, since),
             // The generator never makes these commands, nor `PinStore` and `CompareStates` below,
             // so the model ignores them.
             Command::AwaitVoters { .. } | Command::AllowShortSessions | Command::SetRecovery(_) => {
@@ -326,9 +327,9 @@ impl Model {
             parent.stat.pzxid = Zxid::new(self.zxid + 1);
         }
         if self.children(before(path)).is_empty() {
-            // A transient container gets no grace period; see `transient`.
+            let release = self.release;
             let parent = self.nodes.get_mut(before(path)).unwrap();
-            parent.emptied_us = if parent.skips_grace() { 0 } else { self.clock_us };
+            parent.emptied_us = if parent.skips_grace(release) { 0 } else { self.clock_us };
         }
         self.change(EventKind::Deleted, path, image)
     }
@@ -340,7 +341,7 @@ impl Model {
             return None;
         }
         match node.stat.lifetime {
-            Lifetime::Container if node.skips_grace() => None,
+            Lifetime::Container if node.skips_grace(self.release) => None,
             // A container that has never had a child stays.
             Lifetime::Container if node.stat.cversion > 0 => {
                 Some(node.emptied_us + self.parameters.container_grace_us)

@@ -1,10 +1,10 @@
 //! The model's creation of missing parents, and its removal of transient containers.
 //!
-//! A *transient* container is one that a create with parents has made, under the rules of 0.8. The
+//! A *transient* container is one that a create with parents has made. Under the rules of 0.8, the
 //! command that deletes its last child removes it too, without a grace period. A transient
 //! container with data is the znode of a semaphore. Its *parts* are its children, the parents of
-//! its waiters and of its permits, and are removed only together. `namespace::transient` has the
-//! reasons.
+//! its waiters and of its permits, and are removed only together. `namespace::prompt_removal` has
+//! the reasons.
 //!
 //! The model is a naive second implementation of the state machine. `before(path)` is the parent of
 //! a path, `who` the caller's identities, and `done` collects the changes of the transaction.
@@ -13,6 +13,8 @@
 
 use super::{Change, Model, Node, before};
 use crate::{
+    id::Zxid,
+    namespace::Applied,
     op::{CreateMode, EventKind, Identities, OpError, Stat},
     path::Path,
     release::Release,
@@ -49,11 +51,29 @@ impl Model {
         Ok(())
     }
 
+    pub(super) fn reap_unused(&mut self, paths: &[Path], since: Zxid) -> Applied {
+        let mut changes = Vec::new();
+        for path in paths {
+            let Some(stat) = self.stat(path.as_str()) else { continue };
+            let is_unused = stat.is_transient && stat.children == 0 && stat.pzxid <= since;
+            if is_unused && self.release >= Release::V0_9 {
+                changes.push(self.unlink(path.as_str()));
+            }
+        }
+        if !changes.is_empty() {
+            self.commit(changes);
+        }
+        Applied::Nothing
+    }
+
     /// Appends the removals of the containers that `changes` have left unused.
     pub(super) fn remove_unused_containers(&mut self, changes: &mut Vec<Change>) {
         // A command removes at most `subtree_nodes_max` containers, or one more to keep the parts
         // of a semaphore together. Each removal appends a change, so the loop also visits the
         // parent of that container.
+        if self.release != Release::V0_8 {
+            return;
+        }
         let limit = changes.len() + self.parameters.subtree_nodes_max as usize;
         let mut next = 0;
         while next < changes.len() {
@@ -100,13 +120,13 @@ impl Model {
         let node = &self.nodes[path];
         // `version` counts the writes of the data, and `aversion` those of the ACL.
         let is_as_created = (node.stat.version, node.stat.aversion, node.quota) == (0, 0, None);
-        node.skips_grace() && is_as_created && self.children(path).is_empty()
+        node.skips_grace(self.release) && is_as_created && self.children(path).is_empty()
     }
 }
 
 impl Node {
-    /// Returns whether this is a transient container for which no grace period has started.
-    pub(super) fn skips_grace(&self) -> bool {
-        self.stat.is_transient && self.emptied_us == 0
+    /// Returns whether this container is removed together with its last child.
+    pub(super) fn skips_grace(&self, release: Release) -> bool {
+        release == Release::V0_8 && self.stat.is_transient && self.emptied_us == 0
     }
 }

@@ -34,8 +34,11 @@ impl Model {
     ) -> Result<Outcome, OpError> {
         self.check_limits(txn)?;
         self.zookeeper = txn.is_for_zookeeper();
-        // `release` is the version of the rules in force. Those before 0.6 ignore the option.
-        self.creates_parents = txn.creates_parents() && self.release >= Release::V0_6;
+        // `release` is the version of the rules in force. Those before 0.6 ignore the option, and
+        // those after 0.8 ignore it for a ZooKeeper client.
+        self.creates_parents = txn.creates_parents()
+            && self.release >= Release::V0_6
+            && !(self.zookeeper && self.release > Release::V0_8);
         let mut failed = None;
         for (index, guard) in txn.guards().iter().enumerate() {
             if failed.is_none() && !self.asked(guard, who)? {
@@ -369,7 +372,7 @@ impl Model {
         above.sequence = sequence;
         // A child from a ZooKeeper client gives a transient container an ordinary grace period:
         // `skips_grace` holds only while `emptied_us` is unset.
-        if self.zookeeper && above.skips_grace() {
+        if self.zookeeper && above.skips_grace(self.release) {
             above.emptied_us = self.clock_us;
         }
         above.stat.cversion += 1;

@@ -277,11 +277,7 @@ impl Semaphore {
                 service.recent_semaphores.remove(self.path());
                 match self.submit_claim(attempt, self.creation(attempt)?).await {
                     Ok(claim) => {
-                        // Remember that the semaphore exists if it is likely to stay: a place shows
-                        // that others use it, and in kazoo's layout it is never removed.
-                        if !self.has_permits(&claim) || !self.layout.uses_containers() {
-                            service.recent_semaphores.insert(self.path(), service.client.now());
-                        }
+                        service.recent_semaphores.insert(self.path(), service.client.now());
                         return Ok(claim);
                     }
                     // The caller retries a transient error or a full quota. At a full quota, the
@@ -311,8 +307,7 @@ impl Semaphore {
                 stored = self.znodes.definition.data();
             } else {
                 // The stored limit differs from the expected one, or a znode is missing. `ensure`
-                // is the last resort, because it creates containers that the cluster keeps for a
-                // grace period, even if they are unused.
+                // is the last resort, because the number of its containers has no bound.
                 stored = self.znodes.definition.ensure(service).await?;
             }
         }

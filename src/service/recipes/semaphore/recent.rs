@@ -1,4 +1,4 @@
-//! The semaphores that a service has lately found in use (docs/design/recipes.md, "New names").
+//! The semaphores that a service has lately used (docs/design/recipes.md, "New names").
 //!
 //! The first transaction of a caller depends on whether its semaphore exists. Finding that out
 //! would cost a remote client a round trip, so the caller guesses that exactly the paths in this
@@ -35,7 +35,7 @@ impl RecentSemaphores {
 
 /// The most paths in the list. It is small, because each call searches the whole list.
 const PATHS_MAX: usize = 64;
-/// The time after which a semaphore is probably no longer in use. It is half of the default grace
+/// The time after which a semaphore has probably been deleted. It is half of the default grace
 /// period, after which the cluster deletes an empty container, such as the znodes of an unused
 /// semaphore.
 const AGE_MAX: Duration = Duration::from_secs(30);

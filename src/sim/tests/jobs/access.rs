@@ -358,8 +358,6 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Fleet::members().outside(is_remote));
         let service = fleet.service(0);
-        // A parent that the lock had created would be deleted with the lock.
-        fleet.wait(service.put("/app", "")).unwrap();
         // The job lasts long enough for its session to write a record below `/quorate`.
         let hold = service.sleep(2 * SECOND);
         fleet.wait(service.with_lock("/app/lock", |_| hold)).unwrap().unwrap();

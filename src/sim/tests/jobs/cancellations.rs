@@ -87,16 +87,13 @@ fn claims_and_registrations_are_undone_if_they_were_sent_and_withdrawn_if_not() 
         if is_window_full {
             (0..1_100).for_each(|_| drop(service.delete("/absent")));
         }
-        // In the layout of the library kazoo, the semaphore's znode is persistent, and so shows
-        // whether the claim was sent.
-        let kazoo = service.with_layout(crate::recipes::Layout::Kazoo);
-        let permit = fleet.spawn(kazoo.semaphore("/permits", 1).acquire());
+        let permit = fleet.spawn(service.semaphore("/permits", 1).acquire());
         let registration = service.register("/workers", "me");
         fleet.run_for(PROMPT);
         drop((permit, registration));
         fleet.run_for(PROMPT);
         heal(&mut fleet, &service);
-        assert_eq!(children(&fleet, "/workers") + children(&fleet, "/permits"), 0);
+        assert_eq!(children(&fleet, "/workers") + children(&fleet, "/permits/leases"), 0);
         assert_eq!(fleet.wait(service.get("/permits")).unwrap().is_none(), is_window_full);
     }
 }

@@ -91,7 +91,7 @@ fn a_job_with_several_permits_ends_when_any_of_them_is_removed() {
         fleet.run_for(PROMPT);
         assert!(!terms.last().is_held());
         assert!(matches!(call.take(), Err(Error::LockLost)));
-        assert!(fleet.wait(list()).unwrap_err().is_no_node(), "a permit is left");
+        assert_eq!(fleet.wait(list()).unwrap().children, []);
     }
 }
 

@@ -1,8 +1,7 @@
 //! The znodes that a lock creates for its path, and leaves behind (docs/sharing.md).
 //!
-//! A lock creates the missing ancestors of its claim, and they go when their last child does,
-//! unless a client has made them its own. An empty container that a client has created stays for a
-//! *grace period* of 60 s. The tests wait 59 s to stay within it, and about 65 s to outlast it.
+//! A lock creates the missing ancestors of its claim as containers. Each goes a grace period after
+//! its last child, or with that child under the rules of 0.8.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. A
@@ -17,8 +16,10 @@ use super::{
     *,
 };
 use crate::{
-    op::{CreateMode, Lifetime, Op, Quota, Rights},
+    config::Limits,
+    op::{Lifetime, Op, Quota, Rights},
     recipes::Layout,
+    release::Release,
 };
 
 /// Returns one kind of lock for a path.
@@ -33,6 +34,24 @@ const KINDS: [(&str, Kind); 5] = [
 ];
 
 const LOCK: &str = "/orders/17/payment";
+const GRACE: Duration = SECOND;
+const RELEASES: [Release; 2] = [Release::V0_8, Release::OWN];
+
+/// Returns a cluster of one member that runs `release`, with the grace period `GRACE`.
+fn member_of(release: Release) -> Fleet {
+    let limits = Limits { container_grace: GRACE, ..Limits::default() };
+    let builder = Cluster::builder().nodes(1);
+    Fleet::of(builder.config(move |config| config.limits(limits.clone()).release(release)))
+}
+
+/// Returns the znodes of `/orders` that remain when the rules of `release` have removed all they do.
+fn leftovers(fleet: &mut Fleet, release: Release) -> Vec<String> {
+    if release > Release::V0_8 {
+        // A semaphore has four levels, and each waits for the grace period and a renewal interval.
+        fleet.run_for(4 * (GRACE + 600 * MS));
+    }
+    znodes_of_locks(fleet)
+}
 
 /// A way in which the holding of a lock ends.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +73,12 @@ enum Ending {
 
 #[test]
 fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
+    RELEASES.into_iter().for_each(check_endings);
+}
+
+fn check_endings(release: Release) {
     use Ending::*;
-    let mut fleet = sole_member();
+    let mut fleet = member_of(release);
     let remote = add_remote_client(&mut fleet);
     for (name, kind) in KINDS {
         for machine in [0, remote] {
@@ -66,7 +89,9 @@ fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
                 // lock.
                 let rival = if name == "read" { KINDS[2].1 } else { kind };
                 end_lock(&mut fleet, machine, [kind, rival], ending);
-                let left = znodes_of_locks(&fleet);
+                let is_kept = znodes_of_locks(&fleet).iter().any(|at| at == LOCK);
+                assert_eq!(is_kept, release > Release::V0_8, "{name}, {ending:?}");
+                let left = leftovers(&mut fleet, release);
                 assert_eq!(left, [""; 0], "{name} on machine {machine}, {ending:?}");
             }
         }
@@ -75,7 +100,7 @@ fn no_ending_of_any_kind_of_lock_leaves_a_znode() {
         // Each needs a new machine, because the previous one stays cut off.
         let machine = add_remote_client(&mut fleet);
         end_lock(&mut fleet, machine, [kind; 2], Expired);
-        assert_eq!(znodes_of_locks(&fleet), [""; 0], "{name}");
+        assert_eq!(leftovers(&mut fleet, release), [""; 0], "{name}");
     }
 }
 
@@ -137,7 +162,11 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
 
 #[test]
 fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
-    let mut fleet = sole_member();
+    RELEASES.into_iter().for_each(check_cancellations);
+}
+
+fn check_cancellations(release: Release) {
+    let mut fleet = member_of(release);
     let remote = add_remote_client(&mut fleet);
     for (name, kind) in KINDS {
         for machine in [0, remote] {
@@ -152,7 +181,7 @@ fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
                 }
                 drop(call);
                 fleet.run_for(PROMPT);
-                assert_eq!(znodes_of_locks(&fleet), [""; 0], "{name} after {polls} polls");
+                assert_eq!(leftovers(&mut fleet, release), [""; 0], "{name} after {polls} polls");
                 if is_acquired {
                     break;
                 }
@@ -163,11 +192,11 @@ fn a_call_that_is_cancelled_at_any_step_leaves_no_znode() {
 
 #[test]
 fn an_election_and_a_refused_attempt_leave_no_znode() {
-    let mut fleet = sole_member();
+    let mut fleet = member_of(Release::OWN);
     let service = fleet.service(0);
     let candidate = fleet.wait(service.join_election(LOCK, "")).unwrap();
     fleet.wait(candidate.resign()).unwrap();
-    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+    assert_eq!(leftovers(&mut fleet, Release::OWN), [""; 0]);
 
     // The quota has room for the parents, but not for the znode of the holder.
     let quota = Some(Quota { nodes_hard: Some(3), ..Quota::default() });
@@ -181,7 +210,29 @@ fn an_election_and_a_refused_attempt_leave_no_znode() {
 }
 
 #[test]
-fn a_path_stays_if_a_client_has_created_it_or_given_it_a_value_an_acl_or_a_quota() {
+fn a_path_stays_for_the_whole_grace_period_of_each_level() {
+    let mut fleet = sole_member();
+    fleet.wait(fleet.service(0).with_lock("/orders/17", |_| async {})).unwrap();
+    fleet.run_for(59 * SECOND);
+    assert_eq!(znodes_of_locks(&fleet), ["/orders", "/orders/17"]);
+    fleet.run_for(60 * SECOND);
+    assert_eq!(znodes_of_locks(&fleet), ["/orders"]);
+    fleet.run_for(5 * SECOND);
+    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+}
+
+#[test]
+fn a_path_that_has_become_a_semaphore_is_deleted() {
+    let mut fleet = member_of(Release::OWN);
+    let service = fleet.service(0);
+    let held = fleet.wait(service.lock(LOCK).acquire()).unwrap();
+    fleet.wait(service.semaphore("/orders/17", 4).run(|_| async {})).unwrap();
+    fleet.wait(held.release()).unwrap();
+    assert_eq!(leftovers(&mut fleet, Release::OWN), [""; 0]);
+}
+
+#[test]
+fn a_put_keeps_a_path_and_under_the_rules_of_0_8_so_does_a_set_an_acl_or_a_quota() {
     let parent = || path("/orders/17");
     let acl = everyone(Rights::ALL);
     let quota = Some(Quota { nodes_hard: Some(100), ..Quota::default() });
@@ -191,30 +242,23 @@ fn a_path_stays_if_a_client_has_created_it_or_given_it_a_value_an_acl_or_a_quota
         Op::SetAcl { path: parent(), acl, version: None },
         Op::SetQuota { path: parent(), quota },
     ];
-    for change in changes {
-        let mut fleet = sole_member();
-        let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
-        fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
-        fleet.wait(held.release()).unwrap();
-        fleet.run_for(65 * SECOND);
-        assert_eq!(znodes_of_locks(&fleet), ["/orders", "/orders/17"], "{change:?}");
+    for release in RELEASES {
+        for change in &changes {
+            let mut fleet = member_of(release);
+            let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
+            fleet.wait(fleet.client(0).txn(change.clone().into())).unwrap();
+            fleet.wait(held.release()).unwrap();
+            fleet.run_for(6 * GRACE);
+            let stays = release == Release::V0_8 || matches!(change, Op::Put { .. });
+            let expected: &[&str] = if stays { &["/orders", "/orders/17"] } else { &[] };
+            assert_eq!(znodes_of_locks(&fleet), expected, "{release}, {change:?}");
+        }
     }
-
-    let mut fleet = sole_member();
-    // A container that a client has created outlasts the lock, but only for the grace period.
-    let mode = CreateMode::Container;
-    let create = Op::Create { path: path("/orders").into(), data: "".into(), mode, acl: None };
-    fleet.wait(fleet.client(0).txn(create.into())).unwrap();
-    fleet.wait(fleet.service(0).with_lock("/orders", |_| async {})).unwrap();
-    fleet.run_for(59 * SECOND);
-    assert_eq!(znodes_of_locks(&fleet), ["/orders"]);
-    fleet.run_for(5 * SECOND);
-    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
 }
 
 #[test]
-fn a_path_goes_with_the_quota_that_has_kept_it() {
-    let mut fleet = sole_member();
+fn under_the_rules_of_0_8_a_path_goes_with_the_quota_that_has_kept_it() {
+    let mut fleet = member_of(Release::V0_8);
     let set_quota = |quota| Op::SetQuota { path: path(LOCK), quota }.into();
     let held = fleet.wait(fleet.service(0).lock(LOCK).acquire()).unwrap();
     fleet.wait(fleet.client(0).txn(set_quota(Some(Quota::default())))).unwrap();
@@ -225,14 +269,16 @@ fn a_path_goes_with_the_quota_that_has_kept_it() {
 }
 
 #[test]
-fn a_semaphore_that_was_held_beyond_the_grace_period_goes_with_its_last_permit() {
-    let mut fleet = sole_member();
-    let semaphore = fleet.service(0).semaphore(LOCK, 2);
-    let held = fleet.wait(semaphore.acquire()).unwrap();
-    fleet.run_for(65 * SECOND);
-    fleet.wait(semaphore.run(|_| async {})).unwrap();
-    fleet.wait(held.release()).unwrap();
-    assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+fn a_semaphore_that_was_held_beyond_the_grace_period_can_be_used_and_is_deleted() {
+    for release in RELEASES {
+        let mut fleet = member_of(release);
+        let semaphore = fleet.service(0).semaphore(LOCK, 2);
+        let held = fleet.wait(semaphore.acquire()).unwrap();
+        fleet.run_for(3 * GRACE);
+        fleet.wait(semaphore.run(|_| async {})).unwrap();
+        fleet.wait(held.release()).unwrap();
+        assert_eq!(leftovers(&mut fleet, release), [""; 0], "{release}");
+    }
 }
 
 #[test]
@@ -241,11 +287,10 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
     let remote = add_remote_client(&mut fleet);
     for machine in [0, remote] {
         let service = fleet.service(machine);
+        // The first call of a service also opens its session.
+        fleet.wait(service.with_lock("/other", |_| async {})).unwrap();
         let semaphore = service.semaphore(LOCK, 2);
         let check_rounds = |fleet: &mut Fleet| {
-            // A remote client may guess wrong once whether the semaphore exists, so this round is
-            // not counted.
-            fleet.wait(semaphore.run(|_| async {})).unwrap();
             let before = writes(&service);
             for _ in 0..3 {
                 fleet.wait(semaphore.run(|_| async {})).unwrap();
@@ -260,7 +305,7 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
         assert_eq!(children(&fleet, LOCK), 2);
         fleet.wait(other.release()).unwrap();
         check_rounds(&mut fleet);
-        assert_eq!(znodes_of_locks(&fleet), [""; 0]);
+        fleet.wait(service.delete_tree("/orders")).unwrap();
     }
 }
 

@@ -114,7 +114,7 @@ fn a_limit_can_be_set_before_the_first_use_but_not_on_other_data() {
 }
 
 #[test]
-fn a_repaired_semaphore_is_deleted_after_a_whole_grace_period_and_that_of_kazoo_never() {
+fn an_unused_semaphore_is_deleted_after_a_whole_grace_period_except_in_the_layout_of_kazoo() {
     let limits = Limits { container_grace: 2 * SECOND, ..Limits::default() };
     let builder = Cluster::builder().nodes(1).config(move |config| config.limits(limits.clone()));
     let mut fleet = Fleet::of(builder);
@@ -122,13 +122,12 @@ fn a_repaired_semaphore_is_deleted_after_a_whole_grace_period_and_that_of_kazoo_
     fleet.wait(service.semaphore("/used-once", 1).run(async |_| ())).unwrap();
     let kazoo = service.with_layout(Layout::Kazoo);
     fleet.wait(kazoo.semaphore("/of-kazoo", 1).run(async |_| ())).unwrap();
-    let holder = fleet.wait(service.semaphore("/slots", 2).acquire()).unwrap();
+    fleet.wait(service.semaphore("/slots", 1).run(async |_| ())).unwrap();
     fleet.run_for(1_500 * MS);
 
     // The next caller repairs this, which starts the grace period of 2 s again.
-    fleet.wait(service.delete("/slots/locks")).unwrap();
-    fleet.wait(service.semaphore("/slots", 2).run(async |_| ())).unwrap();
-    fleet.wait(holder.release()).unwrap();
+    fleet.wait(service.delete("/slots/leases")).unwrap();
+    fleet.wait(service.semaphore("/slots", 1).run(async |_| ())).unwrap();
     fleet.run_for(1_800 * MS);
     // Both `leases` and `locks` still exist, just before the end of that period.
     assert_eq!(children(&fleet, "/slots"), 2);

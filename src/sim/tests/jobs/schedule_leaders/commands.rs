@@ -29,9 +29,6 @@ fn a_command_fails_if_it_is_denied_but_needs_no_election() {
     scene.abandon(from_5_every(3_600));
     scene.fleet.wait(scene.control.pause()).unwrap();
     let control = scene.control.clone();
-    // The election's znode has gone with its last candidate. It is created again, so that it can
-    // get an ACL.
-    scene.fleet.wait(scene.fleet.service(0).put("/job/leader", "")).unwrap();
     // Each row leaves everyone only `rights` on `path`, which denies the command, and `ADMIN`,
     // which lets the test restore the ACL. A resumption writes the pause. A request reads the
     // candidates, and creates a child of `/job`.

@@ -81,9 +81,6 @@ fn a_loss_that_does_not_fit_into_the_outcomes_is_reported_too() {
 fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
     for has_new_leadership in [true, false] {
         let mut scene = Scene::single();
-        // An election's own znode would be deleted with its last candidate, and the ACL below
-        // would keep the next one from creating it.
-        scene.put("leader", "");
         // The earlier schedule has other times, so the status below shows that the new leader has
         // written the rest of the record.
         scene.abandon(from_5_every(3_600).offset(SECOND));

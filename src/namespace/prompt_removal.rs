@@ -1,16 +1,15 @@
-//! The removal of transient containers (docs/design/tree.md, "The parents of a lock").
+//! The rules of 0.8 for transient containers (docs/design/releases.md, "What 0.8 changes"), which
+//! apply to the logs of that release and until an upgrade from it is finished.
 //!
-//! A *transient* container is one that a recipe has created on the way to a lock, an election or a
-//! permit. It does not wait for the *grace period* after which the cluster deletes other empty
-//! containers: the command that deletes its last child deletes the container too, so the size of
-//! the tree does not depend on the locks that were released.
+//! Under these rules, the command that deletes the last child of a transient container deletes the
+//! container too.
 //!
 //! A transient container with data is the znode of a semaphore, and its children are the *parts* of
 //! that semaphore. A new contender needs all parts, so they are removed only together.
 //!
-//! `since_us`, the start of a grace period, is 0 while a container is transient. Setting it makes
-//! the container an ordinary one. The creation or deletion of a child records the parent's earlier
-//! value, so undoing that change makes the container transient again.
+//! `since_us`, the start of a grace period, is 0 while a container skips that period. Setting it
+//! makes the container an ordinary one. The creation or deletion of a child records the parent's
+//! earlier value, so undoing that change restores it.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -19,7 +18,7 @@ use super::{
     tree::{Tree, parent},
     znode::{Stamp, Znode},
 };
-use crate::op::EventKind;
+use crate::{op::EventKind, release::Release};
 
 impl Namespace {
     /// Removes the transient containers that the current command has left unused. The removals
@@ -27,7 +26,7 @@ impl Namespace {
     ///
     /// This runs after all operations, so a transaction that deletes a child and then creates
     /// another, or deletes the container itself, still finds the container.
-    pub(super) fn remove_unused_containers(&mut self) {
+    pub(super) fn remove_emptied_containers(&mut self) {
         // The command has already advanced the zxid.
         let at = Stamp { zxid: self.state.zxid, ..self.stamp() };
         // The end of a session can leave any number of deep paths unused. The limit on the znodes
@@ -110,7 +109,7 @@ impl Tree {
         // Releasing a lock must not delete data, an ACL or a quota that was set after the creation.
         // `skips_grace` is `false` once the container has become an ordinary one, and `metered`
         // returns its quota.
-        znode.skips_grace()
+        znode.skips_grace(Release::V0_8)
             && znode.version == 0
             && znode.aversion() == 0
             && self.metered(znode.path()).is_none()

@@ -1,0 +1,128 @@
+//! The index of the znodes that the cluster will delete by itself (docs/design/sessions.md,
+//! "Reaping").
+//!
+//! It is derived from the znodes, and is no part of snapshots or digests. It has one entry for each
+//! znode with a [`Znode::lifetime_end`], and no other.
+
+use std::sync::Arc;
+
+use imbl::OrdSet;
+
+use super::znode::Znode;
+use crate::release::Release;
+
+/// The TTL znodes and the empty containers, by time. Cloning is O(1).
+#[derive(Clone)]
+pub(super) struct Deadlines {
+    /// The delay before an empty container is reaped.
+    grace_us: u64,
+    /// The TTL znodes and ordinary containers, by the end of their lifetime.
+    ordinary: OrdSet<(u64, Arc<str>)>,
+    /// The transient containers, by the start of their grace period. They are kept apart so that
+    /// the leader can count them, and choose among them, beside millions of TTL znodes.
+    transient: OrdSet<(u64, Arc<str>)>,
+}
+
+/// The position of a znode in [`Deadlines`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deadline {
+    Ordinary { end_us: u64 },
+    Transient { since_us: u64 },
+}
+
+impl Deadlines {
+    pub(super) fn new(grace_us: u64) -> Self {
+        Self { grace_us, ordinary: OrdSet::new(), transient: OrdSet::new() }
+    }
+
+    pub(super) fn insert(&mut self, deadline: Deadline, path: Arc<str>) {
+        match deadline {
+            Deadline::Ordinary { end_us } => self.ordinary.insert((end_us, path)),
+            Deadline::Transient { since_us } => self.transient.insert((since_us, path)),
+        };
+    }
+
+    pub(super) fn remove(&mut self, deadline: Deadline, path: Arc<str>) {
+        let removed = match deadline {
+            Deadline::Ordinary { end_us } => self.ordinary.remove(&(end_us, path)),
+            Deadline::Transient { since_us } => self.transient.remove(&(since_us, path)),
+        };
+        debug_assert!(removed.is_some(), "each deadline is in the index");
+    }
+
+    /// Changes the grace period, also for containers that are already empty. `find` looks up a
+    /// znode.
+    pub(super) fn set_grace<'a>(
+        &mut self,
+        grace_us: u64,
+        find: impl Fn(&str) -> Option<&'a Znode>,
+    ) {
+        if std::mem::replace(&mut self.grace_us, grace_us) == grace_us {
+            return;
+        }
+        for (_, path) in std::mem::take(&mut self.ordinary) {
+            if let Some(end_us) = find(&path).and_then(|znode| znode.lifetime_end(grace_us)) {
+                self.ordinary.insert((end_us, path));
+            }
+        }
+    }
+
+    /// Returns the position that `znode` must have, or `None` if it will not be reaped.
+    pub(super) fn of(&self, znode: &Znode) -> Option<Deadline> {
+        let end_us = self.lifetime_end(znode)?;
+        if znode.is_transient() {
+            Some(Deadline::Transient { since_us: znode.since_us() })
+        } else {
+            Some(Deadline::Ordinary { end_us })
+        }
+    }
+
+    pub(super) fn lifetime_end(&self, znode: &Znode) -> Option<u64> {
+        znode.lifetime_end(self.grace_us)
+    }
+
+    /// Returns whether any znode will be reaped under the rules of `release`.
+    pub(super) fn any(&self, release: Release) -> bool {
+        let latest = self.transient.get_max();
+        !self.ordinary.is_empty()
+            || latest.is_some_and(|(since_us, _)| *since_us >= since_us_min(release))
+    }
+
+    /// Returns up to `max` znodes whose lifetime `has_ended`, with that end, earliest first.
+    pub(super) fn ended(
+        &self,
+        release: Release,
+        has_ended: impl Fn(u64) -> bool,
+        max: usize,
+    ) -> Vec<(u64, &Arc<str>)> {
+        let mut ended = Vec::new();
+        let sets =
+            [(&self.ordinary, 0, 0), (&self.transient, since_us_min(release), self.grace_us)];
+        for (set, first_us, delay_us) in sets {
+            let entries = set.range((first_us, Arc::from(""))..);
+            let ends = entries.map(|(time_us, path)| (time_us.saturating_add(delay_us), path));
+            ended.extend(ends.take_while(|(end_us, _)| has_ended(*end_us)).take(max));
+        }
+        crate::collections::sort_by_key(&mut ended, |entry| *entry);
+        ended.truncate(max);
+        ended
+    }
+
+    /// Returns the paths of the empty transient containers, the longest empty first.
+    pub(super) fn unused(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.transient.iter().map(|(_, path)| path)
+    }
+
+    /// Returns the length of [`unused`](Self::unused), without building an iterator.
+    pub(super) fn unused_count(&self) -> usize {
+        self.transient.len()
+    }
+}
+
+/// Returns the earliest start of a transient container's grace period. Under the rules of 0.8, a
+/// start of 0 means that the container has none (see [`skips_grace`]).
+///
+/// [`skips_grace`]: super::znode::Attributes::skips_grace
+fn since_us_min(release: Release) -> u64 {
+    u64::from(release == Release::V0_8)
+}

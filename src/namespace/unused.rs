@@ -1,0 +1,66 @@
+//! The early removal of empty transient containers, which bounds their number
+//! (docs/design/tree.md, "The parents of a lock").
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Applied, Namespace, znode::Znode};
+use crate::{id::Zxid, path::Path, release::Release};
+
+/// An empty transient container, with the signs of how likely it is to be used again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnusedContainer<'a> {
+    pub(crate) path: &'a Arc<str>,
+    /// The number of children that it has had.
+    pub(crate) uses: u64,
+    /// The time from its creation to the deletion of its last child. It is only an estimate,
+    /// because the creation has a time of the wall clock.
+    pub(crate) period: Duration,
+}
+
+impl Namespace {
+    /// Returns the number of containers that [`Command::ReapUnused`] could remove.
+    ///
+    /// [`Command::ReapUnused`]: crate::command::Command::ReapUnused
+    pub(crate) fn unused_container_count(&self) -> usize {
+        // A member of an earlier release would stop at that command.
+        if self.state.release < Release::V0_9 {
+            return 0;
+        }
+        self.state.tree.deadlines.unused_count()
+    }
+
+    /// Returns the empty transient containers, the longest empty first.
+    pub(crate) fn unused_containers(&self) -> Vec<UnusedContainer<'_>> {
+        let state = &self.state;
+        let describe = |path| {
+            let znode = state.tree.get(Arc::as_ref(path))?;
+            let age = Duration::from_millis(state.wall_ms.saturating_sub(znode.ctime_ms));
+            let empty = Duration::from_micros(state.clock_us.saturating_sub(znode.since_us()));
+            // The creation and the deletion of a child each count as a version.
+            let uses = znode.listing().cversion / 2;
+            Some(UnusedContainer { path, uses, period: age.saturating_sub(empty) })
+        };
+        state.tree.deadlines.unused().filter_map(describe).collect()
+    }
+
+    /// Deletes those of `paths` that are transient containers, and have been empty since the
+    /// transaction `since` or longer. The deletions are one transaction.
+    pub(super) fn reap_unused(&mut self, paths: &[Path], since: Zxid) -> Applied {
+        if self.state.release < Release::V0_9 {
+            return Applied::Nothing;
+        }
+        let at = self.stamp();
+        // A container that was used or created again after the leader chose it keeps the grace
+        // period of that use.
+        let is_unused = |znode: &Znode| {
+            znode.is_transient() && znode.children() == 0 && znode.listing().pzxid <= since
+        };
+        for path in paths {
+            if self.state.tree.get(path.as_str()).is_some_and(is_unused) {
+                self.changes.push(self.state.tree.remove_leaf(Arc::clone(path.shared()), at));
+                self.state.zxid = at.zxid;
+            }
+        }
+        Applied::Nothing
+    }
+}
