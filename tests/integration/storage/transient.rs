@@ -1,13 +1,15 @@
 //! The containers that `tests/stores/transient/mod.rs` left behind. Those of the last round are only
 //! in the log, which is replayed under the rules of 0.8.
 
+use std::time::Duration;
+
 use fixtures::world::{World, numbers};
 use quorate::List;
 
 use super::releases::{V0_8, check_recovered, copy, founders, open, path, stores};
 
 #[test]
-fn containers_of_0_8_are_removed_with_their_last_claim() {
+fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
     let stored = stores(V0_8);
     let copies = tempfile::tempdir().expect("a directory");
     let mut cluster = open(founders(), |id| {
@@ -27,15 +29,15 @@ fn containers_of_0_8_are_removed_with_their_last_claim() {
         assert!(children(&cluster, container).is_some(), "{container} is missing");
     }
 
-    // The sessions of the claims expire.
-    cluster.until(|cluster| {
-        let counts = containers.iter().filter_map(|container| children(cluster, container));
-        let counts: Vec<usize> = counts.collect();
-        assert!(!counts.contains(&0), "a container has outlived its children");
-        counts.is_empty()
-    });
-    assert_eq!(children(&cluster, "/transient"), None);
+    // The upgrade is finished before the sessions of the claims expire.
+    cluster.until(|cluster| children(cluster, "/transient/1/lock") == Some(0));
+    cluster.run_for(Duration::from_secs(50));
+    for container in &containers {
+        assert!(children(&cluster, container).is_some(), "{container} had no grace period");
+    }
+    cluster.run_for(Duration::from_secs(20));
     for round in ROUNDS {
+        assert_eq!(children(&cluster, &format!("/transient/{round}/lock")), None);
         assert_eq!(children(&cluster, &format!("/written-{round}")), Some(0));
     }
 }
