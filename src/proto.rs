@@ -1857,6 +1857,9 @@ pub struct WatchAsk {
     /// Since version 5: the client keeps the data that it has got last, and can apply edits to it.
     #[prost(bool, tag = "14")]
     pub takes_edits: bool,
+    /// Since version 6: the watch belongs to a follower, which takes `access` reports.
+    #[prost(bool, tag = "15")]
+    pub takes_reports: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberAsk {
@@ -1875,7 +1878,7 @@ pub struct ServerMessageRecord {
     pub number: u64,
     #[prost(
         oneof = "server_message_record::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub kind: ::core::option::Option<server_message_record::Kind>,
 }
@@ -1929,6 +1932,10 @@ pub mod server_message_record {
         /// Since version 5: a claim that was present has been removed. Precedes all later confirmations.
         #[prost(bool, tag = "20")]
         ClaimRemoved(bool),
+        /// Since version 6, if the client has set `takes_reports`: 1 if the watched path is readable or absent,
+        /// 2 if it is unreadable, 3 like 1 if a hidden change calls for a reload. The first one follows `armed`.
+        #[prost(uint32, tag = "21")]
+        Access(u32),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -14,9 +14,11 @@
 //! changes are recorded only once.
 //!
 //! The *scope* of a follower says which znodes at its path it copies: the one znode
-//! (`Scope::Value`), the subtree, or the ephemeral children. A *check* is a periodic read that
-//! finds the changes which an ACL has hidden from a watch (`checks`).
+//! (`Scope::Value`), the subtree, or the ephemeral children. The member reports the changes that
+//! an ACL hides from a watch (`access`). If it is too old for that, periodic *checks* find them
+//! (`checks`).
 
+mod access;
 mod checks;
 
 use std::{
@@ -26,7 +28,10 @@ use std::{
     time::Duration,
 };
 
-use self::checks::{Checks, GroupCheck};
+use self::{
+    access::{Detection, GroupAccess, Warnings},
+    checks::{Checks, GroupCheck},
+};
 use crate::{
     client::{
         Error, Shared,
@@ -69,8 +74,8 @@ pub(super) struct Follows {
     retries: Vec<u64>,
     /// The groups that are to be loaded again, each with the due time.
     reloads: BTreeMap<u64, Duration>,
-    /// The schedule of the periodic checks for changes that an ACL hides.
     checks: Checks,
+    warnings: Warnings,
     /// The notifications for the changes in this batch of outputs.
     pending_wakeups: Vec<Notify>,
     /// Whether this node has caught up with a leader since it started, so that its tree is not the
@@ -94,8 +99,7 @@ struct Group {
     is_in_sync: bool,
     /// Whether a remote client has requested a new snapshot for the same watch.
     is_reloading: bool,
-    /// The state of the periodic check for changes that an ACL hides. It includes the *denial*: the
-    /// error, if any, that keeps the group from following its path.
+    access: GroupAccess,
     check: GroupCheck,
 }
 
@@ -111,6 +115,7 @@ impl Follows {
             retries: Vec::new(),
             reloads: BTreeMap::new(),
             checks: Checks::default(),
+            warnings: Warnings::default(),
             pending_wakeups: Vec::new(),
             has_caught_up: false,
         }
@@ -170,16 +175,16 @@ impl Follows {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        // Updates the check's count of znodes, and tells whether the events end a denial.
-        let is_readable_again = group.count_changes(&changes);
+        self.count_changes(id, &changes, routes.now);
+        let Some(group) = self.groups.get(&id) else { return };
         let Some(feed) = &group.feed else { return };
         let cell = group.any_cell();
         let has_new_acl = || changes.events.iter().any(|event| event.kind == EventKind::AclChanged);
-        if cell.scope != Scope::Value && (is_readable_again || has_new_acl()) {
-            // No event reports the znodes that were deleted while they were unreadable. A single
-            // value needs no reload, because the event itself has its data.
-            self.reloads.insert(id, routes.now.saturating_add(RELOAD_DELAY));
+        if cell.scope != Scope::Value && has_new_acl() {
+            // The reload drops the znodes that are unreadable, or were deleted while they were. A
+            // single value needs none, because the event itself has its data.
+            let deadline = group.access.reload_deadline.unwrap_or(Duration::MAX);
+            self.reloads.insert(id, routes.now.saturating_add(RELOAD_DELAY).min(deadline));
         }
 
         let zxid = changes.zxid;
@@ -208,11 +213,15 @@ impl Follows {
             *target_zxid = zxid;
             *target = id;
         } else if *target_zxid == zxid && *target != id {
-            // A cell that moves to another group keeps its previous feed until it is read. Merging
-            // into the older group bounds the number of those moves, because a new follower never
-            // moves the cells of earlier ones.
-            let older = id.min(*target);
-            let newer = id.max(*target);
+            // The watch that has run since the older snapshot knows of every znode that was hidden
+            // from either group, so only that one reports all their deletions. This order also
+            // bounds the moves of cells, each of which keeps its previous feed until it is read: a
+            // new follower never moves the cells of earlier ones.
+            let mut ids = [id, *target];
+            ids.sort_unstable_by_key(|id| {
+                (self.groups[id].feed.as_ref().map(|feed| feed.snapshot_zxid), *id)
+            });
+            let [older, newer] = ids;
             *target = older;
             self.merge(newer, older, endpoint, routes);
         }
@@ -230,15 +239,10 @@ impl Follows {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let path = &group.any_cell().path;
         let has_path = znodes.iter().any(|znode| znode.path == *path);
+        let znode_count = znodes.len();
         group.load(zxid, Some(&Snapshot::Znodes(Arc::new(znodes))));
-        // A member omits unreadable znodes, so only a check can tell whether a missing path is
-        // absent or unreadable.
-        if has_path {
-            group.set_denial(None);
-        } else {
-            group.check.may_be_denied = true;
-        }
-        self.schedule_check(id, now);
+        self.reloads.remove(&id);
+        self.count_snapshot(id, zxid, znode_count, has_path, now);
     }
 
     /// Records that the watch of a group has caught up after its snapshot, and completes the calls
@@ -253,14 +257,9 @@ impl Follows {
         if mem::replace(&mut group.is_in_sync, true) {
             return;
         }
-        // An application may call `Followed::error` as soon as its call completes. If the path may
-        // be unreadable, the call therefore waits for a check. Only the application's followers are
-        // checked, and not those of recipes.
-        if group.check.may_be_denied && group.any_cell().is_checked {
-            group.check.delays_calls = true;
-            self.start_check(id, endpoint, routes);
-        } else {
-            group.complete_calls();
+        // An application may call `Followed::error` as soon as its call completes.
+        if !self.check_before_calls(id, endpoint, routes) {
+            self.groups[&id].complete_calls();
         }
     }
 
@@ -333,7 +332,8 @@ impl Follows {
         if matches!(error, Error::Submit(SubmitError::Overloaded { .. })) {
             self.report_lack_of_room(id, error.clone(), self.shared.clock.now());
         }
-        if let Some(group) = self.groups.get(&id) {
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.set_detection(Detection::None);
             for cell in group.cells.values() {
                 // Only the first result counts, so this does not affect a follower that has a
                 // value.
@@ -369,6 +369,7 @@ impl Follows {
             self.reload(id, endpoint, routes);
         }
         self.start_due_checks(endpoint, routes);
+        self.repeat_warnings(routes.now);
     }
 
     /// Hands all followers back, for the next node of this member.
@@ -378,6 +379,7 @@ impl Follows {
         self.group_of.clear();
         self.merge_targets.clear();
         self.checks = Checks::default();
+        self.warnings = Warnings::default();
         let groups = mem::take(&mut self.groups).into_values();
         self.shared.followed.lock().extend(groups.flat_map(|group| group.cells));
     }
@@ -394,8 +396,11 @@ impl Follows {
 
         self.by_path.insert((cell.path.clone(), id));
         self.group_of.insert(id, id);
+        // An earlier node of this member may have handed the cell back.
+        cell.set_has_reports(false);
         let group = Group {
-            check: GroupCheck::new(&cell),
+            access: GroupAccess::new(cell.denial()),
+            check: GroupCheck::default(),
             cells: std::iter::once((id, cell)).collect_map(),
             selection,
             watch: None,
@@ -412,6 +417,7 @@ impl Follows {
         self.reloads.remove(&id);
         let group = self.groups.remove(&id).expect("the caller has found it");
         self.checks.forget(id, &group.check);
+        self.warnings.denied.remove(&id);
         self.by_path.remove(&(group.any_cell().path.clone(), id));
         if let Some(watch) = group.watch {
             routes.unwatch(watch, endpoint);
@@ -425,16 +431,19 @@ impl Follows {
         if let Some(&at) = self.reloads.get(&from) {
             self.reloads.entry(to).or_insert(at);
         }
-        let Group { cells, check, selection, .. } = self.remove_group(from, endpoint, routes);
+        let Group { cells, access, check, selection, .. } =
+            self.remove_group(from, endpoint, routes);
         cost::count(Unit::Change, cells.len());
         let group = self.groups.get_mut(&to).expect("a removed group is no merge target");
         debug_assert_eq!(group.selection, selection, "the groups follow different znodes");
         group.check.merge(&check);
+        group.access.reload_deadline = group.access.reload_deadline.or(access.reload_deadline);
         let feed = group.feed.as_ref().expect("it has recorded a transaction");
         for (id, cell) in cells {
             // Both groups are at the same transaction, so the cell needs no new snapshot.
             cell.join(feed, None);
-            cell.set_denial(group.check.denial.clone());
+            cell.set_denial(group.access.denial.clone());
+            cell.set_has_reports(group.access.detection == Detection::Reports);
             // The call that has created the cell may still wait for a check of the removed group.
             // The answer to that check will be ignored, so the call is completed here.
             cell.set_loaded(Ok(()));
@@ -517,11 +526,14 @@ impl Follows {
             Ok((watch, view)) => {
                 group.watch = Some(watch);
                 routes.watch(watch, WatchOwner::Follower(id));
-                // A remote client receives the znodes later.
+                // A remote client receives the first report and the znodes later. The report comes
+                // first, so that `Followed::error` is right when the call completes.
+                if let Some(access) = endpoint.report_access(watch) {
+                    self.access_reported(id, access, routes.now);
+                }
                 if let Some(view) = view {
-                    group.load_view(view);
-                    self.warn_of_denial(id, routes.now);
-                    self.schedule_check(id, routes.now);
+                    self.groups.get_mut(&id).expect("it was found above").load_view(view);
+                    self.reloads.remove(&id);
                 }
             }
             Err(error) => self.load_failed(id, error.into()),
@@ -538,7 +550,6 @@ impl Group {
     /// Replaces the state with that of a member's own tree.
     fn load_view(&mut self, view: View) {
         let zxid = view.zxid();
-        self.note_denial_in(&view);
         let cell = self.any_cell();
         let has_value = self.cells.values().any(|cell| cell.version() > 0);
         if has_value && cell.is_hidden_in(&view) {
@@ -561,7 +572,7 @@ impl Group {
             cell.join(&feed, snapshot.cloned());
         }
         self.feed = Some(feed);
-        self.check.load(zxid, snapshot);
+        self.access.reload_deadline = None;
         self.is_reloading = false;
     }
 

@@ -41,8 +41,8 @@ use crate::{
     namespace::outcome_bytes,
     op::Identities,
     request::{
-        ClaimStatus, Detach, Endpoint, Load, Output, Read, RequestError, SubmitError, Ticket,
-        Unknown, Watch, WatchEnd, WatchId,
+        Access, ClaimStatus, Detach, Endpoint, Load, Output, Read, RequestError, SubmitError,
+        Ticket, Unknown, Watch, WatchEnd, WatchId,
     },
     task::wake,
 };
@@ -84,7 +84,7 @@ pub(crate) enum Waiter {
     /// The followers that wait for a linearizable read, which shows that the tree is current.
     Barrier,
     /// The periodic read by which the group of followers with this id finds the changes that an ACL
-    /// has hidden from its watch.
+    /// has hidden from its watch, if its member does not report them.
     Check(u64),
     /// A call that opens a session.
     Opened(Promise<Session>, Secret, Identities),
@@ -155,6 +155,8 @@ pub(crate) enum Routed {
     Changes(u64, Delivery),
     /// A watch has had all its events up to this zxid.
     Progress(u64, Zxid),
+    /// A report of what ACLs hide from the watch of a follower.
+    Access(u64, Access),
     WatchEnded(u64, WatchEnd),
     /// The new status of the znode through which the client holds or awaits a lock.
     Claim(u64, ClaimStatus),

@@ -38,6 +38,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         include_str!("../remote/protocol/version_3.txt"),
         include_str!("../remote/protocol/version_4.txt"),
         include_str!("../remote/protocol/version_5.txt"),
+        include_str!("../remote/protocol/version_6.txt"),
     ];
     let lines = versions.into_iter().flat_map(str::lines);
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());

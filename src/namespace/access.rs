@@ -115,7 +115,7 @@ impl<'a> TxnAcls<'a> {
     /// Returns the detail in which the transaction's ACLs let `who` see `change`, or `None` if they
     /// hide the change.
     pub(super) fn visible_detail(&self, change: &Change, who: &Identities) -> Option<Detail> {
-        let may_read = |value: &Value| value.acl().is_none_or(|acl| acl.allows(who, Rights::READ));
+        let may_read = |value: &Value| value.is_readable_by(who);
         if Mutant::RightsOfToday.active() {
             return Some(Detail::BeforeAndAfter);
         }
@@ -145,6 +145,11 @@ impl Change {
         self.values().next()?.acl()
     }
 
+    /// Returns whether the znode existed before the change, and `who` could read it.
+    pub(crate) fn was_readable_by(&self, who: &Identities) -> bool {
+        self.before.as_ref().is_some_and(|value| value.is_readable_by(who))
+    }
+
     /// Returns whether the znode has a restrictive ACL before or after the change.
     fn involves_acl(&self) -> bool {
         self.values().any(|value| value.acl().is_some())
@@ -160,6 +165,10 @@ impl Attributes {
     /// Returns the znode's ACL. `None` means an open ACL.
     pub(super) fn acl(&self) -> Option<&Acl> {
         self.stored_acl().map(|stored| &stored.acl)
+    }
+
+    pub(super) fn is_readable_by(&self, who: &Identities) -> bool {
+        self.acl().is_none_or(|acl| acl.allows(who, Rights::READ))
     }
 
     pub(super) fn stored_acl(&self) -> Option<&StoredAcl> {

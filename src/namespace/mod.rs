@@ -319,6 +319,17 @@ impl Namespace {
         Some(detail)
     }
 
+    /// Returns whether `who` could read the znode after `change`, and has not lost that permission.
+    pub(crate) fn is_result_readable(&self, change: &Change, who: &Identities) -> bool {
+        change.after.as_ref().is_some_and(|value| value.is_readable_by(who))
+            && self.state.tree.allows_reading_now(change, who)
+    }
+
+    /// Returns whether there is a znode at `path` that `who` may not read.
+    pub(crate) fn denies_reading(&self, path: &Path, who: &Identities) -> bool {
+        self.state.tree.get(path.as_str()).is_some_and(|znode| !znode.is_readable_by(who))
+    }
+
     /// Returns a key that is equal for watchers that may see the same events of the transaction
     /// `zxid`, which has several changes.
     pub(crate) fn visibility_key(

@@ -6,7 +6,9 @@ use crate::{
     id::{Secret, SessionId, Zxid},
     namespace::View,
     op::EventList,
-    request::{Attachment, Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{
+        Access, Attachment, Claim, ClaimStatus, Read, Request, SubmitError, Ticket, Watch, WatchId,
+    },
 };
 
 /// The server of the handles' requests: a node in this process, or a link to a remote one.
@@ -63,6 +65,15 @@ pub(crate) trait Endpoint {
     /// A node returns a view of the tree. A link has none: a later event confirms the registration
     /// and, if `content` is set, carries the current state of the watched znodes.
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
+
+    /// Makes a node report what ACLs hide from a watch that was just [armed](Self::arm), and
+    /// returns the first report. A link returns `None`: it asks for reports on each watch with
+    /// content, and passes them on as events.
+    fn report_access(&mut self, watch: WatchId) -> Option<Access>;
+
+    /// Returns a node's next report for a watch. The caller must take all reports before it passes
+    /// on an output, which could move the watch's position past their cause.
+    fn next_access_report(&mut self) -> Option<(WatchId, Access)>;
 
     /// Requests the watched znodes of an [armed](Self::arm) watch again. Only a link can do that. A
     /// node returns `false`, and the caller must arm a new watch instead.

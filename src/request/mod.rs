@@ -4,6 +4,7 @@
 //! on one side, and the endpoint that serves requests on the other. They do not depend on
 //! [`node`](crate::node), consensus or the log. `node` re-exports them.
 
+mod access;
 #[cfg(feature = "driver")]
 mod admin;
 mod claim;
@@ -31,6 +32,7 @@ use crate::{
     path::Path,
 };
 
+pub(crate) use access::Access;
 #[cfg(feature = "driver")]
 pub(crate) use admin::{AdminRequest, Chunks};
 pub(crate) use claim::{Claim, ClaimStatus};

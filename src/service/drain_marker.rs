@@ -137,7 +137,7 @@ impl Markers {
         };
         // `check` reads each znode once, and `recheck` repeats that after each `REST_INTERVAL`.
         check(client, znodes_to_check(), &on_denied).await;
-        recheck(client, REST_INTERVAL, znodes_to_check, on_denied).await
+        recheck(client, REST_INTERVAL, || async {}, znodes_to_check, on_denied).await
     }
 
     /// Starts to follow all possible markers of `job` for the instance called `name`.

@@ -67,9 +67,11 @@ use crate::{
 /// Znodes that the service may not read appear as absent. One that has become unreadable keeps its
 /// last value, or drops out when the copy is reloaded. While the followed path itself is
 /// unreadable, [`error`](Self::error) and a warning in the log say so. The copy is brought up to
-/// date when the permission returns. No event reports the deletion of an unreadable znode, so the
-/// copy shows it only after a check that runs every 10 s. Such a deletion can go unnoticed for as
-/// long as other znodes below the path are unreadable too.
+/// date when the permission returns. If an unreadable znode is deleted, the copy drops it within
+/// about 5 s, or once the followed path is readable again.
+///
+/// A follower causes no work while the tree does not change. The exception is a remote client whose
+/// member runs a release before 0.9: it then looks for denials and hidden deletions every 10 s.
 pub struct Followed<T> {
     source: Arc<Source>,
     /// Computes the value from the followed znodes.
@@ -197,7 +199,7 @@ impl Service {
 }
 
 impl Followed<Option<Bytes>> {
-    /// Starts to follow a value for a recipe, which itself checks for changes that an ACL hides.
+    /// Starts to follow a value for a recipe, which itself decides what a denial means.
     /// The follower's first change is the initial load.
     pub(super) fn value(client: &Client, path: Path) -> Self {
         Self::start(client, path, Scope::Value, only_value)
@@ -229,16 +231,15 @@ impl<T: 'static> Followed<T> {
         Self::start(client, path, scope, select).loaded()
     }
 
-    /// Like [`load`](Self::load), for the application. No event reports that an ACL hides a znode
-    /// or its deletion, so the host checks such a follower periodically (docs/design/service.md,
-    /// "Hidden changes").
+    /// Like [`load`](Self::load), for the application. The host checks such a follower's access to
+    /// its path, and warns of a denial (docs/design/service.md, "Hidden changes").
     pub(super) fn checked(
         client: &Client,
         path: Path,
         scope: Scope,
         select: fn(&Znodes) -> T,
     ) -> Completion<Self> {
-        let cell = new_cell(client, path, scope, Freshness::CaughtUp).checked();
+        let cell = new_cell(client, path, scope, Freshness::CaughtUp).of_application();
         Self::new(client, cell, select).loaded()
     }
 
@@ -283,9 +284,9 @@ impl<T> Followed<T> {
     /// while the member has no room for its watch, or once the member has stopped.
     /// [`latest`](Self::latest) is then empty or outdated.
     ///
-    /// A denial that exists at the start is reported from the first value on, and a later one
-    /// within about 10 s. It does not complete [`changed`](Self::changed). Unreadable znodes below
-    /// a readable path are no error.
+    /// A denial that exists at the start is reported from the first value on, and a later one as
+    /// promptly as a change of the data. It does not complete [`changed`](Self::changed).
+    /// Unreadable znodes below a readable path are no error.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -390,6 +391,20 @@ impl<T> Followed<T> {
     pub(super) fn read(&self) -> (T, u64) {
         let (znodes, version) = self.apply_changes();
         ((self.select)(znodes.current()), version)
+    }
+
+    /// Waits until no member reports the changes that an ACL hides from this follower, so that only
+    /// reads can find them.
+    pub(super) async fn lacks_reports(&self) {
+        let cell = &self.source.cell;
+        cell.changed.wait_for(|| (!cell.has_reports()).then_some(())).await;
+    }
+
+    /// Waits until this follower [lacks reports](Self::lacks_reports), or may not read its path.
+    pub(super) async fn needs_check(&self) {
+        let cell = &self.source.cell;
+        let needs_check = || !cell.has_reports() || cell.denial().is_some();
+        cell.changed.wait_for(|| needs_check().then_some(())).await;
     }
 
     /// Describes the followed path for a check of the changes that an ACL may hide.

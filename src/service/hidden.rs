@@ -1,7 +1,10 @@
 //! Finds the changes that an ACL hides from a follower (docs/design/service.md, "Hidden changes").
 //!
-//! No event reports that a znode has become unreadable, or that an unreadable znode was deleted. A
-//! recipe that depends on a [`Followed`] therefore runs [`recheck`] beside it.
+//! No event reports that a znode has become unreadable, or that an unreadable znode was deleted.
+//! The member sends *reports* instead, after which the host loads the follower again. A follower
+//! has no reports while it has no watch, or if its member runs a release before 0.9. A recipe that
+//! depends on a [`Followed`] therefore runs [`recheck`] beside it, which reads the znode at such
+//! times.
 //!
 //! A *follower* here is the local copy of znodes behind a `Followed`, and not a Raft follower. It
 //! *shows* the znodes that the copy contains.
@@ -26,11 +29,12 @@ pub(super) struct CheckedZnode {
     pub(super) shown_by: Option<u64>,
 }
 
-/// Makes a [`check`] after each `interval`, and never completes. `T` lets the caller race it
-/// against a future with any output.
-pub(super) async fn recheck<T>(
+/// Makes a [`check`] whenever `interval` has passed and the future from `is_needed` completes.
+/// Never completes itself. `T` lets the caller race it against a future with any output.
+pub(super) async fn recheck<T, F: Future<Output = ()>>(
     client: &Client,
     interval: Duration,
+    is_needed: impl Fn() -> F,
     mut znodes: impl FnMut() -> Vec<CheckedZnode>,
     on_denied: impl Fn(&Error) + Sync,
 ) -> T {
@@ -38,6 +42,7 @@ pub(super) async fn recheck<T>(
     // stop from its followers.
     while !client.is_stopped() {
         client.sleep(interval).await;
+        is_needed().await;
         check(client, znodes(), &on_denied).await;
     }
     pending().await
@@ -77,26 +82,36 @@ pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>)
         // A znode that this service may not read appears as absent too, so only a read can confirm
         // the deletion.
         while followed.get().is_none() && !client.is_stopped() {
-            let delay = match client.exists(&path, Consistency::Linearizable).await {
+            let error = match client.exists(&path, Consistency::Linearizable).await {
                 Ok(None) => return,
-                Err(error) if error.is_transient() => RETRY_DELAY,
-                // The znode is hidden, or the follower has not caught up with its creation.
-                Ok(Some(_)) | Err(_) => WAITER_INTERVAL,
+                // The follower has not caught up with the znode's creation.
+                Ok(Some(_)) => None,
+                Err(error) => Some(error),
             };
-            or(client.sleep(delay), async { drop(followed.changed().await) }).await;
+            let retry = async {
+                let is_transient = error.as_ref().is_some_and(Error::is_transient);
+                client.sleep(if is_transient { RETRY_DELAY } else { WAITER_INTERVAL }).await;
+                // The report of the hidden znode's deletion will reload the follower.
+                if error.as_ref().is_some_and(is_denied) {
+                    followed.lacks_reports().await;
+                }
+            };
+            or(retry, async { drop(followed.changed().await) }).await;
         }
     }
     pending().await
 }
 
-/// Makes a local read at each [`REST_INTERVAL`], until one finds no znode at `path`. Never
-/// completes if the member stops first.
+/// Makes a local read at each [`REST_INTERVAL`] at which `followed` lacks reports, until one finds
+/// no znode at its path. Never completes if the member stops first.
 ///
-/// This needs no follower, so it also works while the member has no room for a watch.
-pub(super) async fn found_missing(client: &Client, path: &Path) {
+/// Unlike a reload, this also works while the member has no room for a watch.
+pub(super) async fn found_missing(client: &Client, followed: &Followed<Option<Bytes>>) {
+    let path = followed.checked_znode().path;
     while !client.is_stopped() {
         client.sleep(REST_INTERVAL).await;
-        if client.exists(path, Consistency::Local).await == Ok(None) {
+        followed.lacks_reports().await;
+        if client.exists(&path, Consistency::Local).await == Ok(None) {
             return;
         }
     }

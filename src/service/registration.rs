@@ -480,10 +480,9 @@ impl Reconciler {
         let Some(znode) = &mut self.znode else { return };
         let Some(followed) = &znode.followed else { return };
         let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
-        // The follower misses a deletion if the znode has become unreadable, or if the member has
-        // no room for its watch. `found_missing` therefore also polls for the znode.
-        let lost =
-            or(or(deleted(client, followed), found_missing(client, &znode.path)), session_lost);
+        // The follower misses a deletion if the member has no room for its watch, or is too old to
+        // report a hidden one. `found_missing` polls for the znode at such times.
+        let lost = or(or(deleted(client, followed), found_missing(client, followed)), session_lost);
         let updated = self.entry.wait_until(EntryState::has_update);
         // `Ok` means that the znode or its session was lost before an update came.
         if lost.until(updated).await.is_ok() {

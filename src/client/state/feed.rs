@@ -25,7 +25,7 @@ use crate::{id::Zxid, op::EventKind, path::Path, task::Notify};
 #[derive(Debug)]
 pub(crate) struct Feed {
     /// The zxid of the snapshot that the changes follow.
-    pub(super) snapshot_zxid: Zxid,
+    pub(crate) snapshot_zxid: Zxid,
     inbox: Mutex<Inbox>,
     /// Locked before the inbox.
     journal: Mutex<Journal>,

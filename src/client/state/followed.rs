@@ -45,12 +45,12 @@ pub(crate) struct FollowedCell {
     pub(crate) path: Path,
     pub(crate) scope: Scope,
     pub(crate) freshness: Freshness,
-    /// Whether the host checks that the path is readable, and that no ACL has hidden the event of a
-    /// deletion. This is set for the followers of the application. A recipe makes the checks that
-    /// it needs.
-    pub(crate) is_checked: bool,
+    /// Whether the application has created the follower. The host then warns of a denial, and
+    /// checks for hidden changes if the member does not report them. A recipe does both as it needs
+    /// to.
+    pub(crate) is_of_application: bool,
     /// Notified when the version advances past the one that [`version`](Self::version) last
-    /// returned.
+    /// returned, and when the denial or [`has_reports`](Self::has_reports) changes.
     pub(crate) changed: Notify,
     /// The identities against which ACLs are checked.
     who: Identities,
@@ -89,6 +89,8 @@ struct FollowedState {
     loaded: Option<Result<(), Error>>,
     /// The error with which an ACL or a limit denies following the path.
     denial: Option<Error>,
+    /// Whether a member reports the changes that an ACL hides from the watch.
+    has_reports: bool,
     /// The reason why there will be no more changes.
     ended: Option<Error>,
 }
@@ -134,7 +136,7 @@ impl FollowedCell {
             path,
             scope,
             freshness,
-            is_checked: false,
+            is_of_application: false,
             changed: Notify::default(),
             who,
             dropped: AtomicBool::new(false),
@@ -142,9 +144,9 @@ impl FollowedCell {
         }
     }
 
-    /// Makes this a cell that the host [checks](Self::is_checked).
-    pub(crate) fn checked(self) -> Self {
-        Self { is_checked: true, ..self }
+    /// Makes this a cell [of the application](Self::is_of_application).
+    pub(crate) fn of_application(self) -> Self {
+        Self { is_of_application: true, ..self }
     }
 
     /// Returns the watch that keeps this cell up to date. Its credit is unlimited, because a
@@ -170,7 +172,7 @@ impl FollowedCell {
         self.path == other.path
             && self.scope == other.scope
             && self.who == other.who
-            && self.is_checked == other.is_checked
+            && self.is_of_application == other.is_of_application
     }
 
     /// Returns whether this cell follows a single znode that an ACL makes unreadable in `view`.
@@ -304,7 +306,23 @@ impl FollowedCell {
     }
 
     pub(crate) fn set_denial(&self, denial: Option<Error>) {
-        self.state.lock().denial = denial;
+        let previous = mem::replace(&mut self.state.lock().denial, denial.clone());
+        if previous != denial {
+            self.changed.notify_all();
+        }
+    }
+
+    pub(crate) fn set_has_reports(&self, has_reports: bool) {
+        let previous = mem::replace(&mut self.state.lock().has_reports, has_reports);
+        if previous != has_reports {
+            self.changed.notify_all();
+        }
+    }
+
+    /// Returns whether a member reports the changes that an ACL hides from this cell. None does
+    /// while the cell has no watch, or if the member runs a release before 0.9.
+    pub(crate) fn has_reports(&self) -> bool {
+        self.state.lock().has_reports
     }
 
     pub(crate) fn denial(&self) -> Option<Error> {

@@ -58,6 +58,13 @@ impl Dispatcher {
         }
     }
 
+    /// Tells a follower that its member does not report what ACLs hide from it.
+    pub(crate) fn access_unreported(&mut self, watch: WatchId) {
+        if let Some(&WatchOwner::Follower(group)) = self.routes.watch_owner(watch) {
+            self.follows.access_unreported(group, self.now);
+        }
+    }
+
     /// Fails a request that the member has refused.
     pub(crate) fn refused(
         &mut self,

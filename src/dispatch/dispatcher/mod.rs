@@ -179,6 +179,9 @@ impl Dispatcher {
         // This is a safety rule. If the output is a renewal, it must not reach the holder of a
         // claim that was removed before it, whether that is a handle or a remote client.
         self.deliver_claim_updates(endpoint);
+        // If the output moved a remote watch past a hidden change, and the connection ended before
+        // the report, no member would repeat that.
+        self.deliver_access_reports(endpoint);
         match output {
             Output::Reply { ticket, .. }
             | Output::Read { ticket, .. }

@@ -23,7 +23,7 @@ use crate::{
     id::Zxid,
     namespace::View,
     op::EventList,
-    request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
+    request::{Access, Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
 impl Dispatcher {
@@ -155,6 +155,27 @@ impl Dispatcher {
                 self.routes.route(client, Routed::Progress(number, zxid));
             }
             Some(WatchOwner::Arming(..)) | None => {}
+        }
+    }
+
+    /// Routes a node's reports of what ACLs hide from the watches of followers.
+    pub(crate) fn deliver_access_reports(&mut self, endpoint: &mut dyn Endpoint) {
+        while let Some((watch, access)) = endpoint.next_access_report() {
+            self.route_access(watch, access);
+        }
+    }
+
+    /// Passes a report on to the owner of its watch.
+    pub(crate) fn route_access(&mut self, watch: WatchId, access: Access) {
+        match self.routes.watch_owner(watch) {
+            Some(&WatchOwner::Follower(group)) => {
+                self.follows.access_reported(group, access, self.now);
+            }
+            Some(&WatchOwner::Connection(client, number)) => {
+                self.routes.route(client, Routed::Access(number, access));
+            }
+            // The watch has been cancelled or replaced in the meantime.
+            _ => {}
         }
     }
 

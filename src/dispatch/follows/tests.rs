@@ -105,6 +105,18 @@ fn a_watch_is_shared_only_after_its_reload() {
     assert!(pair.merges_at(3));
 }
 
+/// Only the watch that has run since the older snapshot reports the deletion of a znode that was
+/// hidden between the two.
+#[test]
+fn merged_followers_keep_the_watch_with_the_older_snapshot() {
+    for (reloaded, kept) in [(1, 2), (2, 1)] {
+        let mut pair = Pair::new();
+        pair.load(reloaded, 2);
+        assert!(pair.merges_at(3));
+        assert!(pair.follows.groups.keys().eq([&kept]));
+    }
+}
+
 #[test]
 fn a_follower_whose_load_has_failed_tries_again_at_the_next_tick() {
     let mut pair = Pair::new();

@@ -39,6 +39,7 @@ impl Host {
                 self.handle_ready(ready);
             }
             self.deliver_claim_updates();
+            self.deliver_access_reports();
             self.deliver_late_refusals();
 
             // A node that waits for its disk takes no requests, and the write's result causes a
@@ -92,6 +93,18 @@ impl Host {
             // A holder that learns of the removal must not read an older tree afterwards.
             self.renew_view();
             self.dispatcher.deliver_claim_updates(&mut self.node);
+            self.server.deliver(&mut self.node, &mut self.dispatcher);
+        }
+    }
+
+    /// Delivers the reports for followers. A hidden change has no output that would bring them
+    /// along.
+    fn deliver_access_reports(&mut self) {
+        if self.node.has_access_reports() {
+            self.woke_handles = true;
+            // A handle that learns of a denial must not read an older tree afterwards.
+            self.renew_view();
+            self.dispatcher.deliver_access_reports(&mut self.node);
             self.server.deliver(&mut self.node, &mut self.dispatcher);
         }
     }

@@ -142,7 +142,14 @@ fn delete(claim: &Claim) -> Op {
 /// Returns the request for a watch. `content` is whether it begins with its znodes, and `is_claim`
 /// whether it stands for a claim.
 fn watch(watch: Watch, content: bool, is_claim: bool) -> ClientPayload {
-    ClientPayload::Watch { watch, content, in_parts: false, is_claim, takes_edits: false }
+    ClientPayload::Watch {
+        watch,
+        content,
+        in_parts: false,
+        is_claim,
+        takes_edits: false,
+        takes_reports: false,
+    }
 }
 
 fn keep_alive(session: SessionId) -> ClientPayload {

@@ -13,8 +13,8 @@ use crate::{
     node::Node,
     op::EventList,
     request::{
-        Attachment, Claim, ClaimStatus, Endpoint, Load, OpenerKind, Read, Request, SubmitError,
-        Ticket, Watch, WatchId,
+        Access, Attachment, Claim, ClaimStatus, Endpoint, Load, OpenerKind, Read, Request,
+        SubmitError, Ticket, Watch, WatchId,
     },
     time::as_micros,
 };
@@ -85,6 +85,14 @@ impl Endpoint for Node {
         self.count_refusal(armed)
     }
 
+    fn report_access(&mut self, watch: WatchId) -> Option<Access> {
+        self.watches.report_access(watch, &self.namespace)
+    }
+
+    fn next_access_report(&mut self) -> Option<(WatchId, Access)> {
+        self.watches.next_access_report()
+    }
+
     fn reload(&mut self, _: WatchId) -> bool {
         // A node supplies the watched znodes only once, as the view that `arm` returns. To get them
         // again, the caller must arm a new watch.
@@ -149,6 +157,11 @@ impl Node {
     /// Returns the counts of the requests of the handles in this process.
     pub(crate) fn local_load(&self) -> Load {
         self.local_load
+    }
+
+    /// Returns whether [`Endpoint::next_access_report`] has a report.
+    pub(crate) fn has_access_reports(&self) -> bool {
+        self.watches.has_access_reports()
     }
 
     /// Applies `count` to the local load, if the current request comes from this process.

@@ -13,11 +13,13 @@
 //! of one drain. That work is counted with `cost::count`, and `Spent` is a reading of that counter,
 //! not of a clock.
 
+mod access;
+mod progress;
 mod runnable;
 mod sharing;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     iter, mem,
     time::Duration,
 };
@@ -25,6 +27,8 @@ use std::{
 use foldhash::fast::FixedState;
 
 use self::{
+    access::{AccessTracker, HiddenChanges},
+    progress::{Due, ProgressSchedule},
     runnable::Runnable,
     sharing::{Sharing, Transaction},
 };
@@ -36,7 +40,7 @@ use crate::{
     namespace::{Change, Namespace, TxnAcls},
     op::{EventKind, EventList, Filter, Identities, Op, Txn},
     path::Path,
-    request::{Output, Watch, WatchEnd, WatchId},
+    request::{Access, Output, Watch, WatchEnd, WatchId},
 };
 
 /// The watches that are registered on this member.
@@ -53,8 +57,9 @@ pub(crate) struct Watches {
     resuming: BTreeSet<WatchId>,
     /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
-    /// Watches with periodic progress notifications, by the tick of their next check.
-    by_progress: BTreeSet<(u64, WatchId)>,
+    by_progress: ProgressSchedule,
+    /// The reports for followers, until the host takes them.
+    access_reports: VecDeque<(WatchId, Access)>,
     /// A reusable buffer for the filters that a transaction matches, each with the index of the
     /// matching change. A filter is represented by the lowest id among its watches.
     matches: Vec<(WatchId, usize)>,
@@ -86,8 +91,10 @@ struct Cursor {
     notified: Zxid,
     /// The tick at which the interval for progress notifications has last restarted.
     notified_tick: u64,
-    /// The tick under which the watch is stored in `by_progress`.
-    progress_due: Option<u64>,
+    /// The key under which the watch is stored in `by_progress`.
+    progress_due: Option<Due>,
+    /// The state of the reports, if the watch belongs to a follower.
+    access: Option<AccessTracker>,
 }
 
 impl Watches {
@@ -111,9 +118,9 @@ impl Watches {
         if let Some(session) = watch.caller.session() {
             self.by_session.insert((session, id));
         }
-        let due = watch.progress_ticks.map(|ticks| self.tick + u64::from(ticks.get()));
+        let due = watch.progress_ticks.map(|ticks| Due::AtTick(self.tick + u64::from(ticks.get())));
         if let Some(due) = due {
-            self.by_progress.insert((due, id));
+            self.by_progress.insert(id, due);
         }
 
         let cursor = Cursor {
@@ -127,6 +134,7 @@ impl Watches {
             notified: from,
             notified_tick: self.tick,
             progress_due: due,
+            access: None,
         };
         self.cursors.insert(id, cursor);
     }
@@ -141,7 +149,7 @@ impl Watches {
             self.by_session.remove(&(session, id));
         }
         if let Some(due) = cursor.progress_due {
-            self.by_progress.remove(&(due, id));
+            self.by_progress.remove(id, due);
         }
         self.leave_index(id, &cursor.watch.filter);
     }
@@ -182,14 +190,11 @@ impl Watches {
         }
 
         for _ in 0..PROGRESS_PER_TICK {
-            let Some(&(due, id)) = self.by_progress.first() else { return };
-            if due > tick {
-                return;
-            }
-            self.by_progress.remove(&(due, id));
+            let Some(id) = self.by_progress.pop(tick, zxid) else { return };
             if let Some(cursor) = self.cursors.get_mut(&id) {
                 let next_due = cursor.check_progress(id, zxid, tick, out);
-                self.by_progress.insert((next_due, id));
+                cursor.progress_due = Some(next_due);
+                self.by_progress.insert(id, next_due);
             }
         }
     }
@@ -253,7 +258,8 @@ impl Watches {
         cost::count(Unit::Visit, ids.len());
         ids.retain(|&id| {
             let cursor = self.cursors.get_mut(&id).expect("an indexed watch exists");
-            cursor.receive(id, txn, changes, self.tick, &mut self.sharing, out);
+            let report = cursor.receive(id, txn, changes, self.tick, &mut self.sharing, out);
+            self.access_reports.extend(report.map(|access| (id, access)));
             if cursor.fired {
                 fired.push(id);
             }
@@ -326,8 +332,10 @@ impl Watches {
                 // A transaction is delivered whole, even if it has more events than the watch has
                 // credit.
                 let changes = iter::from_fn(|| history.next_if(|change| change.zxid == zxid));
-                let events =
+                let (events, hidden) =
                     cursor.past_events(zxid, changes.collect(), namespace, &mut self.sharing);
+                let report = cursor.track_access(hidden, namespace);
+                self.access_reports.extend(report.map(|access| (id, access)));
                 cursor.position = zxid;
                 cursor.deliver(id, zxid, events, self.tick, &mut self.sharing, out);
                 if cursor.fired {
@@ -337,6 +345,10 @@ impl Watches {
             }
         }
 
+        // A state that has replaced a diverged one can have other ACLs, without a change in its
+        // history.
+        let report = cursor.check_access(HiddenChanges::default(), namespace);
+        self.access_reports.extend(report.map(|access| (id, access)));
         cursor.position = cursor.position.max(namespace.zxid());
         // A watch that owes a progress notification keeps lagging, so that new credit runs it.
         cursor.lags = cursor.progress_requested && cursor.watch.credit == 0;
@@ -491,8 +503,8 @@ impl Watches {
 }
 
 impl Cursor {
-    /// Handles a transaction that has just been applied. If the watch has events but no credit, it
-    /// begins to lag.
+    /// Handles a transaction that has just been applied, and returns the report that it causes. If
+    /// the watch has events but no credit, it begins to lag.
     fn receive<'a>(
         &mut self,
         id: WatchId,
@@ -501,21 +513,41 @@ impl Cursor {
         tick: u64,
         sharing: &mut Sharing,
         out: &mut Vec<Output>,
-    ) {
+    ) -> Option<Access> {
         if Mutant::EventsLate.active() {
             self.lags = true;
         }
         if self.lags || self.position >= txn.zxid {
-            return;
+            return None;
         }
-        let events = sharing.events(txn, changes.clone(), &self.watch, &self.identities);
+        let (events, hidden) = sharing.events(txn, changes.clone(), &self.watch, &self.identities);
         if self.watch.credit > 0 {
             self.deliver(id, txn.zxid, events, tick, sharing, out);
-        } else if !events.is_empty() {
+            return self.track_access(hidden, txn.namespace);
+        }
+        // A remote follower has no credit while its snapshot is being sent. A report must wait like
+        // an event, or the follower would take it for one that the snapshot has made obsolete.
+        if !events.is_empty() || (self.access.is_some() && hidden.exist()) {
             // An up-to-date watch has already processed everything before this transaction.
             self.position = self.position.max(txn.zxid.before());
             self.lags = true;
         }
+        None
+    }
+
+    /// Returns the report that a transaction with these hidden changes causes.
+    fn track_access(&mut self, hidden: HiddenChanges, namespace: &Namespace) -> Option<Access> {
+        // The usual write needs no lookup in the tree.
+        if !self.access.as_ref()?.is_affected_by(hidden) {
+            return None;
+        }
+        self.check_access(hidden, namespace)
+    }
+
+    /// Looks up the permission for the watched path, and returns the report that is due.
+    fn check_access(&mut self, hidden: HiddenChanges, namespace: &Namespace) -> Option<Access> {
+        let tracker = self.access.as_mut()?;
+        tracker.record(hidden, namespace.denies_reading(self.watch.filter.path(), &self.identities))
     }
 
     /// Returns the events of this watch for a transaction in the history. `changes` must have all
@@ -526,7 +558,7 @@ impl Cursor {
         mut changes: Vec<&Change>,
         namespace: &Namespace,
         sharing: &mut Sharing,
-    ) -> EventList {
+    ) -> (EventList, HiddenChanges) {
         cost::count(Unit::Visit, changes.len());
         let txn = Transaction { zxid, acls: TxnAcls::new(changes.iter().copied()), namespace };
         changes.retain(|change| self.watch.sees(change));
@@ -534,20 +566,27 @@ impl Cursor {
     }
 
     /// Sends a periodic progress notification, if the watch has been idle for its interval and the
-    /// tree has changed. Returns the tick of the next check.
-    fn check_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) -> u64 {
+    /// tree has changed. Returns the occasion of the next check.
+    fn check_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) -> Due {
         let interval = self.watch.progress_ticks.map_or(1, |ticks| u64::from(ticks.get()));
+        if matches!(self.progress_due, Some(Due::AfterZxid(_))) {
+            // The intervals have gone on during the rest. Otherwise the first change would make all
+            // watches report at once.
+            let rested = tick.saturating_sub(self.notified_tick + 1);
+            self.notified_tick += rested - rested % interval;
+        }
         if self.notified_tick + interval <= tick {
-            if self.notified < zxid && !self.lags && self.watch.credit > 0 {
+            // The interval restarts even if there is nothing to report.
+            self.notified_tick = tick;
+            if self.notified >= zxid {
+                return Due::AfterZxid(zxid);
+            }
+            if !self.lags && self.watch.credit > 0 {
                 self.progress_requested = true;
                 self.send_progress(id, zxid, tick, out);
             }
-            // The interval restarts even if there was nothing to report.
-            self.notified_tick = tick;
         }
-        let due = self.notified_tick + interval;
-        self.progress_due = Some(due);
-        due
+        Due::AtTick(self.notified_tick + interval)
     }
 
     /// Delivers the events of one transaction, if there are any.

@@ -14,8 +14,8 @@ use crate::{
     release::Release,
     remote::{ClientMessage, ClientPayload, NO_VIEW},
     request::{
-        Attachment, Claim, ClaimStatus, Endpoint, OpenerKind, Read, ReadOp, Request, SubmitError,
-        Ticket, Watch, WatchId,
+        Access, Attachment, Claim, ClaimStatus, Endpoint, OpenerKind, Read, ReadOp, Request,
+        SubmitError, Ticket, Watch, WatchId,
     },
     time::lease_deadline,
 };
@@ -67,6 +67,14 @@ impl Endpoint for Link {
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
         let purpose = if content { Purpose::Content } else { Purpose::Events };
         Ok((self.begin_watch(watch, purpose)?, None))
+    }
+
+    fn report_access(&mut self, _: WatchId) -> Option<Access> {
+        None
+    }
+
+    fn next_access_report(&mut self) -> Option<(WatchId, Access)> {
+        None
     }
 
     fn reload(&mut self, watch: WatchId) -> bool {

@@ -68,7 +68,7 @@ use crate::{
         ClientMessage, ClientPayload, PROTOCOL_VERSION, Password, ServerMessage, ServerPayload,
         ZnodeEntry, protocol::ProtocolError,
     },
-    request::{Caller, ClaimStatus, Output, RequestError, SubmitError, Ticket, WatchId},
+    request::{Access, Caller, ClaimStatus, Output, RequestError, SubmitError, Ticket, WatchId},
 };
 
 /// The settings of a link that the application can change.
@@ -239,6 +239,10 @@ pub(crate) enum LinkEvent {
     Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
     /// The initial znodes of a watch, which precede its first event.
     Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
+    /// The member's report of what ACLs hide from the watch of a follower.
+    Access(WatchId, Access),
+    /// The watch of a follower was registered with a member that makes no such reports.
+    AccessUnreported(WatchId),
     /// A watch could not be registered.
     Unarmed(WatchId, SubmitError),
     /// A member has no room for an established watch. The link goes on looking for one that has.
@@ -528,6 +532,9 @@ impl Link {
                 self.handle_edited_event(number, base, *event)
             }
             ServerPayload::Progress(zxid) => self.handle_progress(number, zxid),
+            ServerPayload::Access(access) => {
+                self.link_events.push_back(LinkEvent::Access(WatchId(number), access));
+            }
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
             ServerPayload::Armed { zxid, lineage } => self.handle_armed(number, zxid, lineage),
             ServerPayload::Content { zxid, nodes, last } => {
@@ -544,6 +551,7 @@ impl Link {
             ServerPayload::Events { .. }
             | ServerPayload::FirstEvents { .. }
             | ServerPayload::EditedEvent { .. }
+            | ServerPayload::Access(_)
             | ServerPayload::Progress(_) => {
                 self.watches.get(&number).is_some_and(LinkWatch::is_requested)
             }
@@ -584,9 +592,12 @@ impl LinkEvent {
                 )
             }
             Self::Refused(..) | Self::Withheld(_) | Self::AdminResponse(..) => true,
-            Self::Armed { .. } | Self::Content { .. } | Self::Unarmed(..) | Self::NoRoom(..) => {
-                false
-            }
+            Self::Armed { .. }
+            | Self::Content { .. }
+            | Self::Access(..)
+            | Self::AccessUnreported(_)
+            | Self::Unarmed(..)
+            | Self::NoRoom(..) => false,
         }
     }
 }

@@ -226,7 +226,7 @@ impl Link {
             ..=1 => Release::V0_2,
             2 => Release::V0_3,
             3 => Release::V0_4,
-            // Version 5 has added no operations or reads that an older member would reject.
+            // Versions 5 and 6 add no operations or reads that an older member would reject.
             4.. => Release::V0_5,
         };
         if needed > known {

@@ -174,6 +174,7 @@ impl LinkWatch {
             in_parts: true,
             is_claim: self.claim.is_some(),
             takes_edits: self.takes_edits(),
+            takes_reports: self.content.is_some(),
         }
     }
 
@@ -380,6 +381,8 @@ impl Link {
         // A follower can still time out, until it has its content and has caught up.
         if state.content.is_none() {
             self.arming_watches.remove(&number);
+        } else if self.member_version < REPORTS_VERSION {
+            self.link_events.push_back(LinkEvent::AccessUnreported(WatchId(number)));
         }
         // A resumed watch keeps its cursor, because the events up to `zxid` have yet to arrive.
         state.cursor.get_or_insert((state.watch.from.unwrap_or(zxid), lineage));
@@ -688,6 +691,8 @@ const REPLAY_CREDIT_MAX: u32 = 1_024;
 /// The number of failed replays at which the credit stops shrinking, and a follower is loaded
 /// again.
 const FAILED_REPLAYS_MAX: u32 = 2;
+/// The first version of the protocol in which a member reports what ACLs hide from a follower.
+const REPORTS_VERSION: u32 = 6;
 /// The most watches and claims of one client.
 const WATCHES_MAX: usize = 65_536;
 /// The number of the member's ticks after which an idle watch sends a progress notification.

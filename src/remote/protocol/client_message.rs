@@ -59,6 +59,9 @@ pub(crate) enum ClientPayload {
         /// Whether the member may send only the lines that have changed since the previous event,
         /// in place of the whole data.
         takes_edits: bool,
+        /// Whether the member is to report what ACLs hide from the watch. A member before release
+        /// 0.9 ignores this.
+        takes_reports: bool,
     },
     /// Asks the member to check that the znode of a claim still exists, and to report its removal
     /// until [`Unwatch`](Self::Unwatch).
@@ -123,12 +126,13 @@ impl ClientPayload {
         match self {
             Self::Request(request) => request_to_record(request),
             Self::Read(read) => Record::Read(read_to_record(read)),
-            Self::Watch { watch, content, in_parts, is_claim, takes_edits } => {
+            Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports } => {
                 Record::Watch(proto::WatchAsk {
                     content: *content,
                     in_parts: *in_parts,
                     is_claim: *is_claim,
                     takes_edits: *takes_edits,
+                    takes_reports: *takes_reports,
                     ..watch_to_record(watch)
                 })
             }
@@ -169,9 +173,11 @@ impl ClientPayload {
         Some(match record {
             Record::Read(record) => Self::Read(read_from_record(record)?),
             Record::Watch(record) => {
-                let proto::WatchAsk { content, in_parts, is_claim, takes_edits, .. } = record;
+                let proto::WatchAsk {
+                    content, in_parts, is_claim, takes_edits, takes_reports, ..
+                } = record;
                 let watch = watch_from_record(record)?;
-                Self::Watch { watch, content, in_parts, is_claim, takes_edits }
+                Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports }
             }
             Record::Claim(record) => Self::Claim(Claim {
                 session: SessionId::new(record.session)?,

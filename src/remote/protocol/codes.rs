@@ -18,6 +18,11 @@ pub(super) const CLAIM_PRESENT: u32 = 1;
 pub(super) const CLAIM_REMOVED: u32 = 2;
 pub(super) const CLAIM_DETACHED: u32 = 3;
 
+// `Access`
+pub(super) const ACCESS_GRANTED: u32 = 1;
+pub(super) const ACCESS_DENIED: u32 = 2;
+pub(super) const ACCESS_OUTDATED: u32 = 3;
+
 // `Detach`. `RolledBack` has no code, here or in `WatchEnd`, because only a client concludes that
 // there was a rollback.
 pub(super) const SESSION_CLOSED: u32 = 1;

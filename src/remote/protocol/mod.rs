@@ -53,5 +53,6 @@ impl<T> Iterator for Records<T> {
 }
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Versions 2 to 5 add the requests of releases 0.3 to 0.6.
-pub(crate) const PROTOCOL_VERSION: u32 = 5;
+/// that its member can decode. Versions 2 to 5 add the requests of releases 0.3 to 0.6, and
+/// version 6 the reports for followers.
+pub(crate) const PROTOCOL_VERSION: u32 = 6;

@@ -29,7 +29,9 @@ use crate::{
     path::Path,
     proto::{self, found_record, server_message_record},
     record::put_delimited,
-    request::{Attachment, ClaimStatus, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd},
+    request::{
+        Access, Attachment, ClaimStatus, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd,
+    },
     time::as_micros,
 };
 
@@ -83,6 +85,8 @@ pub(crate) enum ServerPayload {
     },
     /// The watch has delivered all events up to this zxid.
     Progress(Zxid),
+    /// A report of what ACLs hide from the watch. The first one follows `Armed`.
+    Access(Access),
     /// A chunk of an administrative response.
     Chunk { data: Bytes, last: bool },
     /// The watch delivers nothing more on this connection.
@@ -205,6 +209,11 @@ impl ServerPayload {
                 base_zxid: Some(base.as_u64()),
             }),
             Self::Progress(zxid) => Record::Progress(zxid.as_u64()),
+            Self::Access(access) => Record::Access(match access {
+                Access::Granted => codes::ACCESS_GRANTED,
+                Access::Denied => codes::ACCESS_DENIED,
+                Access::Outdated => codes::ACCESS_OUTDATED,
+            }),
             Self::Chunk { data, last } => {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
             }
@@ -317,6 +326,12 @@ impl ServerPayload {
                 }
             }
             Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
+            Record::Access(access) => Self::Access(match access {
+                codes::ACCESS_GRANTED => Access::Granted,
+                codes::ACCESS_DENIED => Access::Denied,
+                codes::ACCESS_OUTDATED => Access::Outdated,
+                _ => return None,
+            }),
             Record::WatchEnded(ended) => Self::WatchEnded(match ended.cause {
                 codes::WATCH_COMPACTED => {
                     WatchEnd::Compacted { resume_at: Zxid::new(ended.resume_at) }

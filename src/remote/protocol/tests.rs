@@ -121,6 +121,7 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             in_parts: false,
             is_claim: false,
             takes_edits: false,
+            takes_reports: false,
         },
         ClientPayload::Watch {
             watch: watch(Filter::Children(path("/"))),
@@ -128,6 +129,7 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             in_parts: false,
             is_claim: false,
             takes_edits: false,
+            takes_reports: false,
         },
         ClientPayload::Watch {
             watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
@@ -135,6 +137,7 @@ pub(crate) fn asks() -> Vec<ClientPayload> {
             in_parts: false,
             is_claim: false,
             takes_edits: false,
+            takes_reports: false,
         },
         ClientPayload::Credit(u32::MAX),
         ClientPayload::Progress,
@@ -371,6 +374,7 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
             in_parts: true,
             is_claim: true,
             takes_edits: false,
+            takes_reports: false,
         },
         ClientPayload::EndScan(Zxid::new(7)),
         ClientPayload::WindowEnd(9),
@@ -392,6 +396,21 @@ fn the_encoding_of_the_additions_of_version_5_is_unchanged() {
     tells.push(ServerPayload::ClaimRemoved);
     let asks = vec![ClientPayload::Claim(claim), ClientPayload::Name("web".to_owned())];
     assert_encoding(asks, tells, include_str!("version_5.txt"));
+}
+
+#[test]
+fn the_encoding_of_the_additions_of_version_6_is_unchanged() {
+    use crate::request::Access;
+    let asks = vec![ClientPayload::Watch {
+        watch: Watch::of(Filter::Node(path("/a")), 1),
+        content: true,
+        in_parts: false,
+        is_claim: false,
+        takes_edits: false,
+        takes_reports: true,
+    }];
+    let tells = [Access::Granted, Access::Denied, Access::Outdated].map(ServerPayload::Access);
+    assert_encoding(asks, tells.into(), include_str!("version_6.txt"));
 }
 
 #[test]

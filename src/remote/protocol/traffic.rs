@@ -91,6 +91,7 @@ impl ServerPayload {
             | Self::FirstEvents { .. }
             | Self::EditedEvent { .. }
             | Self::Progress(_)
+            | Self::Access(_)
             | Self::WatchEnded(_)
             | Self::Content { .. }
             | Self::State(_) => false,

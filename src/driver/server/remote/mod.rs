@@ -117,6 +117,15 @@ struct RemoteSession {
     renewals: VecDeque<Renewal>,
 }
 
+/// The messages that a client wants for a watch besides its events.
+#[derive(Clone, Copy, Debug)]
+struct WatchExtras {
+    /// Whether the client first gets the znodes that the watch covers.
+    content: bool,
+    /// Whether it gets reports of what ACLs hide. Clients before release 0.9 cannot decode them.
+    takes_reports: bool,
+}
+
 /// A keep-alive that waits for its commit.
 #[derive(Debug)]
 struct Renewal {
@@ -231,6 +240,7 @@ impl RemoteServer {
                 self.send(id, number, ServerPayload::Events { zxid, events });
             }
             Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
+            Routed::Access(number, access) => self.send(id, number, ServerPayload::Access(access)),
             Routed::WatchEnded(number, cause) => self.watch_ended(id, number, cause),
             Routed::Claim(number, status) => self.claim_ended(id, number, status, node.zxid()),
         }
@@ -363,11 +373,16 @@ impl RemoteServer {
                 let submitted = client.read(read, node).map(Some);
                 self.record_submission(id, number, submitted, node, routes);
             }
-            ClientPayload::Watch { watch, content, is_claim, .. } => match watched_claim(&watch) {
-                // A client of release 0.5 guards a claim with a watch.
-                Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
-                _ => self.watch(id, number, watch, content, node, routes),
-            },
+            ClientPayload::Watch { watch, content, is_claim, takes_reports, .. } => {
+                match watched_claim(&watch) {
+                    // A client of release 0.5 guards a claim with a watch.
+                    Some(claim) if is_claim => self.watch_claim(id, number, claim, node, routes),
+                    _ => {
+                        let extras = WatchExtras { content, takes_reports };
+                        self.watch(id, number, watch, extras, node, routes);
+                    }
+                }
+            }
             ClientPayload::Claim(claim) => self.track_claim(id, number, claim, node, routes),
             ClientPayload::More => {
                 // The client asks for the next chunk, either of an admin response or of the initial
@@ -452,13 +467,13 @@ impl RemoteServer {
         self.send(id, number, ServerPayload::Reply { zxid, result });
     }
 
-    /// Registers a watch. With `content`, the client first gets the znodes that the watch covers.
+    /// Registers a watch.
     fn watch(
         &mut self,
         id: ConnectionId,
         number: u64,
         watch: Watch,
-        content: bool,
+        WatchExtras { content, takes_reports }: WatchExtras,
         node: &mut Node,
         routes: &mut Routes,
     ) {
@@ -488,6 +503,10 @@ impl RemoteServer {
             client.contents.insert(number, (Contents::new(view, &filter), credit));
         }
         self.send(id, number, ServerPayload::Armed { zxid, lineage });
+        if takes_reports {
+            let access = node.report_access(watch).expect("the watch was just armed");
+            self.send(id, number, ServerPayload::Access(access));
+        }
         if content {
             self.send_contents(id, number, node);
         }

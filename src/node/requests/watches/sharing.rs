@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use super::access::HiddenChanges;
 use crate::{
     cost::{self, Unit},
     flow::{Budget, Stage},
@@ -25,8 +26,8 @@ use crate::{
     request::{Output, Watch, WatchId},
 };
 
-/// A list of events, and the selection for which it was built.
-type SharedList = (Selection, Weak<SharedEvents>);
+/// A selection, the list of events that was built for it, and the changes that the list omits.
+type SharedList = (Selection, Weak<SharedEvents>, HiddenChanges);
 
 /// The shared lists of events.
 #[derive(Debug, Default)]
@@ -60,20 +61,20 @@ pub(super) struct Transaction<'a> {
 }
 
 impl Sharing {
-    /// Returns the events that `watch` gets for a transaction. `changes` must include all changes
-    /// of the transaction that the watch selects, and may include others.
+    /// Returns the events that `watch` gets for a transaction, and the effects of those that an ACL
+    /// hides. `changes` must include all changes of the transaction that the watch selects, and may
+    /// include others.
     pub(super) fn events<'a>(
         &mut self,
         txn: &Transaction<'_>,
         changes: impl ExactSizeIterator<Item = &'a Change>,
         watch: &Watch,
         identities: &Identities,
-    ) -> EventList {
+    ) -> (EventList, HiddenChanges) {
         let is_short = changes.len() <= OWN_EVENTS_MAX || Mutant::TurnsUnbounded.active();
-        let selected = changes.filter(|change| watch.sees(change));
-        let events = selected.filter_map(|change| txn.event(change, watch.detail, identities));
         if is_short {
-            return EventList::Own(events.collect());
+            let (events, hidden) = txn.events(changes, watch, identities);
+            return (EventList::Own(events), hidden);
         }
 
         let selection = Selection {
@@ -83,16 +84,19 @@ impl Sharing {
             visibility: txn.namespace.visibility_key(&txn.acls, txn.zxid, identities),
         };
         let known = self.lists.entry((txn.zxid, watch.filter.path().clone())).or_default();
-        let mut same = known.iter().filter(|(other, _)| *other == selection);
-        if let Some(shared) = same.find_map(|(_, list)| list.upgrade()) {
-            return EventList::Shared(shared);
+        let mut same = known.iter().filter(|(other, ..)| *other == selection);
+        if let Some((shared, hidden)) =
+            same.find_map(|(_, list, hidden)| Some((list.upgrade()?, *hidden)))
+        {
+            return (EventList::Shared(shared), hidden);
         }
 
-        // `events` is lazy, so only the first watch with this selection pays for building them.
-        let shared = Arc::new(SharedEvents::new(events.collect()));
-        known.retain(|(other, _)| *other != selection);
-        known.push((selection, Arc::downgrade(&shared)));
-        EventList::Shared(shared)
+        // Only the first watch with this selection pays for building the events.
+        let (events, hidden) = txn.events(changes, watch, identities);
+        let shared = Arc::new(SharedEvents::new(events));
+        known.retain(|(other, ..)| *other != selection);
+        known.push((selection, Arc::downgrade(&shared), hidden));
+        (EventList::Shared(shared), hidden)
     }
 
     /// Returns the output that delivers `events`. The caller must queue it before the next call,
@@ -158,7 +162,7 @@ impl Sharing {
     /// Forgets the lists that no recipient holds any more.
     pub(super) fn prune(&mut self) {
         self.lists.retain(|_, lists| {
-            lists.retain(|(_, list)| list.strong_count() > 0);
+            lists.retain(|(_, list, _)| list.strong_count() > 0);
             !lists.is_empty()
         });
     }
@@ -170,6 +174,24 @@ impl Sharing {
 }
 
 impl Transaction<'_> {
+    /// Builds the events of `watch` for `changes`, and sums up those that an ACL hides.
+    fn events<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a Change>,
+        watch: &Watch,
+        identities: &Identities,
+    ) -> (Vec<Event>, HiddenChanges) {
+        let mut events = Vec::new();
+        let mut hidden = HiddenChanges::default();
+        for change in changes.filter(|change| watch.sees(change)) {
+            match self.event(change, watch.detail, identities) {
+                Some(event) => events.push(event),
+                None => hidden.add(change, watch.filter.path(), identities, self.namespace),
+            }
+        }
+        (events, hidden)
+    }
+
     /// Returns the event for a change, if the ACLs allow `identities` to see it.
     fn event(&self, change: &Change, detail: Detail, identities: &Identities) -> Option<Event> {
         cost::count(Unit::Event, 1);

@@ -80,6 +80,43 @@ fn assert_nothing_is_left(watches: &Watches) {
 }
 
 #[test]
+fn a_watch_that_has_rested_reports_a_change_at_the_end_of_its_current_interval() {
+    for (ticks_at_rest, ticks_left) in [(3, 7), (33, 7), (39, 1), (40, 10)] {
+        let mut cluster = cluster();
+        let id = register(&mut cluster, periodic(10));
+        cluster.run(ticks_at_rest);
+        write(&mut cluster, "/busy", 1);
+        cluster.run(ticks_left - 1);
+        assert_eq!(outputs(&cluster, id), [""; 0], "after {ticks_at_rest} ticks");
+        cluster.run(1);
+        assert_eq!(outputs(&cluster, id), ["to 1"], "after {ticks_at_rest} ticks");
+
+        cluster.run(20);
+        cluster.node(AT).unwatch(id);
+        assert_nothing_is_left(&cluster.node(AT).watches);
+    }
+}
+
+/// A remote follower has no credit while its snapshot is being sent.
+#[test]
+fn a_report_waits_for_credit_like_an_event() {
+    let mut cluster = cluster();
+    write(&mut cluster, "/quiet", 1);
+    let id = register(&mut cluster, subtree("/quiet", 0));
+    let node = cluster.node(AT);
+    assert_eq!(node.watches.report_access(id, &node.namespace), Some(Access::Granted));
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::WRITE }]).unwrap();
+    let hide = Op::SetAcl { path: path("/quiet"), acl, version: None };
+    let delete = Op::Delete { path: path("/quiet"), version: None };
+    cluster.write(AT, Txn::all([hide, delete])).unwrap();
+    assert!(!cluster.node(AT).watches.has_access_reports());
+
+    credit(&mut cluster, id, 1);
+    assert_eq!(cluster.node(AT).watches.next_access_report(), Some((id, Access::Outdated)));
+    assert_eq!(outputs(&cluster, id), [""; 0]);
+}
+
+#[test]
 fn a_watch_that_has_missed_nothing_outlives_the_history_whatever_happens_to_it() {
     type Event = fn(&mut Node, WatchId);
     // Each case has the initial credit, an action after ten unrelated writes, and the outputs.

@@ -43,6 +43,7 @@ fn backlog() -> Backlog {
             in_parts: true,
             is_claim: false,
             takes_edits: false,
+            takes_reports: false,
         },
     );
     receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
@@ -187,6 +188,7 @@ fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
             in_parts: true,
             is_claim: true,
             takes_edits: false,
+            takes_reports: false,
         },
     );
     backlog.push(deletion(1, 1, 1));
@@ -284,6 +286,7 @@ fn watch_of(caller: Caller) -> ClientPayload {
         in_parts: true,
         is_claim: false,
         takes_edits: false,
+        takes_reports: false,
     }
 }
 

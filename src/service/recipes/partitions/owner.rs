@@ -87,11 +87,12 @@ impl Owner {
 
             // Waiting for another owner may take any time, and causes no warning.
             attempt.set_blocked(true);
-            // An ACL can hide the deletion from the follower, so `recheck` also reads the znode
-            // periodically. The empty closure ignores reads that the ACL denies: they show that the
-            // znode still exists, and a read after its deletion is not denied.
-            let rechecks =
-                recheck(client, WAITER_INTERVAL, || vec![followed.checked_znode()], |_| {});
+            // Without reports, an ACL can hide the deletion from the follower, so `recheck` then
+            // reads the znode periodically. The empty closure ignores reads that the ACL denies:
+            // they show that the znode still exists, and a read after its deletion is not denied.
+            let is_needed = || followed.lacks_reports();
+            let subjects = || vec![followed.checked_znode()];
+            let rechecks = recheck(client, WAITER_INTERVAL, is_needed, subjects, |_| {});
             or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
             attempt.set_blocked(false);
         }

@@ -13,6 +13,7 @@
 mod attachments;
 mod claims;
 mod failover;
+mod followers;
 mod observers;
 
 use std::{sync::Arc, time::Duration};
@@ -33,8 +34,8 @@ use crate::{
     op::{Identities, Identity},
     recipes::State,
     remote::{
-        ClientMessage, ConnectionEvent, LinkOptions, PROTOCOL_VERSION, RemoteQueue, ServerMessage,
-        ServerPayload,
+        ClientMessage, ClientPayload, ConnectionEvent, LinkOptions, PROTOCOL_VERSION, RemoteQueue,
+        ServerMessage, ServerPayload,
     },
     request::Unknown,
     service::Service,
@@ -195,8 +196,13 @@ impl RemoteClient {
         while self.host.turn(now).more {}
         // The argument is the size of a frame at most, and any generous value would do.
         while let Some(frame) = self.host.link.send(1 << 20) {
-            let asks = ClientMessage::all(frame).map(|it| {
-                ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
+            let asks = ClientMessage::all(frame).map(|ask| {
+                let mut ask = ask.expect("it was written by a link");
+                if let ClientPayload::Watch { takes_reports, .. } = &mut ask.what {
+                    // A member of an earlier version does not know this field.
+                    *takes_reports &= self.version >= 6;
+                }
+                ConnectionEvent::Message(Box::new(ask))
             });
             let asks: Vec<ConnectionEvent> = asks.collect();
             if self.is_black_hole {

@@ -1,9 +1,9 @@
 //! Each recipe that waits for a deletion finds one that an ACL hides (docs/design/service.md,
 //! "Hidden changes").
 //!
-//! No event reports the deletion of an unreadable znode. The recipes find it by a periodic read:
-//! every 5 s for the previous owner of a partition or an unreadable registration, and every 10 s
-//! for the pause of a schedule. The waits below exceed those intervals.
+//! No event reports the deletion of an unreadable znode. The member's report makes the recipe's
+//! follower load again, which takes at most 5 s. A hidden pause is read every 10 s, for the
+//! warning.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
 //! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`

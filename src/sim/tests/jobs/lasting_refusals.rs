@@ -556,7 +556,7 @@ fn a_registration_without_a_watch_returns_after_a_deletion() {
     let _watchers = use_up_watches(&mut fleet, 0);
     let _here = fleet.wait(service.register("/instances", "here")).unwrap();
     fleet.wait(service.delete_tree("/instances")).unwrap();
-    // A registration is looked up every 10 s.
+    // A registration without a watch is looked up every 10 s.
     fleet.run_for(11 * SECOND);
     assert_eq!(children(&fleet, "/instances"), 1);
 }
@@ -587,9 +587,8 @@ fn a_remote_follower_says_that_no_member_has_room_for_its_watch_and_then_resumes
     assert_eq!((value.latest(), value.error()), (Some("new".into()), None));
 }
 
-/// Followers of one path are merged, to share a watch. The first check of an absent path takes a
-/// round trip, during which the path's creation can merge the new follower with an earlier one. The
-/// new one must start all the same.
+/// Followers of one path are merged, to share a watch. The path's creation can merge a new follower
+/// with an earlier one at any step of its start, and the new one must start all the same.
 #[test]
 fn a_distant_follower_of_an_absent_path_starts_whenever_the_path_is_created() {
     let mut fleet = Fleet::of(Cluster::builder().nodes(1).round_trips(|_, _| 300 * MS));

@@ -35,6 +35,7 @@ mod evictions;
 mod failures;
 mod fitness;
 mod fixtures;
+mod follower_access;
 mod followers;
 mod handles;
 mod hidden;

@@ -71,8 +71,8 @@ impl Controls {
         Ok(Self { paused, request, rerun })
     }
 
-    /// Reads the znode of a pause periodically, because an ACL can hide the event of its end. Never
-    /// completes. A schedule that is not paused costs no read.
+    /// Reads the znode of a pause periodically while it is unreadable, or while its end could go
+    /// unreported. Never completes. A schedule that is not paused costs no read.
     pub(in crate::service::recipes::schedule) async fn recheck<T>(
         &self,
         scheduler: &Scheduler,
@@ -82,7 +82,9 @@ impl Controls {
             Some(_) => vec![self.paused.checked_znode()],
             None => Vec::new(),
         };
-        recheck(service.client(), REST_INTERVAL, subjects, |error| retrier.report(error)).await
+        let is_needed = || self.paused.needs_check();
+        recheck(service.client(), REST_INTERVAL, is_needed, subjects, |error| retrier.report(error))
+            .await
     }
 
     /// Waits for a change of any command.
