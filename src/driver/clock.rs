@@ -9,6 +9,7 @@
 //! the machine's monotonic clock, and its *lead* the time that it has gained.
 
 use std::{
+    mem,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -105,9 +106,7 @@ pub(super) struct TurnClock {
     reported_lag: Duration,
     /// The earliest time of the next warning about the lag.
     next_report: Duration,
-    /// The time that the caller's clock has gained on the machine's, beyond the allowed drift.
-    /// `None` until two turns have been compared.
-    lead: Option<Duration>,
+    pace: Pace,
 }
 
 impl TurnClock {
@@ -117,7 +116,7 @@ impl TurnClock {
             logger,
             reported_lag: Duration::ZERO,
             next_report: Duration::ZERO,
-            lead: None,
+            pace: Pace::new(monotonic()),
         }
     }
 
@@ -131,22 +130,15 @@ impl TurnClock {
         let mut clock = self.clock.lock();
         let start = monotonic();
         let lag = clock.and_then(|clock| clock.reading(start).checked_sub(now));
-        // The reading of the first turn may be old, for example after a slow start of the
-        // application. The second would then seem to have gained, so the lead is counted only from
-        // the third turn on.
-        let lead = self.lead;
-        if clock.is_some() {
-            self.lead.get_or_insert_default();
-        }
+        let mut gain = Duration::ZERO;
         if lag.is_none() {
             // This is the first turn, or the caller's clock is ahead: continue from its reading.
-            let earlier = clock.replace(SystemClock { start, origin: now });
-            if let (Some(earlier), Some(lead)) = (earlier, lead) {
-                let gain = now.saturating_sub(earlier.reading(start));
-                self.lead = Some(add_gain(lead, gain, start.saturating_sub(earlier.start)));
+            if let Some(earlier) = clock.replace(SystemClock { start, origin: now }) {
+                gain = now.saturating_sub(earlier.reading(start));
             }
         }
         drop(clock);
+        self.pace.note_turn(start, now, gain);
 
         // The lag is measured anew for each turn. It may only mean that the caller has read `now`
         // long before this call, and adding that lag to later turns would put them ahead of the
@@ -156,15 +148,9 @@ impl TurnClock {
         lag
     }
 
-    /// Returns whether the caller's clock has gained [`LAG_REPORTED`] since this last returned
-    /// `true`.
+    /// Returns whether the caller's clock has proved to be fast since this last returned `true`.
     pub(super) fn take_is_fast(&mut self) -> bool {
-        // `None` is less than any lead.
-        if self.lead < Some(LAG_REPORTED) {
-            return false;
-        }
-        self.lead = Some(Duration::ZERO);
-        true
+        mem::take(&mut self.pace.is_fast)
     }
 
     /// Logs a warning if the lag has grown, at most once per [`REPORT_INTERVAL`].
@@ -207,6 +193,72 @@ impl TurnClock {
     }
 }
 
+/// A detector of a caller's clock that runs fast (docs/design/run-loop.md, "Fast clocks").
+///
+/// A correct clock also gains, whenever a reading is fresher than all earlier ones. In total, that
+/// is at most the age of any one of those readings at its turn.
+#[derive(Debug)]
+struct Pace {
+    /// The machine's time at the creation of the host.
+    created_at: Duration,
+    /// The machine's time at the last turn.
+    turned_at: Duration,
+    first_reading: Option<Duration>,
+    /// The further gain that the age of readings can explain. `None` stands for any gain, until the
+    /// caller's clock has advanced beyond its first reading.
+    explained: Option<Duration>,
+    /// The gain that neither the age of readings nor the allowed drift explains.
+    lead: Duration,
+    /// The end of the [`BURST_MAX`] that follows the first lead of [`LAG_REPORTED`].
+    burst_end: Option<Duration>,
+    is_fast: bool,
+}
+
+impl Pace {
+    fn new(created_at: Duration) -> Self {
+        Self {
+            created_at,
+            turned_at: created_at,
+            first_reading: None,
+            explained: None,
+            lead: Duration::ZERO,
+            burst_end: None,
+            is_fast: false,
+        }
+    }
+
+    /// Records a turn at the machine's time `at`, whose `reading` has made a `gain`.
+    fn note_turn(&mut self, at: Duration, reading: Duration, gain: Duration) {
+        let passed = at.saturating_sub(mem::replace(&mut self.turned_at, at));
+        let Some(explained) = &mut self.explained else {
+            // The first reading may have any age, and be passed to many turns. A loop takes its
+            // second one after a turn, so that one is no older than the host.
+            if reading > *self.first_reading.get_or_insert(reading) {
+                self.explained = Some(at.saturating_sub(self.created_at));
+            }
+            return;
+        };
+        let unexplained = gain.saturating_sub(*explained);
+        *explained = explained.saturating_sub(gain);
+        if self.burst_end.is_some_and(|end| at < end) {
+            return;
+        }
+
+        self.lead = add_gain(self.lead, unexplained, passed);
+        if self.lead < LAG_REPORTED {
+            return;
+        }
+        self.lead = Duration::ZERO;
+        if self.burst_end.is_some() {
+            self.is_fast = true;
+        } else {
+            // A timer that is older than the host may be delivering the ticks that it has missed.
+            // That happens once, whereas a fast clock goes on gaining.
+            self.burst_end = Some(at.saturating_add(BURST_MAX));
+        }
+    }
+}
+
 /// Returns the `lead` of a clock that has made a further `gain` within the time `passed`.
 fn add_gain(lead: Duration, gain: Duration, passed: Duration) -> Duration {
     // Leases allow for 1% of drift by default, which must not add up to a report over hours.
@@ -222,6 +274,8 @@ pub(super) fn simulated_now(clock: &Clock) -> Now {
 const LAG_IGNORED: Duration = Duration::from_millis(100);
 /// The smallest growth of the lag, or of the lead, that is reported.
 const LAG_REPORTED: Duration = Duration::from_secs(1);
+/// The time that a loop gets to work through readings that are older than its host.
+const BURST_MAX: Duration = Duration::from_secs(3);
 /// The shortest time between two warnings about the lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -278,6 +332,49 @@ mod tests {
         };
         assert!(lead_after_an_hour(9) < LAG_REPORTED);
         assert!(lead_after_an_hour(11) > LAG_REPORTED);
+    }
+
+    /// Returns the time of the first report, for a host that is created at 100 s. Each of the
+    /// `turns` has the machine's time and the caller's reading. All are in milliseconds.
+    fn first_report(turns: impl IntoIterator<Item = (u64, u64)>) -> Option<u64> {
+        let mut pace = Pace::new(Duration::from_secs(100));
+        let mut last: Option<(u64, u64)> = None;
+        for (at, reading) in turns {
+            let expected = last.map_or(reading, |(last_at, last)| last + at - last_at);
+            last = Some((at, reading.max(expected)));
+            let gain = Duration::from_millis(reading.saturating_sub(expected));
+            pace.note_turn(Duration::from_millis(at), Duration::from_millis(reading), gain);
+            if pace.is_fast {
+                return Some(at);
+            }
+        }
+        None
+    }
+
+    #[test]
+    fn stale_readings_of_a_correct_clock_are_not_reported() {
+        // The first reading is much older than the host. Each frame is shorter than the last, and
+        // makes two turns with the reading from its start.
+        let mut turns = vec![(100_000, 0); 2];
+        for seconds in (0..20).rev() {
+            let (start, _) = turns[turns.len() - 1];
+            turns.extend([(start + seconds * 1_000, start); 2]);
+        }
+        assert_eq!(first_report(turns), None);
+
+        // A minute of missed ticks is worked off at twice the speed of the timer.
+        assert_eq!(first_report((0..2_400).map(|n| (160_000 + n * 25, 100_000 + n * 50))), None);
+        // The timer is 100 s older than the host, and each of its missed ticks takes 1 ms.
+        let burst = (0..4_000).map(|n| ((100_000 + n).max(n * 50), n * 50));
+        assert_eq!(first_report(burst), None);
+    }
+
+    #[test]
+    fn a_clock_that_keeps_gaining_is_reported() {
+        let at_speed = |percent: u64| {
+            first_report((0..1_000).map(|n| (100_000 + n * 100, n * percent))).map(|at| at / 1_000)
+        };
+        assert_eq!([100, 101, 110, 200].map(at_speed), [None, None, Some(126), Some(105)]);
     }
 
     /// The wall clock jumps after a virtual machine was paused, and also when it is corrected.

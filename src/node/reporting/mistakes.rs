@@ -27,8 +27,9 @@ pub enum Mistake {
     /// has never advanced, every call counts as a tick, which shortens the timeouts. If the time
     /// has advanced and then stopped, the calls do not count, so no timeout ends.
     FrozenClock,
-    /// The time passed to `Host::turn` has gained a second on the machine's clock. As the leader,
-    /// this member expires leases early, so a lock can have two holders. Only a host can tell.
+    /// The time passed to `Host::turn` keeps gaining on the machine's clock, by more than stale
+    /// readings explain. As the leader, this member expires leases early, so a lock can have two
+    /// holders. Only a host can tell.
     FastClock,
     /// For an election timeout, the node has rejected every message from one sender. The transport
     /// names the wrong sender, misroutes the messages, or changes them.
@@ -222,6 +223,10 @@ impl Node {
     pub(in crate::node) fn mistakes(&self) -> Vec<Mistake> {
         let mut mistakes = Vec::new();
         for report in &self.mistakes.reports {
+            // A loop that only reuses each reading many times has no frozen clock.
+            if report.mistake == Mistake::FrozenClock && !self.tick_schedule.stands_still() {
+                continue;
+            }
             if self.clock.tick < report.seen_tick + REPORT_TICKS {
                 mistakes.push(report.mistake);
             }

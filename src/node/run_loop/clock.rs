@@ -71,6 +71,11 @@ impl TickSchedule {
     pub(in crate::node) fn has_moved(&self) -> bool {
         self.has_moved
     }
+
+    /// Returns whether the time has never advanced, or not for [`REPEATS_MAX`] calls.
+    pub(in crate::node) fn stands_still(&self) -> bool {
+        !self.has_moved || self.repeats >= REPEATS_MAX
+    }
 }
 
 /// The number of calls with the same time after which a clock counts as stopped. A bare node has no

@@ -6,7 +6,7 @@
 //! A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes". `config(0, 1)`
 //! is that of the only member, and `TICK` is 50 ms.
 
-use std::time::Duration;
+use std::{thread::sleep, time::Duration};
 
 use quorate::{Host, Now, store::MemoryStore};
 use testkit::{log::LogCapture, wait};
@@ -44,6 +44,21 @@ fn a_fast_clock_is_reported() {
     });
     assert_eq!(format!("{:?}", host.node().status().mistakes), "[FastClock]");
     assert_eq!(log.text().matches("runs faster").count(), 1);
+}
+
+#[test]
+fn a_slow_first_frame_is_no_fast_clock() {
+    let log = LogCapture::default();
+    let mut host = open(&log);
+    // The loop reads the time once per frame, and turns several times with that reading.
+    for frame_ms in [1_500, 16, 16] {
+        let now = host.now();
+        sleep(Duration::from_millis(frame_ms));
+        for _ in 0..3 {
+            host.turn(now);
+        }
+    }
+    assert_eq!(host.node().status().mistakes, []);
 }
 
 /// Mistake: passes a time that never advances

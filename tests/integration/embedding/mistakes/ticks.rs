@@ -102,6 +102,17 @@ fn a_time_that_stops_is_reported() {
 }
 
 #[test]
+fn a_time_that_advances_again_is_no_longer_reported() {
+    let mut nodes = Nodes::ready(1);
+    // A busy loop reads the time once for a long frame.
+    for _ in 0..2_000 {
+        nodes.pass(Duration::ZERO);
+    }
+    nodes.pass(TICK);
+    assert_eq!(nodes.node(0).status().mistakes, []);
+}
+
+#[test]
 fn a_lease_expires_in_time_if_the_frames_do_not_divide_the_tick_interval() {
     let ttl = Duration::from_secs(10);
     let mut nodes = Nodes::ready(1);
