@@ -219,6 +219,7 @@ impl Mailbox {
 
     #[cfg(feature = "zookeeper")]
     pub(crate) fn set_logger(&self, logger: Option<slog::Logger>) {
+        let logger = logger.map(crate::task::guarded_logger);
         // Dropping a logger may flush it, which must not happen under the lock.
         let _previous = mem::replace(&mut self.state.lock().logger, logger);
     }

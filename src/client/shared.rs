@@ -31,7 +31,7 @@ use crate::{
     config::{Config, default_logger},
     id::{Lineage, Zxid},
     namespace::View,
-    task::{Clock, Executor, HostSignal, Notify, Timers},
+    task::{Clock, Executor, HostSignal, Notify, Timers, guarded_logger},
 };
 
 /// The state that the handles of a node share with its host.
@@ -101,7 +101,7 @@ impl Shared {
             fast_takeover: Mutex::default(),
             name: Mutex::default(),
             name_changed: Notify::default(),
-            logger: Mutex::new(default_logger()),
+            logger: Mutex::new(guarded_logger(default_logger())),
             write_latency: WriteLatency::default(),
             retried: RetriedRefusal::default(),
             #[cfg(test)]
@@ -131,6 +131,7 @@ impl Shared {
     }
 
     pub(crate) fn set_logger(&self, logger: Logger) {
+        let logger = guarded_logger(logger);
         // Dropping a logger may flush it, which must not happen under the lock.
         let _previous = mem::replace(&mut *self.logger.lock(), logger);
     }

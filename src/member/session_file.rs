@@ -23,11 +23,13 @@ use crate::{
     id::{Secret, SessionId},
     platform,
     service::Service,
+    task::guarded_logger,
 };
 
 /// Closes the session of a dead predecessor in the background, and records the sessions of
 /// `service` for the next start. If that is not possible, sessions expire as usual.
 pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
+    let logger = guarded_logger(logger.clone());
     let opened = platform::system::boot_id().and_then(|boot_id| SessionFile::open(dir, &boot_id));
     let (file, predecessor) = match opened {
         Ok(opened) => opened,
@@ -40,7 +42,6 @@ pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
         service.client().spawn(close(service.client().clone(), key, logger.clone()));
     }
 
-    let logger = logger.clone();
     // The closure owns the lock. The service drops the closure only after its last job has ended.
     service.on_session(move |key| {
         if let Err(error) = file.record(key) {

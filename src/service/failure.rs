@@ -23,7 +23,11 @@ use super::{
     meter::{Meter, Metric},
     operating::{FailedJob, LastFailure},
 };
-use crate::{client::Error, path::Path, task::guarded};
+use crate::{
+    client::Error,
+    path::Path,
+    task::{Guarded, guarded},
+};
 
 /// The handling of a job that fails: it is reported, and restarted after a delay. See
 /// [`Service::with_failure_policy`].
@@ -107,7 +111,7 @@ pub(super) enum Failure {
 }
 
 /// The value with which a job has panicked.
-pub(super) type Payload = Box<dyn Any + Send>;
+pub(super) type Payload = Guarded<Box<dyn Any + Send>>;
 
 /// Reports the failed jobs of one call, and applies the call's [`FailurePolicy`] to them.
 #[derive(Clone)]
@@ -134,12 +138,14 @@ pub(super) enum Subject {
 pub(super) struct Streak(u32);
 
 impl FailurePolicy {
-    /// Creates a policy that calls `report` for each failure. `report` must not block.
+    /// Creates a policy that calls `report` for each failure. `report` must not block. It may be
+    /// called and dropped on the member's thread, and a panic in either is ignored.
     ///
     /// Failures are also logged, and counted in `quorate_job_failures_total`.
     pub fn restart(report: impl Fn(&JobFailure) + Send + Sync + 'static) -> Self {
+        let report = Guarded::new(report);
         Self {
-            report: Arc::new(report),
+            report: Arc::new(move |failure| guarded(|| report(failure))),
             run_timeout: None,
             run_attempts: 10,
             first_delay: DELAY_MIN,
@@ -287,7 +293,7 @@ impl Failure {
     /// Resumes a panic, or returns the error of the call.
     pub(super) fn into_error(self, path: &Path) -> Error {
         match self {
-            Self::Panic(payload) => resume_unwind(payload),
+            Self::Panic(payload) => resume_unwind(payload.into_inner()),
             Self::Error(message) => Error::JobFailed { path: path.clone(), message },
             Self::Timeout => unreachable!("only a policy has a timeout"),
         }
@@ -357,8 +363,7 @@ impl Supervisor {
         let path = self.path.clone();
         let failure = JobFailure { path, partition, due, cause, failures, delay };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
-        // A panic in the application's callback must not end the call.
-        guarded(|| (self.policy.report)(&failure));
+        (self.policy.report)(&failure);
     }
 }
 

@@ -11,11 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[cfg(feature = "metrics")]
-use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
+use metrics::{Key, Label, Level, Metadata, Recorder, Unit};
 #[cfg(feature = "metrics")]
 use parking_lot::Mutex;
 
 use crate::path::Path;
+#[cfg(feature = "metrics")]
+use crate::task::guarded;
 
 /// The series of one recipe at one path.
 #[derive(Clone, Debug)]
@@ -36,8 +38,9 @@ pub(super) struct Metric {
 #[derive(Debug)]
 #[must_use = "dropping it decrements the gauge"]
 pub(super) struct Counted {
+    /// `None` if the recorder has panicked.
     #[cfg(feature = "metrics")]
-    gauge: metrics::Gauge,
+    gauge: Option<metrics::Gauge>,
 }
 
 impl Meter {
@@ -50,14 +53,18 @@ impl Meter {
 
     /// Adds 1 to a gauge until the result is dropped.
     pub(super) fn count(&self, metric: &Metric) -> Counted {
+        #[cfg(feature = "metrics")]
+        let mut counted = None;
+        #[cfg(feature = "metrics")]
+        with_recorder(|recorder| {
+            recorder.describe_gauge(metric.name.into(), Some(Unit::Count), metric.help.into());
+            let gauge = recorder.register_gauge(&self.key(metric), &METADATA);
+            gauge.increment(1.0);
+            counted = Some(gauge);
+        });
         Counted {
             #[cfg(feature = "metrics")]
-            gauge: with_recorder(|recorder| {
-                recorder.describe_gauge(metric.name.into(), Some(Unit::Count), metric.help.into());
-                let gauge = recorder.register_gauge(&self.key(metric), &METADATA);
-                gauge.increment(1.0);
-                gauge
-            }),
+            gauge: counted,
         }
     }
 
@@ -110,8 +117,16 @@ impl Metric {
 impl Drop for Counted {
     fn drop(&mut self) {
         #[cfg(feature = "metrics")]
-        self.gauge.decrement(1.0);
+        if let Some(gauge) = self.gauge.take() {
+            guarded(move || gauge.decrement(1.0));
+        }
     }
+}
+
+/// Calls `record` with the application's recorder. A panic of that only loses the sample.
+#[cfg(feature = "metrics")]
+fn with_recorder(record: impl FnOnce(&dyn Recorder)) {
+    guarded(|| metrics::with_recorder(record));
 }
 
 /// Returns the label of `path`. An application may have a lock for each of its records, and the

@@ -35,7 +35,7 @@ use crate::{
     op::{CreateMode, Op, OpError, Txn},
     path::Path,
     request::{Consistency, Detach},
-    task::{Notify, Subscription, Until},
+    task::{Notify, Subscription, Until, guarded_bytes},
 };
 
 /// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the
@@ -109,7 +109,7 @@ impl Registration {
     pub(super) fn create(service: &Arc<Inner>, parent: Path, data: Bytes) -> Completion<Self> {
         let client = &service.client;
         let state = Mutex::new(EntryState {
-            requested: Revision { number: 0, data },
+            requested: Revision { number: 0, data: guarded_bytes(data) },
             written: None,
             refused: None,
             session: None,
@@ -140,7 +140,7 @@ impl Registration {
     /// Fails if an ACL, quota or limit refuses the data, and the znode then keeps its old data.
     /// Also fails if the service is closed.
     pub fn update(&self, data: impl Into<Bytes>) -> Completion<()> {
-        let data = data.into();
+        let data = guarded_bytes(data.into());
         let entry = Arc::clone(&self.entry);
         let number = entry.change(|state| {
             state.requested = Revision { number: state.requested.number + 1, data };

@@ -3,6 +3,7 @@
 
 mod clock;
 mod executor;
+mod guarded;
 mod notify;
 mod signal;
 mod timers;
@@ -11,9 +12,8 @@ mod wait;
 pub use clock::Clock;
 pub(crate) use clock::Pauses;
 pub(crate) use executor::{Executor, Task};
+pub(crate) use guarded::{Guarded, guarded, guarded_bytes, guarded_logger};
 pub(crate) use notify::{Notify, Subscription};
-#[cfg(feature = "tcp")]
-pub(crate) use signal::PanicGuard;
 pub(crate) use signal::{HostSignal, Work};
 pub(crate) use timers::{HOST_SLEEP_MAX, Timer, Timers};
-pub(crate) use wait::{LoopThread, Until, block_on, guarded, wake};
+pub(crate) use wait::{LoopThread, Until, block_on, wake};

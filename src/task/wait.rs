@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Write as _},
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
     task::{Context, Poll, Waker},
@@ -15,6 +14,8 @@ use futures_util::FutureExt;
 use parking::Parker;
 use parking_lot::Mutex;
 use slog::Logger;
+
+use super::guarded;
 
 /// The thread that turns a host, and therefore must not wait for it (docs/design/run-loop.md,
 /// "Blocking waits").
@@ -161,12 +162,6 @@ impl<F: Future> Until for F {}
 /// Wakes a task.
 pub(crate) fn wake(waker: Waker) {
     guarded(|| waker.wake());
-}
-
-/// Calls application code, such as a waker. A panic is reported by the panic hook and does not stop
-/// the node.
-pub(crate) fn guarded(call: impl FnOnce()) {
-    let _ = catch_unwind(AssertUnwindSafe(call));
 }
 
 /// The time without a turn after which a wait on the host's own thread counts as a deadlock.

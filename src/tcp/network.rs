@@ -42,7 +42,7 @@ use crate::{
     id::{ClusterId, NodeId},
     net::{LoopHandle, NextTurn, Registration, Service},
     node::{self, Message},
-    task::Clock,
+    task::{Clock, guarded_logger},
 };
 
 /// The identity and options of this member, and its event loop registration.
@@ -108,7 +108,7 @@ impl Network {
         let logged_id = Arc::new(AtomicU64::new(id.as_u64()));
         let shown = Arc::clone(&logged_id);
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
-        options.logger = options.logger.new(slog::o!("member" => member));
+        options.logger = guarded_logger(options.logger).new(slog::o!("member" => member));
         // This warns of an unauthenticated port, or of a certificate that peers would refuse.
         options.warn(local_addr);
         listener.register(&registration)?;

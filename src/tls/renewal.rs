@@ -12,6 +12,7 @@ use crate::{
     client::mailbox::Mailbox,
     net::{BlockingTask, ServiceWaker},
     node::CertificateExpiry,
+    task::guarded_logger,
     time::Now,
 };
 
@@ -35,7 +36,7 @@ impl CertificateReloader {
     pub(crate) fn new(certificates: Certificates, logger: Logger) -> Self {
         Self {
             certificates,
-            logger,
+            logger: guarded_logger(logger),
             next_reload_at: Duration::ZERO,
             reload: None,
             port: None,

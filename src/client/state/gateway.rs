@@ -12,6 +12,7 @@ use crate::{
     op::{Identities, Outcome, Txn},
     remote::Outgoing,
     request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
+    task::{Guarded, guarded},
 };
 
 /// A request from a client of a gateway. Each gets one response, except
@@ -119,7 +120,8 @@ pub(crate) struct GatewayCell {
 impl GatewayCell {
     /// Creates the state. `wake` is called when events become available after there were none.
     pub(in crate::client) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { id, outgoing: Outgoing::new(EVENTS_MAX, wake) }
+        let wake = Guarded::new(wake);
+        Self { id, outgoing: Outgoing::new(EVENTS_MAX, move || guarded(&*wake)) }
     }
 
     /// Ends the gateway. The error is reported once, after all earlier events.

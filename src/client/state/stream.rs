@@ -17,7 +17,7 @@ use crate::{
     client::Error,
     id::Zxid,
     op::{Event, EventList},
-    task::{LoopThread, block_on, wake},
+    task::{Guarded, LoopThread, block_on, wake},
 };
 
 /// The events of one transaction.
@@ -60,7 +60,7 @@ struct StreamState<T> {
     /// Whether further items may arrive.
     is_open: bool,
     /// The waker of the reader, while it waits.
-    waker: Option<Waker>,
+    waker: Option<Guarded<Waker>>,
 }
 
 impl<T> Stream<T> {
@@ -110,7 +110,7 @@ impl<T> Stream<T> {
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
-            wake(waker);
+            wake(waker.into_inner());
         }
     }
 
@@ -136,7 +136,7 @@ impl<T> Stream<T> {
     ) -> Poll<Option<Result<T, Error>>> {
         let mut state = self.state.lock();
         if state.items.is_empty() && state.is_open {
-            state.waker = Some(cx.waker().clone());
+            state.waker = Some(Guarded::new(cx.waker().clone()));
             return Poll::Pending;
         }
         Poll::Ready(state.take())

@@ -10,8 +10,7 @@
 use std::{
     future::{Future, poll_fn},
     io,
-    panic::{AssertUnwindSafe, catch_unwind},
-    pin::{Pin, pin},
+    pin::Pin,
     sync::Arc,
     task::{Poll, Waker},
 };
@@ -20,6 +19,7 @@ use futures_lite::future::or;
 use parking_lot::Mutex;
 
 use super::{Anchor, Call, Reply, Request};
+use crate::task::{Guarded, HostSignal, guarded, wake};
 
 /// Receives the number and the reply of each call that finishes.
 pub(in crate::member) type OnReply = Box<dyn Fn(u64, Reply) + Send + Sync>;
@@ -27,8 +27,10 @@ pub(in crate::member) type OnReply = Box<dyn Fn(u64, Reply) + Send + Sync>;
 /// An anchor whose future has not been spawned yet.
 pub(in crate::member) struct UnspawnedTask {
     /// The mutex is never locked. It makes this type `Sync`, which the `Builder` must be.
-    spawn: Mutex<Box<dyn FnOnce(OnReply) -> AnchorTask + Send>>,
+    spawn: Mutex<Spawn>,
 }
+
+type Spawn = Box<dyn FnOnce(OnReply, Arc<HostSignal>) -> AnchorTask + Send>;
 
 impl UnspawnedTask {
     pub(in crate::member) fn new<T>(
@@ -36,17 +38,24 @@ impl UnspawnedTask {
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> T + Send + 'static,
     ) -> Self {
         Self {
-            spawn: Mutex::new(Box::new(move |on_reply| {
+            spawn: Mutex::new(Box::new(move |on_reply, signal| {
                 let mailbox = Arc::default();
-                spawn(Box::pin(run(anchor, Arc::clone(&mailbox), on_reply)));
+                let mut calls = Box::pin(run(Guarded::new(anchor), Arc::clone(&mailbox), on_reply));
+                spawn(Box::pin(poll_fn(move |context| {
+                    // The guard covers only the poll. The runtime may also drop the future during
+                    // an unrelated panic of the application, which must not stop the member.
+                    let _guard = signal.panic_guard();
+                    calls.as_mut().poll(context)
+                })));
                 AnchorTask { mailbox }
             })),
         }
     }
 
-    /// Spawns the future with the application's function.
-    pub(in crate::member) fn spawn(self, on_reply: OnReply) -> AnchorTask {
-        self.spawn.into_inner()(on_reply)
+    /// Spawns the future with the application's function. A panic that ends it is reported to
+    /// `signal`.
+    pub(in crate::member) fn spawn(self, on_reply: OnReply, signal: Arc<HostSignal>) -> AnchorTask {
+        self.spawn.into_inner()(on_reply, signal)
     }
 }
 
@@ -82,7 +91,7 @@ impl AnchorTask {
         // An executor may poll the future from within `wake`.
         drop(mailbox);
         if let Some(waker) = waker {
-            waker.wake();
+            wake(waker);
         }
     }
 }
@@ -94,7 +103,7 @@ impl Drop for AnchorTask {
 }
 
 /// Makes the calls that arrive in the mailbox, until it is told to stop.
-async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: OnReply) {
+async fn run(mut anchor: Guarded<impl Anchor>, mailbox: Arc<Mutex<Mailbox>>, on_reply: OnReply) {
     let mut command = next_command(&mailbox).await;
     while let Command::Call(call) = command {
         let request = async {
@@ -107,6 +116,7 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
         };
         let work = async {
             let result = without_panic(request).await;
+            let result = result.map_err(Guarded::new);
             on_reply(call.number, result.unwrap_or_else(|error| Reply::Failed(error.to_string())));
             // `work` never completes, so only the next command ends the `or` below.
             std::future::pending().await
@@ -120,10 +130,11 @@ async fn run(mut anchor: impl Anchor, mailbox: Arc<Mutex<Mailbox>>, on_reply: On
 /// Using the anchor after a panic is sound, because it has to cope with a call that is dropped
 /// halfway in any case.
 async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Result<Reply> {
-    let mut call = pin!(call);
+    let mut call = Guarded::new(Box::pin(call));
     poll_fn(|context| {
-        catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(context)))
-            .unwrap_or_else(|_| Poll::Ready(Err(io::Error::other("the call has panicked"))))
+        let mut poll = None;
+        guarded(|| poll = Some(call.as_mut().poll(context)));
+        poll.unwrap_or_else(|| Poll::Ready(Err(io::Error::other("the call has panicked"))))
     })
     .await
 }

@@ -33,7 +33,6 @@ use crate::{
     driver::{Driver, Host, HostContext, Inbox, SystemClock},
     id::{ClusterId, NodeId},
     service::Service,
-    task::PanicGuard,
     tcp::{
         ANY_NODE, ClusterSecret, DiscoveryHandler, Streams, TcpError, TcpHandle, TcpOptions,
         TcpTransport, is_address,
@@ -279,9 +278,8 @@ impl Builder {
         let mut anchor = None;
         let anchor_thread = Arc::default();
         if let Some(task) = self.anchor.take() {
-            let guard = client.signal().panic_guard();
-            let on_reply = anchor_handler(&controller, clock, &signals, &anchor_thread, guard);
-            anchor = Some(task.spawn(on_reply));
+            let on_reply = anchor_handler(&controller, clock, &signals, &anchor_thread);
+            anchor = Some(task.spawn(on_reply, Arc::clone(client.signal())));
         }
         let runtime = Runtime { instance, hosts, transport: transport.clone(), anchor, clock };
         let wake = signals.clone();
@@ -727,15 +725,11 @@ fn anchor_handler(
     clock: SystemClock,
     signals: &Sender<Signal>,
     anchor_thread: &Arc<Mutex<Option<thread::ThreadId>>>,
-    guard: PanicGuard,
 ) -> OnReply {
     let anchor_thread = Arc::clone(anchor_thread);
     let controller = Arc::clone(controller);
     let signals = signals.clone();
     Box::new(move |number, reply| {
-        // This moves the guard into the closure, which the anchor's future owns. If a panic ends
-        // that future, the drop of the guard reports it.
-        let _owned = &guard;
         // The member remembers this thread, so that dropping the `Member` on it does not block: the
         // member's stop needs further calls to the anchor, which this thread runs.
         *anchor_thread.lock() = Some(thread::current().id());

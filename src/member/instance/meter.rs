@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
+use crate::task::guarded;
+
 /// A publisher of these metrics. Dropping it clears the gauges, so that no alert keeps firing.
 #[derive(Debug)]
 pub(super) struct AnchorMeter {
@@ -30,6 +32,10 @@ impl AnchorMeter {
     /// All series are registered anew, because the exporter may have been installed since the last
     /// call.
     pub(super) fn publish(&mut self, waits_for_anchor: bool, outage_remaining: Option<Duration>) {
+        guarded(|| self.set_series(waits_for_anchor, outage_remaining));
+    }
+
+    fn set_series(&mut self, waits_for_anchor: bool, outage_remaining: Option<Duration>) {
         describe_gauge!(OUTAGE, Unit::Seconds, "time left to serve without the anchor, or else 0");
         describe_gauge!(WAITING, Unit::Count, "1 while the anchor keeps the instance from serving");
         describe_counter!(RECOVERIES, Unit::Count, "automatic recoveries that this instance led");
@@ -48,11 +54,11 @@ impl AnchorMeter {
 
     /// Counts a recovery. `keeps_tree` is whether it continues from a survivor's data.
     pub(super) fn count_recovery(&self, keeps_tree: bool) {
-        self.recoveries(keeps_tree).increment(1);
+        guarded(|| self.recoveries(keeps_tree).increment(1));
     }
 
     pub(super) fn count_tie_break(&self) {
-        self.tie_breaks().increment(1);
+        guarded(|| self.tie_breaks().increment(1));
     }
 
     fn tie_breaks(&self) -> Counter {
@@ -67,8 +73,10 @@ impl AnchorMeter {
 
 impl Drop for AnchorMeter {
     fn drop(&mut self) {
-        self.waiting.set(0);
-        self.outage.set(0);
+        guarded(|| {
+            self.waiting.set(0);
+            self.outage.set(0);
+        });
     }
 }
 

@@ -4,7 +4,6 @@
 
 use std::{
     mem,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -81,10 +80,9 @@ impl<T> Outgoing<T> {
     }
 
     fn wake(&self) {
-        // The waker may be application code, so it runs without the lock, and its panic must not
-        // stop the node.
+        // The waker may be application code, so it runs without the lock.
         let wake = Arc::clone(&self.wake.lock());
-        let _ = catch_unwind(AssertUnwindSafe(&*wake));
+        wake();
     }
 }
 

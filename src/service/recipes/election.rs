@@ -16,6 +16,7 @@ use crate::{
         snapshots::Znodes,
         with_path,
     },
+    task::guarded_bytes,
 };
 
 /// # Leader election
@@ -215,7 +216,7 @@ impl Service {
     /// Returns the request to campaign at `path`, with `data` in the candidate's znode.
     pub(super) fn candidacy(&self, path: &str, data: Bytes) -> ClaimRequest {
         ClaimRequest {
-            data,
+            data: guarded_bytes(data),
             report_role: Some(reporter::Role::Leadership),
             ..self.contender_request(path, Role::Candidate)
         }

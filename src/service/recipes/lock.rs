@@ -25,7 +25,7 @@ use crate::{
         parse_path,
         releases::Tracked,
     },
-    task::Until,
+    task::{Until, guarded_bytes},
 };
 
 /// # Locks
@@ -183,7 +183,7 @@ impl Lock {
 
     /// Sets the data of the holder's znode, which tells other clients who holds the lock.
     pub fn data(mut self, data: impl Into<Bytes>) -> Self {
-        self.0.data = data.into();
+        self.0.data = guarded_bytes(data.into());
         self
     }
 

@@ -13,11 +13,13 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
+use crate::task::Guarded;
+
 /// A waker that records each wakeup, and passes it on to the task of the call.
 #[derive(Default)]
 pub(super) struct Wakeups {
     /// The waker of the application's task.
-    task: AtomicWaker,
+    task: Guarded<AtomicWaker>,
     state: Mutex<State>,
 }
 

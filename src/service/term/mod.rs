@@ -52,7 +52,7 @@ use crate::{
     path::Path,
     recipes::Layout,
     request::RequestError,
-    task::Subscription,
+    task::{Guarded, Subscription},
 };
 
 /// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is
@@ -117,7 +117,7 @@ struct TermState {
     /// The thread that has last polled an async job.
     polled_on: Mutex<Option<ThreadId>>,
     /// Wakes the task of an async job.
-    job_waker: AtomicWaker,
+    job_waker: Guarded<AtomicWaker>,
     /// Tells the reporter that a poll has begun, or that `loss` is set.
     reporter_waker: AtomicWaker,
 }
@@ -149,7 +149,7 @@ impl Term {
             loss: OnceLock::new(),
             polls: AtomicU64::new(0),
             polled_on: Mutex::default(),
-            job_waker: AtomicWaker::new(),
+            job_waker: Guarded::default(),
             reporter_waker: AtomicWaker::new(),
         }))
     }

@@ -11,7 +11,10 @@ use std::{
 };
 
 use super::Term;
-use crate::service::{FailureCause, failure::Failure};
+use crate::{
+    service::{FailureCause, failure::Failure},
+    task::Guarded,
+};
 
 /// Whether the job has failed.
 pub(super) enum Verdict {
@@ -46,7 +49,7 @@ impl Term {
         // timeout has already been reported, and the call that leads the schedule must see it,
         // because that call resigns after a timeout.
         if !matches!(*verdict, Verdict::Failed(Failure::Timeout)) {
-            *verdict = Verdict::Failed(Failure::Panic(payload));
+            *verdict = Verdict::Failed(Failure::Panic(Guarded::new(payload)));
         }
         drop(verdict);
         self.end();

@@ -26,6 +26,7 @@ mod lifetimes;
 mod locks;
 mod members;
 mod memory;
+mod panics;
 mod recipes;
 mod remote;
 mod scans;

@@ -41,6 +41,7 @@ use crate::{
     path::Path,
     service::operating::Part,
     service::{FailurePolicy, Followed, Operation, Service, Term, parse_path, writer::Writer},
+    task::guarded_bytes,
 };
 
 /// # Partitions
@@ -280,7 +281,7 @@ impl Partitioning {
     /// Sets the value that identifies this instance in an [`Assignment`] and to the strategy. The
     /// default is empty.
     pub fn address(self, address: impl Into<Bytes>) -> Self {
-        Self { address: address.into(), ..self }
+        Self { address: guarded_bytes(address.into()), ..self }
     }
 
     /// Sets the name by which the group recognizes this instance after a restart. The default is
@@ -296,7 +297,7 @@ impl Partitioning {
     /// Running instances may have the same identity, but then lack this protection. A new instance
     /// never ends the jobs of another because they share an identity.
     pub fn identity(self, identity: impl Into<Bytes>) -> Self {
-        Self { identity: identity.into(), ..self }
+        Self { identity: guarded_bytes(identity.into()), ..self }
     }
 
     /// Restarts a job that fails, or that returns without having been asked to stop, instead of
