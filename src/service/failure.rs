@@ -8,7 +8,7 @@
 //! schedule.
 
 use std::{
-    any::Any,
+    any::{Any, type_name},
     fmt,
     panic::resume_unwind,
     sync::{Arc, Weak},
@@ -72,6 +72,8 @@ pub struct JobFailure {
     pub failures: u32,
     /// The time after which the job may start again. It is zero after the last attempt of a run.
     pub delay: Duration,
+    /// Whether the job has returned a `Result`, whose error this report cannot show.
+    pub(crate) has_lost_result: bool,
 }
 
 /// The cause of a [`JobFailure`].
@@ -85,7 +87,8 @@ pub enum FailureCause {
         message: String,
     },
     /// The job of a partition has returned although it was not asked to stop. Its output is
-    /// discarded, even if it is an error.
+    /// discarded, even if it is an error. To report that error, use
+    /// [`Term::fail_on_error`](super::Term::fail_on_error).
     Returned,
     /// The job has called [`Term::fail`](super::Term::fail).
     #[non_exhaustive]
@@ -122,6 +125,8 @@ pub(super) struct Supervisor {
     logger: Logger,
     /// The service in which failures are published for `quorate jobs`. The call keeps it alive.
     service: Weak<Inner>,
+    /// Whether the output of the jobs is a `Result`.
+    returns_result: bool,
 }
 
 /// Identifies the failed job among the jobs of a call.
@@ -232,7 +237,11 @@ impl fmt::Display for JobFailure {
             let delay = Duration::new(delay.as_secs(), delay.subsec_millis() * 1_000_000);
             write!(f, "; it restarts in {delay:?}")?;
         }
-        f.write_str(")")
+        f.write_str(")")?;
+        if self.has_lost_result {
+            f.write_str(LOST_RESULT)?;
+        }
+        Ok(())
     }
 }
 
@@ -250,15 +259,13 @@ impl fmt::Display for FailureCause {
 }
 
 impl FailureCause {
-    /// Stores this cause where `quorate jobs` shows it, as the latest of `count` consecutive
-    /// failures of `job`.
-    fn publish(&self, service: &Inner, path: &Path, job: FailedJob, count: u32, delay: Duration) {
-        let message = match self {
+    /// Returns the text that `quorate jobs` shows.
+    fn summary(&self) -> String {
+        match self {
             Self::Failed { message } => message.clone(),
             Self::Panicked { message } => format!("panicked: {message}"),
             Self::Returned | Self::TimedOut | Self::GivenUp => self.to_string(),
-        };
-        LastFailure::new(&service.client, count, &message).publish_in(service, path, job, delay);
+        }
     }
 }
 
@@ -274,7 +281,8 @@ impl Failure {
     /// Stores this failure where `quorate jobs` shows it. The failure ends its call, and often its
     /// process, so it counts as the first one and has no delay of a restart.
     pub(super) fn publish(&self, service: &Service, path: &Path, job: FailedJob) {
-        self.cause().publish(&service.inner, path, job, 1, Duration::ZERO);
+        let failure = LastFailure::new(service.client(), 1, &self.cause().summary());
+        failure.publish(service, path, job, Duration::ZERO);
     }
 
     /// Ends a call that has no failure policy. Logs that the job is not restarted, and then resumes
@@ -314,7 +322,12 @@ impl Supervisor {
         // Create the counter at 0 now, because an alert misses an increase that is also the first
         // sample.
         meter.add(&FAILURES, None, 0);
-        Self { policy, path: path.clone(), meter, logger, service }
+        Self { policy, path: path.clone(), meter, logger, service, returns_result: false }
+    }
+
+    /// Sets whether the output of the jobs [is a `Result`](is_result).
+    pub(super) fn returning_result(self, returns_result: bool) -> Self {
+        Self { returns_result, ..self }
     }
 
     /// Reports a failure of a job that had run for `ran_for`. Returns the delay of its restart.
@@ -347,6 +360,7 @@ impl Supervisor {
         };
         let metric = if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES };
         self.meter.increment(metric);
+        let has_lost_result = self.returns_result && cause == FailureCause::Returned;
 
         // Only a scheduled run has a due time. Its schedule stores the failure in its own list of
         // runs.
@@ -356,15 +370,36 @@ impl Supervisor {
                     Some(partition) => FailedJob::Partition(partition),
                     None => FailedJob::Leader,
                 };
-                cause.publish(&service, &self.path, job, failures, delay);
+                let mut message = cause.summary();
+                if has_lost_result {
+                    message.push_str(LOST_RESULT);
+                }
+                let failure = LastFailure::new(&service.client, failures, &message);
+                failure.publish_in(&service, &self.path, job, delay);
             }
         }
 
         let path = self.path.clone();
-        let failure = JobFailure { path, partition, due, cause, failures, delay };
+        let failure = JobFailure { path, partition, due, cause, failures, delay, has_lost_result };
         slog::warn!(self.logger, "a job has failed"; "failure" => %failure);
         (self.policy.report)(&failure);
     }
+}
+
+/// Returns whether `T` is a `Result`.
+///
+/// The output of a job may have any type and may borrow, so it can be neither downcast nor
+/// formatted. The name of its type is good enough to choose a message, and decides nothing else.
+pub(super) fn is_result<T>() -> bool {
+    type_name::<T>().split('<').next() == type_name::<Result<(), ()>>().split('<').next()
+}
+
+/// Logs that a job that would otherwise run for ever has ended its call with a `Result`. The call
+/// is often spawned, and its output dropped. This is no warning, because the result may be `Ok`.
+pub(super) fn log_returned_result(service: &Service, path: &Path) {
+    slog::info!(service.client().shared().logger(), "a job has returned a `Result` to its caller, \
+        and no longer runs on this instance: an error is reported as a failure only with \
+        `Term::fail_on_error`"; "path" => %path);
 }
 
 /// Returns the default delay after this many consecutive failures.
@@ -384,6 +419,10 @@ pub(super) fn panic_cause(payload: &Payload) -> FailureCause {
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     FailureCause::Panicked { message: text.unwrap_or("a value that is not a string").to_owned() }
 }
+
+/// The end of the report of a job whose `Result` is discarded.
+pub(super) const LOST_RESULT: &str = "; its `Result` is discarded: to see its error, wrap the job \
+    in `Term::fail_on_error` or `fail_on_error_blocking`";
 
 const FAILURES: Metric =
     Metric::new("quorate_job_failures_total", "jobs that have failed under a failure policy");

@@ -33,6 +33,15 @@ impl Term {
     ///     .await
     /// # }
     /// ```
+    ///
+    /// Without the adapter, that job does not compile:
+    ///
+    /// ```compile_fail,E0271
+    /// # fn example(service: quorate::Service, hourly: quorate::service::Schedule) {
+    /// # async fn send_invoices() -> std::io::Result<String> { Ok(String::new()) }
+    /// let call = service.schedule("/invoices", hourly, |_due, _term| send_invoices());
+    /// # }
+    /// ```
     #[doc(alias = "try_lead", alias = "try_schedule", alias = "fallible")]
     pub async fn fail_on_error<J>(self, work: impl FnOnce(Self) -> J)
     where

@@ -17,10 +17,12 @@ use crate::{
 };
 
 /// Takes part in the group at `path`. If this returns `Ok`, it has accepted the output of one job.
+/// `returns_result` says whether the erased type of that output is a `Result`.
 pub(super) fn run<'a>(
     service: &Service,
     path: &str,
     partitioning: Partitioning,
+    returns_result: bool,
     job: BoxedJob<'a>,
 ) -> BoxFuture<'a, Result<(), Error>> {
     // The application's closure may own the `Member`, whose destructor waits for `GroupMember::run`
@@ -36,7 +38,7 @@ pub(super) fn run<'a>(
         // job always starts, and its guard catches a panic, so neither occurs here.
         job.start(partition, guard.term().clone()).map(|output| Ok(Some(output)))
     };
-    match GroupMember::new(service, path, partitioning) {
+    match GroupMember::new(service, path, partitioning, returns_result) {
         Ok(member) => Box::pin(member.run(start).map_ok(accept)),
         Err(error) => Box::pin(ready(Err(error))),
     }
@@ -47,9 +49,10 @@ pub(super) fn run_blocking<'a>(
     service: &Service,
     path: &str,
     partitioning: Partitioning,
+    returns_result: bool,
     job: &(dyn Fn(u32, Term) -> Output<'a> + Sync),
 ) -> Result<(), Error> {
-    let member = GroupMember::new(service, path, partitioning)?;
+    let member = GroupMember::new(service, path, partitioning, returns_result)?;
     let client = service.client();
     thread::scope(|scope| {
         let start = move |partition, guard: Arc<JobGuard>| {

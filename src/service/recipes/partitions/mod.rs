@@ -40,7 +40,10 @@ use crate::{
     client::{Completion, Error},
     path::Path,
     service::operating::Part,
-    service::{FailurePolicy, Followed, Operation, Service, Term, parse_path, writer::Writer},
+    service::{
+        FailurePolicy, Followed, Operation, Service, Term, failure::is_result, parse_path,
+        writer::Writer,
+    },
     task::guarded_bytes,
 };
 
@@ -70,7 +73,8 @@ impl Service {
     /// block. If one returns without having been asked to stop, [fails](Term::fail) or panics, the
     /// others get notice, this instance leaves, and the call ends with that job's output, error or
     /// panic. The partition then moves on, and may fail on the next instance too. To prevent that,
-    /// use a [failure policy](Self::with_failure_policy).
+    /// use a [failure policy](Self::with_failure_policy). A policy discards the output, so wrap a
+    /// job that returns a `Result` in [`Term::fail_on_error`].
     ///
     /// # Errors
     ///
@@ -118,7 +122,8 @@ impl Service {
             let slot = slot.clone();
             Box::pin(async move { slot.offer(job(partition, term).await) })
         });
-        let call = erased::run(self, path.as_ref(), partitioning.into(), job);
+        let call =
+            erased::run(self, path.as_ref(), partitioning.into(), is_result::<J::Output>(), job);
         Operation::new(self.client(), call.map_ok(move |()| result.take()))
     }
 
@@ -145,7 +150,7 @@ impl Service {
     ) -> Result<T, Error> {
         let result = ResultSlot::new();
         let job = |partition, term| result.offer(job(partition, term));
-        erased::run_blocking(self, path.as_ref(), partitioning.into(), &job)?;
+        erased::run_blocking(self, path.as_ref(), partitioning.into(), is_result::<T>(), &job)?;
         Ok(result.take())
     }
 

@@ -227,7 +227,15 @@ fn a_report_escapes_the_message_of_its_job() {
     let cause = FailureCause::Failed { message: "one\n\x1b[2Jtwo".into() };
     let path = "/job".parse().unwrap();
     let due = Some(SystemTime::UNIX_EPOCH + 90 * SECOND);
-    let failure = JobFailure { path, partition: None, due, cause, failures: 2, delay: 200 * MS };
+    let failure = JobFailure {
+        path,
+        partition: None,
+        due,
+        cause,
+        failures: 2,
+        delay: 200 * MS,
+        has_lost_result: false,
+    };
     let expected = "the run of /job for Unix time 90 failed: one\\n\\u{1b}[2Jtwo (failure 2; it \
                     restarts in 200ms)";
     assert_eq!(failure.to_string(), expected);

@@ -13,6 +13,7 @@ mod locks;
 mod overload;
 mod partitions;
 mod placement;
+mod results;
 mod schedule_control;
 mod schedules;
 mod semaphore;
