@@ -18,6 +18,7 @@ use tokio::{
     time::timeout,
 };
 
+use super::output::describe_error;
 use crate::report::with_causes;
 
 /// The jobs and servers of a service, which [`run`](Self::run) stops in the right order.
@@ -115,6 +116,11 @@ impl Lifecycle {
     /// The task keeps running during the shutdown, and is aborted after it. Its result is ignored
     /// once the jobs have notice, because their calls then fail with `ServiceClosed`.
     ///
+    /// If the job of a call such as `lead` returns a `Result`, it ends that call even under a
+    /// failure policy, unless it is wrapped in [`fail_on_error`](quorate::Term::fail_on_error).
+    /// [`run`](Self::run) then reports the job's error if its `Ok` is `()` or `Infallible`, and the
+    /// error is a string, a boxed error, or the `Error` of `std::io`, anyhow or quorate.
+    ///
     /// # Panics
     ///
     /// Panics outside a tokio runtime.
@@ -202,10 +208,8 @@ impl Lifecycle {
         for tasks in [&mut self.jobs, &mut self.servers] {
             // An empty set is ready with `None`, which must not end a service without servers.
             if let Poll::Ready(Some(joined)) = tasks.poll_join_next(context) {
-                return Poll::Ready(Some(match outcome(joined) {
-                    Ok(place) => format!("the task from {place} has returned before the signal"),
-                    Err(failure) => failure,
-                }));
+                let (Ok(end) | Err(end)) = outcome(joined);
+                return Poll::Ready(Some(end));
             }
         }
         Poll::Pending
@@ -257,18 +261,24 @@ pub enum RunError {
     Shutdown(MemberError),
 }
 
-/// The end of a task: `Ok` with the place in the source that has spawned it if it has returned, or
-/// else the description of its failure.
-type TaskEnd = Result<&'static Location<'static>, String>;
+/// The description of a task's end: `Ok` if it has returned, which is wrong only before the signal,
+/// and `Err` if it has failed.
+type TaskEnd = Result<String, String>;
 
 /// Runs `task`, which was spawned at `place` in the application's source, and describes its end.
-async fn track<T, E: Into<Box<dyn Error + Send + Sync>>>(
+async fn track<T: 'static, E: Into<Box<dyn Error + Send + Sync>>>(
     task: impl Future<Output = Result<T, E>>,
     place: &'static Location<'static>,
 ) -> TaskEnd {
     // The runtime's own report of a panic would not name the place.
     match AssertUnwindSafe(task).catch_unwind().await {
-        Ok(Ok(_)) => Ok(place),
+        Ok(Ok(output)) => {
+            let returned = format!("the task from {place} has returned before the signal");
+            Ok(match describe_error(&output) {
+                Some(error) => format!("{returned}, {error}"),
+                None => returned,
+            })
+        }
         Ok(Err(error)) => {
             Err(format!("the task from {place} has failed: {}", with_causes(&*error.into())))
         }

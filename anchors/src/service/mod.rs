@@ -7,6 +7,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod listener;
 #[cfg(feature = "prometheus")]
 pub(crate) mod metrics;
+mod output;
 #[cfg(feature = "kubernetes")]
 pub(crate) mod pod;
 #[cfg(feature = "axum")]
