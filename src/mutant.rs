@@ -245,6 +245,7 @@ mutants! {
     ClosesAfterRecovery, "closes-after-recovery", "stopping", "a recovery uses up the wait";
     ReplacesSlowFounder, "replaces-slow-founder", "stopping", "a founder at work is replaced";
     PositionsStayExact, "positions-stay-exact", "stopping", "a running schedule counts as stopped";
+    TrustsExactPosition, "trusts-exact-position", "stopping", "at-most-once trusts an old record";
     // Automatic recovery, in the order of its rules.
     TurnsOffInOneStep, "turns-off-in-one-step", "recovery", "the gate goes before the finite wait";
     TtlOutlastsRecovery, "ttl-outlasts-recovery", "recovery", "the setting limits no TTL";

@@ -49,7 +49,8 @@ impl Release {
     pub(crate) const V0_8: Self = Self { major: 0, minor: 8 };
 
     /// Gives the containers of recipes a grace period again, which 0.8 had taken from them, and
-    /// adds the command that ends it early when there are too many.
+    /// adds the command that ends it early when there are too many. The deletion of a schedule also
+    /// deletes its inherited position.
     pub(crate) const V0_9: Self = Self { major: 0, minor: 9 };
 
     /// The last release that changed the replicated state. Later ones have the same rules.

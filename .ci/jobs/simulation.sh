@@ -31,7 +31,7 @@ swarm() {
     "$program" --recovery --seeds 274
     "$program" --tie-breaks --seeds 624
     "$program" --outages --seeds 445
-    "$program" --stops --seeds 374
+    "$program" --stops --seeds 376
     for mix in 1 2; do
         "$program" --seeds 100 --dense "$mix" --nodes 3 --outside 1
     done

@@ -20,7 +20,7 @@ pub struct Deletion {
     /// The number of transactions that deleted them. With more than one, the deletion was not
     /// atomic.
     pub steps: u64,
-    /// The cluster's zxid after the last transaction, or 0 if the subtree did not exist.
+    /// The cluster's zxid after the last transaction, or 0 if there was nothing to delete.
     pub zxid: Zxid,
 }
 

@@ -208,19 +208,8 @@ impl super::View {
 
     /// Returns the positions that this cluster has inherited and not used yet, by their keys.
     pub(crate) fn inherited_positions(&self) -> std::collections::BTreeMap<u64, StoredPosition> {
-        let mut positions = std::collections::BTreeMap::new();
-        let Some(parent) = self.tree().get(StoredPosition::PARENT) else { return positions };
-        let mut walk = Walk::below(parent);
-        while let Some(znode) = walk.next(self.tree()) {
-            // The name of each znode is its key in hexadecimal, a hash of the schedule's path.
-            let Ok(key) = u64::from_str_radix(valid_path(znode.path()).name(), 16) else {
-                continue;
-            };
-            if let Some(position) = StoredPosition::from_znode(key, znode.data()) {
-                positions.insert(key, position);
-            }
-        }
-        positions
+        let positions = self.tree().inherited_positions();
+        positions.into_iter().map(|position| (position.key, position)).collect()
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
         history::Change,
         list::{SKIPPED_NODES_MAX, SKIPS_PER_NODE},
         numbering::Numbering,
+        positions::deleted_schedules,
         put::ParentBudget,
         quota,
         session::{in_txn_bytes, outcome_bytes},
@@ -564,8 +565,16 @@ impl<'a> Run<'a> {
     fn delete_tree(&mut self, path: &Path) -> Result<Outcome, OpError> {
         let tree = &mut self.state.tree;
         let who = &self.actor.who;
-        let deleted = tree.delete_tree(path, self.nodes_left, who, self.at);
-        let changes = deleted.map_err(|error| self.with_txn_limit(error))?;
+        let has_rules = self.state.release >= Release::V0_9;
+        let positions = if has_rules { tree.positions_within(path) } else { Vec::new() };
+        let changes = match tree.delete_tree(path, self.nodes_left, who, self.at) {
+            // A schedule that has not started in this tree consists only of its position.
+            Err(OpError::NoNode { .. }) if !positions.is_empty() => {
+                tree.require_delete_of_missing(path, who)?;
+                Vec::new()
+            }
+            deleted => deleted.map_err(|error| self.with_txn_limit(error))?,
+        };
         let nodes = changes.len() as u64;
         self.nodes_left -= nodes;
         for change in changes {
@@ -574,7 +583,18 @@ impl<'a> Run<'a> {
             }
             self.record_write((Outcome::Deleted, change));
         }
+        self.delete_positions(positions);
         Ok(Outcome::DeletedTree { nodes })
+    }
+
+    /// Deletes inherited positions, from which deleted schedules would otherwise continue. A tree
+    /// has few, so they are not charged to `nodes_left`.
+    fn delete_positions(&mut self, keys: Vec<u64>) {
+        for key in keys {
+            if let Some(change) = self.state.tree.delete_position(key, self.at) {
+                self.record_write((Outcome::Deleted, change));
+            }
+        }
     }
 
     fn delete_range(&mut self, range: &ChildRange) -> Result<Outcome, OpError> {
@@ -612,7 +632,11 @@ impl<'a> Run<'a> {
     }
 
     /// Commits the transaction. A read-only transaction consumes no zxid.
-    fn commit(self) {
+    fn commit(mut self) {
+        // A client may also delete a subtree znode by znode, or as part of a range.
+        if self.state.release >= Release::V0_9 {
+            self.delete_positions(deleted_schedules(self.changes));
+        }
         if self.wrote {
             self.state.zxid = self.at.zxid;
         }

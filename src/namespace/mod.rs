@@ -40,6 +40,7 @@ mod names;
 mod numbering;
 mod overflow;
 mod past;
+mod positions;
 mod prompt_removal;
 mod put;
 mod quota;

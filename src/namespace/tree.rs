@@ -579,7 +579,7 @@ pub(super) struct New<'a> {
 }
 
 /// Returns whether a znode with this data is that of a schedule.
-fn is_schedule(data: &[u8]) -> bool {
+pub(super) fn is_schedule(data: &[u8]) -> bool {
     data == reserved::SCHEDULE_MARKER.as_bytes()
 }
 

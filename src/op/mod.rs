@@ -74,6 +74,9 @@ pub enum Op {
     },
     /// Deletes a znode and all its descendants, children first. The subtree must have at most
     /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+    ///
+    /// In a cluster with an anchor, this also deletes the positions that the subtree's schedules
+    /// have inherited from the previous cluster. If there are any, `path` need not exist.
     #[doc(alias = "deleteall")]
     DeleteTree {
         /// The root of the subtree. Must not be `/`.

@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
@@ -301,15 +300,7 @@ impl Record {
             }
         }
 
-        // The line's key is written only with the first position that fits.
-        let mut separator = "\nschedules ";
-        for position in self.positions.iter().take(StoredPosition::PLACES) {
-            let word = format_position(position);
-            if text.len() + separator.len() + word.len() < BYTES_MAX {
-                text.extend([separator, &word]);
-                separator = " ";
-            }
-        }
+        append_positions(&mut text, &self.positions);
         text
     }
 
@@ -446,11 +437,33 @@ fn parse_invitation(line: &str) -> Option<Invitation> {
     if pause > PAUSE_MAX { None } else { Some(Invitation { pause, nonces }) }
 }
 
-/// Returns the key that identifies the schedule, and the data of its position, in Base64, after a
+/// Appends the line `schedules`, with the positions that fit.
+fn append_positions(text: &mut String, positions: &[StoredPosition]) {
+    const KEY: &str = "\nschedules";
+    let placed = positions.iter().take(StoredPosition::PLACES);
+    let mut words: Vec<String> =
+        placed.clone().map(|position| format_position(position, &position.body())).collect();
+    let bytes: usize = words.iter().map(|word| 1 + word.len()).sum();
+    // The ancestors must not cost any schedule its position.
+    if text.len() + KEY.len() + bytes >= BYTES_MAX {
+        words = placed.map(|position| format_position(position, &position.data)).collect();
+    }
+
+    // The line's key is written only with the first position that fits.
+    let mut key = KEY;
+    for word in words {
+        if text.len() + key.len() + 1 + word.len() < BYTES_MAX {
+            text.extend([key, " ", &word]);
+            key = "";
+        }
+    }
+}
+
+/// Returns the key that identifies the schedule, and the `body` of its position, in Base64, after a
 /// question mark unless the position is exact.
-fn format_position(position: &StoredPosition) -> String {
+fn format_position(position: &StoredPosition, body: &[u8]) -> String {
     let mut word = String::from(if position.is_exact { "" } else { IN_DOUBT });
-    let bytes = [&position.key.to_be_bytes()[..], &position.data].concat();
+    let bytes = [&position.key.to_be_bytes()[..], body].concat();
     STANDARD_NO_PAD.encode_string(bytes, &mut word);
     word
 }
@@ -458,9 +471,8 @@ fn format_position(position: &StoredPosition) -> String {
 fn parse_position(word: &str) -> Option<StoredPosition> {
     let in_doubt = word.strip_prefix(IN_DOUBT);
     let bytes = STANDARD_NO_PAD.decode(in_doubt.unwrap_or(word)).ok()?;
-    let (key, data) = bytes.split_first_chunk()?;
-    let data = Bytes::copy_from_slice(data);
-    Some(StoredPosition { key: u64::from_be_bytes(*key), is_exact: in_doubt.is_none(), data })
+    let (key, body) = bytes.split_first_chunk()?;
+    Some(StoredPosition::from_body(u64::from_be_bytes(*key), in_doubt.is_none(), body))
 }
 
 fn parse_seconds_and_numbers(line: &str) -> Option<(Duration, Vec<u64>)> {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    config::{ANCHORED_TTL_MAX, AnchoredStart, RecoveryWait},
+    config::{ANCHORED_TTL_MAX, AnchoredStart, RecoveryWait, StoredPosition},
     op::{Quota, reserved},
     time::{Downtime, as_micros},
 };
@@ -176,7 +176,7 @@ fn only_an_empty_tree_gets_the_downtime_before_its_founding() {
 #[test]
 fn each_founding_replaces_the_inherited_positions_and_a_restored_backup_has_none() {
     let found = |ns: Namespace, key| {
-        let position = crate::config::StoredPosition { key, is_exact: true, data: "x".into() };
+        let position = StoredPosition::from_body(key, true, b"x");
         // The shift keeps each founding ahead of a restore, which adds 2^40 to the zxid.
         let start = AnchoredStart { positions: vec![position.clone()], ..start_at(key << 41) };
         let ns = ns.into_anchored(&start, crate::release::Release::OWN).unwrap();

@@ -20,6 +20,9 @@ mod history;
 mod lease;
 mod lifetime;
 pub(crate) mod model;
+#[cfg(test)]
+#[cfg(feature = "tcp")]
+mod positions;
 mod put;
 #[cfg(test)]
 mod random;

@@ -346,6 +346,9 @@ impl Deployment {
     /// Permits the loss of all writes so far.
     fn forget_writes(&mut self, environment: usize) {
         self.environments[environment].observed.borrow_mut().acknowledged.clear();
+        if let Some(ledger) = &self.ledger {
+            ledger.borrow_mut().expect_new_tree();
+        }
     }
 
     /// Passes the calls of the instances to their anchors, and the replies that have arrived to the

@@ -173,7 +173,8 @@ fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missin
     let text =
         TEXT.replace("nonce 5", "nonce 5\nidle 3 7") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
     let record = Record::parse(&text, "orders").unwrap();
-    let position = |key, is_exact, data| StoredPosition { key, is_exact, data: Bytes::from(data) };
+    let position =
+        |key, is_exact, data: &str| StoredPosition::from_body(key, is_exact, data.as_bytes());
     assert_eq!(record.idle, Some(Duration::from_secs(3)));
     assert_eq!(record.positions, [position(1, true, "a"), position(2, false, "b")]);
     assert_eq!(record.to_text("orders"), text);
@@ -193,9 +194,29 @@ fn all_places_fit_beside_a_long_history_and_longer_positions_are_left_out() {
     // are a usual size. 1,000 bytes take 1,346 characters, and nine of those fill the rest of
     // 16 KiB.
     for (bytes, fit) in [(65, StoredPosition::PLACES), (1_000, 9)] {
-        let position = StoredPosition { key: 1, is_exact: false, data: vec![1; bytes].into() };
+        let position = StoredPosition::from_body(1, false, &vec![1; bytes]);
         record.positions = vec![position; 200];
         let parsed = Record::parse(&record.to_text("orders"), "orders").unwrap();
         assert_eq!((parsed.positions.len(), parsed.members.len()), (fit, 30));
     }
+}
+
+#[test]
+fn the_ancestors_of_positions_follow_their_data_unless_that_costs_a_place() {
+    let mut record = Record::parse(TEXT, "orders").unwrap();
+    let plain = StoredPosition::from_body(1, true, b"a");
+    record.positions = vec![StoredPosition { ancestors: vec![2, 3], ..plain.clone() }];
+    // These bytes are pinned, because other releases must be able to read them.
+    let text = format!("{TEXT}\nschedules AAAAAAAAAAFhAAAAAAAAAAIAAAAAAAAAA4I");
+    assert_eq!(record.to_text("orders"), text);
+    assert_eq!(Record::parse(&text, "orders").unwrap().positions, record.positions);
+
+    let deep = StoredPosition { ancestors: vec![2; 20], ..plain.clone() };
+    record.positions = vec![deep; StoredPosition::PLACES];
+    let parsed = Record::parse(&record.to_text("orders"), "orders").unwrap();
+    assert_eq!(parsed.positions, vec![plain; StoredPosition::PLACES]);
+
+    // The last byte counts more ancestors than there are.
+    let damaged = StoredPosition::from_body(1, true, b"12345678\x82");
+    assert_eq!((damaged.data.len(), damaged.ancestors.len()), (9, 0));
 }

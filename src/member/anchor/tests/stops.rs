@@ -37,7 +37,7 @@ const fn seconds(count: u64) -> Duration {
 
 /// Returns a list with the position of one schedule, which `key` identifies.
 fn positions(key: u64, is_exact: bool) -> Vec<StoredPosition> {
-    vec![StoredPosition { key, is_exact, data: "x".into() }]
+    vec![StoredPosition::from_body(key, is_exact, b"x")]
 }
 
 impl Instance {

@@ -135,8 +135,9 @@ impl Schedule {
     /// instance that leads the schedule fails after the record and before the start, that time is
     /// not run at all. Both cases are reported as a [loss](Self::on_loss).
     ///
-    /// A restore or a rescue may lose records. The first instance that leads the schedule
-    /// afterwards skips all times up to that moment, and reports their outcome as unknown. Later
+    /// A restore, a rescue or a new cluster with an [empty
+    /// tree](crate::manual::schedules#a-lost-tree) may lack records. The first instance that leads
+    /// the schedule afterwards skips all overdue times, and reports their outcome as unknown. Later
     /// times run as usual.
     pub fn at_most_once(self) -> Self {
         Self { is_at_most_once: true, ..self }

@@ -43,8 +43,8 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Each call fails with [`OpError::NoNode`] if the schedule has never been started, and with
-/// [`Error::Conflict`] if its path has another use. Otherwise it fails as [`Service::get`] and
+/// Each call fails with [`OpError::NoNode`] if the schedule has not been started in this tree, and
+/// with [`Error::Conflict`] if its path has another use. Otherwise it fails as [`Service::get`] and
 /// [`Service::txn`] do. It is safe to repeat a pause or a resumption after any error.
 ///
 /// ```no_run

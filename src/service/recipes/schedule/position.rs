@@ -31,6 +31,7 @@ use super::{
 use crate::{
     client::Error,
     config::StoredPosition,
+    mutant::Mutant,
     path::Path,
     service::{ScheduleOutcome, operating::RESUME},
 };
@@ -62,8 +63,7 @@ struct Commands {
 /// A position that the previous cluster has left.
 pub(super) struct Inheritance {
     pub(super) position: Position,
-    /// Whether the schedule is known to have made no run since, because that cluster has had an
-    /// orderly stop. Otherwise it may have made further runs.
+    /// Whether that cluster has made no run since, because it has had an orderly stop.
     pub(super) is_exact: bool,
 }
 
@@ -108,6 +108,15 @@ impl Position {
 }
 
 impl Scheduler {
+    /// Returns whether this schedule may assume that no run has followed an exact position.
+    ///
+    /// The anchor's record may have been restored from a backup, and later clusters may have run
+    /// the job. Nothing reveals that to a new cluster, so only a job that tolerates a repeated run
+    /// can take the risk.
+    pub(super) fn trusts_exact_positions(&self) -> bool {
+        !self.schedule.is_at_most_once || Mutant::TrustsExactPosition.active()
+    }
+
     /// Returns the position that this schedule had in the previous tree, if the anchor has kept it.
     pub(super) async fn read_inheritance(&self) -> Result<Option<Inheritance>, Error> {
         let key = StoredPosition::key_of(&self.path);

@@ -38,9 +38,11 @@ impl Scene {
 }
 
 #[test]
-fn an_orderly_restart_runs_each_time_once_and_reports_none() {
+fn after_an_orderly_restart_only_an_at_least_once_schedule_runs_the_overdue_times() {
     // The pod stops just before or just after the first due time.
-    for (recovers, stop) in [(false, 29), (true, 31)] {
+    for (recovers, stop, at_most_once) in
+        [(false, 29, results(&[150], &[30, 90])), (true, 31, results(&[30, 150], &[90]))]
+    {
         let mut scene = Scene::new(recovers);
         scene.run_to(stop);
         // A schedule with a position ignores `look_back`, so the time 30 must not run twice.
@@ -48,8 +50,8 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
         scene.stop_pod();
         scene.run_to(95);
         scene.start_pod();
-        scene.run_to(140);
-        scene.assert_both(&[30, 90], &[]);
+        scene.run_to(151);
+        assert_eq!(scene.results(), [results(&[30, 90, 150], &[]), at_most_once]);
 
         let view = scene.world.cluster.machines[scene.pod].node().unwrap().view();
         let inherited = view.stat(&Path::new(StoredPosition::PARENT).unwrap()).unwrap().unwrap();
@@ -57,6 +59,58 @@ fn an_orderly_restart_runs_each_time_once_and_reports_none() {
         // The paths of both schedules begin with `/at-`. The record has only their hashes.
         assert!(!scene.world.anchor().text().unwrap().contains("/at-"), "it has no path");
     }
+}
+
+#[test]
+fn an_orderly_restart_between_two_due_times_loses_no_run() {
+    let mut scene = Scene::new(false);
+    scene.run_to(31);
+    scene.stop_pod();
+    scene.start_pod();
+    scene.run_to(91);
+    scene.assert_both(&[30, 90], &[]);
+}
+
+#[test]
+fn only_an_at_least_once_schedule_runs_an_inherited_request() {
+    let mut scene = Scene::new(false);
+    scene.run_to(31);
+    scene.shared.lock().calendar = None;
+    scene.run_to(32);
+    scene.shared.lock().commands.push(Command::Run(30));
+    scene.run_to(33);
+    scene.stop_pod();
+    scene.shared.lock().calendar = Some(30);
+    scene.start_pod();
+    scene.run_to(60);
+    assert_eq!(scene.results(), [results(&[30, 30], &[]), results(&[30], &[30])]);
+
+    // A request of the new cluster is not in doubt.
+    scene.shared.lock().commands.push(Command::Run(30));
+    scene.run_to(62);
+    assert_eq!(scene.results(), [results(&[30, 30, 30], &[]), results(&[30, 30], &[30])]);
+}
+
+#[test]
+fn a_retired_schedule_that_is_deleted_loses_its_place_its_pause_and_its_overdue_times() {
+    let mut scene = Scene::new(false);
+    scene.run_to(31);
+    scene.shared.lock().commands.push(Command::Pause);
+    scene.run_to(32);
+    scene.stop_pod();
+    scene.shared.lock().calendar = None;
+    scene.start_pod();
+    scene.run_to(92);
+    let places = |scene: &mut Scene| scene.world.anchor().record().unwrap().positions.len();
+    assert_eq!(places(&mut scene), 2);
+
+    scene.shared.lock().commands.push(Command::Delete);
+    scene.run_to(105);
+    assert_eq!(places(&mut scene), 0);
+    scene.shared.lock().calendar = Some(30);
+    scene.run_to(151);
+    // A schedule without a position reports what it may have missed since the previous cluster.
+    scene.assert_both(&[30, 150], &[90]);
 }
 
 #[test]
@@ -76,7 +130,9 @@ fn a_change_of_the_times_that_comes_with_a_new_tree_is_noticed() {
         scene.start_pod();
         scene.run_to(135);
         let expected = Results { runs: runs.into(), losses: missed.into() };
-        assert_eq!(scene.results(), [expected.clone(), expected]);
+        // An at-most-once schedule cannot rule out that another cluster has run an overdue time.
+        let unknown: Vec<u64> = missed.iter().map(|(due, _)| *due).collect();
+        assert_eq!(scene.results(), [expected, results(runs, &unknown)]);
     }
 }
 

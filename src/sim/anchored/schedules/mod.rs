@@ -64,6 +64,8 @@ enum Command {
     Resume,
     /// Repairs the cause of any failures, and requests a run of this time.
     Run(u64),
+    /// Deletes the subtree.
+    Delete,
 }
 
 /// The events of one schedule, in the order in which the application has seen them.
@@ -184,16 +186,18 @@ async fn operate(service: &Service, shared: &Shared) {
         until(|| !shared.lock().commands.is_empty()).await;
         let commands = mem::take(&mut shared.lock().commands);
         for command in commands {
-            for control in PATHS.map(|path| service.schedule_control(path)) {
-                let call = match command {
-                    Command::Pause => control.pause(),
-                    Command::Resume => control.resume(),
+            for path in PATHS {
+                let control = service.schedule_control(path);
+                let result = match command {
+                    Command::Pause => control.pause().await,
+                    Command::Resume => control.resume().await,
                     Command::Run(due) => {
                         shared.lock().is_broken = false;
-                        control.run(SystemTime::UNIX_EPOCH + Duration::from_secs(START + due))
+                        control.run(SystemTime::UNIX_EPOCH + Duration::from_secs(START + due)).await
                     }
+                    Command::Delete => service.delete_tree(path).await.map(drop),
                 };
-                call.await.unwrap();
+                result.unwrap();
             }
         }
     }

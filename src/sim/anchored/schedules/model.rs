@@ -66,6 +66,7 @@ impl Model {
                 self.is_broken = false;
                 self.request = Some(due);
             }
+            Command::Delete => unreachable!("no event deletes a schedule"),
         }
     }
 
@@ -73,6 +74,12 @@ impl Model {
     pub(super) fn lose_quorum(&mut self) {
         self.lacks_cluster = true;
         self.is_restored = true;
+    }
+
+    /// "A lost tree": an orderly stop counts as a restore only with `at_most_once`.
+    pub(super) fn stop_cluster(&mut self) {
+        self.lacks_cluster = true;
+        self.is_restored |= self.is_at_most_once;
     }
 
     /// Lets the second `now` pass.

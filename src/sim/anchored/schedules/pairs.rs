@@ -96,7 +96,7 @@ impl Play {
             Event::Recreate => {
                 self.run_to(18);
                 self.scene.stop_pod();
-                self.tell_models(|model| model.lacks_cluster = true);
+                self.tell_models(Model::stop_cluster);
                 self.run_to(31);
                 self.scene.start_pod();
             }

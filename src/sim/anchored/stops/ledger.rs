@@ -56,6 +56,8 @@ struct Times {
     checked_until: u64,
     /// Whether the present event has killed an instance that was not idle.
     is_in_doubt: bool,
+    /// Whether the present event may have lost the tree.
+    may_lack_tree: bool,
     /// The time at which a pause was ordered, if the present event has one.
     pause_ordered_at: Option<u64>,
     /// The time at which a pause was stored, while it lasts.
@@ -69,6 +71,13 @@ impl Ledger {
     pub(super) fn expect_doubt(&mut self) {
         for times in &self.times {
             times.lock().is_in_doubt = true;
+        }
+    }
+
+    /// Permits the at-most-once schedule to skip the times that are overdue in a new tree.
+    pub(in super::super) fn expect_new_tree(&mut self) {
+        for times in &self.times {
+            times.lock().may_lack_tree = true;
         }
     }
 
@@ -88,6 +97,7 @@ impl Ledger {
         for times in &self.times {
             let mut times = times.lock();
             times.is_in_doubt = false;
+            times.may_lack_tree = false;
             times.pause_ordered_at = None;
             times.checked_until = times.returned.last().copied().unwrap_or(0);
         }
@@ -96,6 +106,13 @@ impl Ledger {
     /// Returns the number of at-most-once times that have started.
     pub(super) fn starts(&self) -> usize {
         self.times[1].lock().started.len()
+    }
+
+    /// Returns whether both schedules have started a time that is due after `time` of the
+    /// simulation.
+    pub(super) fn have_started_after(&self, time: Duration) -> bool {
+        let time = WALL_MS.unsigned_abs() + time.as_millis() as u64;
+        self.times.iter().all(|times| times.lock().started.last().is_some_and(|due| *due > time))
     }
 
     pub(super) fn have_run(&self) -> bool {
@@ -154,7 +171,9 @@ impl Times {
         let is_cut_off = self.is_at_most_once && !self.returned.contains(&due);
         let is_in_pause = self.pause_ordered_at.is_some_and(|at| due >= at);
         let is_true = match outcome {
-            ScheduleOutcome::Unknown => self.is_in_doubt || (is_cut_off && has_started),
+            ScheduleOutcome::Unknown => {
+                self.is_in_doubt || (is_cut_off && (has_started || self.may_lack_tree))
+            }
             // A leader can start a time of a pause before it learns of that pause. If a shutdown
             // then interrupts the run, the pause skips a time that has had an attempt.
             ScheduleOutcome::GivenUp => {

@@ -1,9 +1,10 @@
 //! Stops and recoveries that must lose neither the tree nor a scheduled run
 //! (docs/design/stopping.md, "Tests").
 //!
-//! `scripts.rs`, `handovers.rs` and `workers.rs` have a *script*, a fixed sequence of steps, for
-//! each rule. `phases.rs` ends the process of the only survivor in each phase of a recovery and of
-//! a tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
+//! `scripts.rs`, `handovers.rs`, `workers.rs` and `old_positions.rs` have a *script*, a fixed
+//! sequence of steps, for each rule. `phases.rs` ends the process of the only survivor in each
+//! phase of a recovery and of a tie-break. This file has the random runs. `ledger.rs` checks the
+//! schedules in all of them.
 //!
 //! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
 //! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has
@@ -20,6 +21,7 @@ macro_rules! scripts {
 
 mod handovers;
 pub(super) mod ledger;
+mod old_positions;
 pub(super) mod phases;
 mod scripts;
 mod workers;
@@ -205,8 +207,15 @@ mod tests {
     }
 
     #[test]
+    fn outdated_positions_repeat_no_at_most_once_run_and_cause_no_false_report() {
+        for &script in old_positions::SCRIPTS {
+            Deployment::with_schedules(Conditions::IDEAL, 0).play(script).unwrap();
+        }
+    }
+
+    #[test]
     fn the_manual_has_the_ranges_of_the_seeds() {
         // The table of seeds in docs/design/stopping.md, "Tests", depends on these counts.
-        assert_eq!([scripts::cases().len(), phases::cases().len()], [78, 96]);
+        assert_eq!([scripts::cases().len(), phases::cases().len()], [80, 96]);
     }
 }

@@ -49,6 +49,9 @@ pub(super) fn cases() -> Vec<Case> {
             cases.push(Case { script, recovers, is_far });
         }
     }
+    for &script in super::old_positions::SCRIPTS {
+        cases.push(Case { script, recovers: true, is_far: false });
+    }
     cases
 }
 

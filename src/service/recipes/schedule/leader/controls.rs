@@ -151,11 +151,10 @@ impl Leader<'_> {
 
         let record_before = self.record.clone();
         let now = self.clock.now();
+        let may_have_run = self.may_have_run(&request.stat);
         let outcomes = &mut self.record.outcomes;
         outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
-        if may_have_been_restored(request.stat.mzxid, self.guard.term().token()) {
-            // A restore makes zxids jump, and there is such a jump between the request and this
-            // leadership. The request may thus have run after the backup was taken.
+        if may_have_run {
             outcomes.close(ScheduleOutcome::Unknown);
         } else if request.due.is_some_and(|due| due > now.saturating_add(REQUEST_AHEAD_MAX_MS)) {
             // The requested time is in the future, so the caller's clock is wrong.
@@ -187,6 +186,15 @@ impl Leader<'_> {
             is_at_most_once: true,
         });
         self.attempt(Occasion::Requested(due), attempt, job).await
+    }
+
+    /// Returns whether the request with this `stat` may come from a backup, of the tree or of the
+    /// anchor, and have run since that backup was taken.
+    fn may_have_run(&self, stat: &Stat) -> bool {
+        // A restore of the tree makes zxids jump.
+        let is_restored = may_have_been_restored(stat.mzxid, self.guard.term().token());
+        let is_inherited = stat.mzxid == self.created_zxid;
+        is_restored || (is_inherited && !self.scheduler.trusts_exact_positions())
     }
 
     /// Saves the record, and deletes the command at `path`. Returns `false`, and has saved nothing,

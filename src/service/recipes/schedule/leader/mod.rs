@@ -100,6 +100,8 @@ pub(super) struct Leader<'a> {
     /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
     /// of all instances.
     is_restored: bool,
+    /// The czxid of the znode `last`. An inherited request is created in the same transaction.
+    created_zxid: Zxid,
     /// The mzxid of the leader's own znode. Each write of a run requires the znode to still have
     /// this mzxid, so a late write of an earlier run fails. Unlike `token`, it advances even while
     /// an instance of release 0.3 is a candidate.
@@ -192,12 +194,14 @@ impl<'a> Leader<'a> {
 
         let is_unwritten = stat.version == 0 && stored_notes.is_none();
         // If all members were lost, the anchor may have kept the schedule's progress. A new record
-        // continues from that *inheritance*, which is *exact* if no run can have followed it.
+        // continues from that *inheritance*.
         let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
         // A restore makes zxids jump, so a token far above the last write of the record reveals
         // one.
         let is_in_doubt = may_have_been_restored(stat.mzxid, guard.term().token())
-            || inheritance.as_ref().is_some_and(|inheritance| !inheritance.is_exact);
+            || inheritance.as_ref().is_some_and(|inheritance| {
+                !inheritance.is_exact || !scheduler.trusts_exact_positions()
+            });
         let is_restored = is_in_doubt && !Mutant::RepeatsAfterRestore.active();
         // A restored record that looks unwritten may have had leaders whose writes are lost.
         let is_first = is_unwritten && !is_restored && inheritance.is_none();
@@ -230,6 +234,7 @@ impl<'a> Leader<'a> {
                 .map(|(data, _)| AttemptCount::parse(data, has_latest_attempt)),
             has_latest_attempt,
             is_restored,
+            created_zxid: stat.czxid,
             tenure_began_at: scheduler.service.now(),
             turn: scheduler.share.begin_turn(),
             fence_zxid: guard.term().token(),
@@ -420,9 +425,11 @@ impl<'a> Leader<'a> {
 
         let is_restored = mem::take(&mut self.is_restored);
         if is_restored {
-            if schedule.is_at_most_once {
-                warn!(service.client().shared().logger(),
-                    "an at-most-once schedule skips the times that may have run before a restore";
+            // Each new tree comes here, and usually finds nothing overdue.
+            let is_overdue = schedule.peek(self.record.last()).is_some_and(|due| due <= now);
+            if schedule.is_at_most_once && is_overdue {
+                warn!(service.client().shared().logger(), "an at-most-once schedule skips the \
+                    times that may have run before a restore or the loss of the tree";
                     "path" => %self.scheduler.path,
                     "after_ms" => self.record.last(), "until_ms" => now);
             }

@@ -46,7 +46,7 @@ pub(crate) struct Survey {
     /// The number of schedules that some instance takes part in, and that have no place.
     pub(crate) without_place: usize,
     /// The znodes of inherited positions whose schedules have moved on. If they stayed, a schedule
-    /// that an operator deletes would start again from its old position.
+    /// that loses its record would start again from its old position.
     pub(crate) obsolete: Vec<Path>,
 }
 
@@ -161,7 +161,8 @@ impl Applicant {
         };
         // An operator may have given commands since, so these always come from the znodes.
         position.commands = znodes.commands(view, position.record.last());
-        Some(StoredPosition { key: self.key, is_exact, data: position.encode() })
+        let ancestors = StoredPosition::ancestors_of(&znodes.path);
+        Some(StoredPosition { key: self.key, ancestors, is_exact, data: position.encode() })
     }
 }
 

@@ -16,6 +16,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use super::*;
 use crate::{
     config::AnchoredStart,
+    driver::tests::Testbed,
     id::{Lineage, Zxid},
     op::Stat,
     service::{
@@ -160,7 +161,7 @@ fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
     for is_exact in [false, true] {
         let mut position = troubled_position();
         position.commands.request = Some(NOW);
-        let inherited = StoredPosition { key: key("/job"), is_exact, data: position.encode() };
+        let inherited = StoredPosition::from_body(key("/job"), is_exact, &position.encode());
         let mut testbed = sole_member_with(Some(start_with(inherited)));
         let service = Service::new(testbed.client(1));
         let scheduler = Scheduler::new(&service, "/job", daily()).unwrap();
@@ -264,7 +265,7 @@ fn a_schedule_that_runs_takes_the_place_of_one_that_no_instance_has() {
 fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_continued_it() {
     for is_exact in [false, true] {
         let data = position_of(&daily()).encode();
-        let inherited = StoredPosition { key: key("/job"), is_exact, data };
+        let inherited = StoredPosition::from_body(key("/job"), is_exact, &data);
         let mut testbed = sole_member_with(Some(start_with(inherited.clone())));
         let service = Service::new(testbed.client(1));
         let mut survey_after = |path: &str, data: Bytes| {
@@ -293,4 +294,24 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
         assert!(survey.positions[0].is_exact);
         assert_eq!(survey.obsolete, [StoredPosition::path(key("/job"))]);
     }
+}
+
+#[test]
+fn the_deletion_of_a_subtree_finds_the_position_that_a_survey_has_taken_below_it() {
+    let survey = |testbed: &mut Testbed| {
+        let view = testbed.wait(testbed.client(1).on_node(|node| node.view())).unwrap();
+        Survey::take(&view, &BTreeSet::new()).positions
+    };
+    let mut testbed = sole_member();
+    let service = Service::new(testbed.client(1));
+    drop(service.put("/app/jobs/job", "quorate:schedule"));
+    drop(service.put("/app/jobs/job/last", encode_time(NOW)));
+    testbed.wait(service.put("/app/jobs/job/quorate-times", "")).unwrap();
+    let positions = survey(&mut testbed);
+
+    let mut testbed = sole_member_with(Some(start_with(positions[0].clone())));
+    assert_eq!(survey(&mut testbed), positions);
+    let service = Service::new(testbed.client(1));
+    assert_eq!(testbed.wait(service.delete_tree("/app")).unwrap().nodes, 0);
+    assert_eq!(survey(&mut testbed), []);
 }
