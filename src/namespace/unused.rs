@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Applied, Namespace, znode::Znode};
+use super::{Applied, Namespace, look_ahead::PATHS_AHEAD, znode::Znode};
 use crate::{id::Zxid, path::Path, release::Release};
 
 /// An empty transient container, with the signs of how likely it is to be used again.
@@ -32,15 +32,21 @@ impl Namespace {
     /// Returns the empty transient containers, the longest empty first.
     pub(crate) fn unused_containers(&self) -> Vec<UnusedContainer<'_>> {
         let state = &self.state;
-        let describe = |path| {
-            let znode = state.tree.get(Arc::as_ref(path))?;
-            let age = Duration::from_millis(state.wall_ms.saturating_sub(znode.ctime_ms));
-            let empty = Duration::from_micros(state.clock_us.saturating_sub(znode.since_us()));
-            // The creation and the deletion of a child each count as a version.
-            let uses = znode.listing().cversion / 2;
-            Some(UnusedContainer { path, uses, period: age.saturating_sub(empty) })
-        };
-        state.tree.deadlines.unused().filter_map(describe).collect()
+        let paths: Vec<&Arc<str>> = state.tree.deadlines.unused().collect();
+        let mut containers = Vec::with_capacity(paths.len());
+        // Few of these znodes are in the CPU's cache, and the lookups of a chunk overlap.
+        for chunk in paths.chunks(PATHS_AHEAD) {
+            let texts: Vec<&str> = chunk.iter().map(|path| &***path).collect();
+            for (path, znode) in chunk.iter().zip(state.tree.get_all(&texts)) {
+                let znode = znode.expect("the index lists only existing znodes");
+                let age = Duration::from_millis(state.wall_ms.saturating_sub(znode.ctime_ms));
+                let empty = Duration::from_micros(state.clock_us.saturating_sub(znode.since_us()));
+                // The creation and the deletion of a child each count as a version.
+                let uses = znode.listing().cversion / 2;
+                containers.push(UnusedContainer { path, uses, period: age.saturating_sub(empty) });
+            }
+        }
+        containers
     }
 
     /// Deletes those of `paths` that are transient containers, and have been empty since the
@@ -49,6 +55,10 @@ impl Namespace {
         if self.state.release < Release::V0_9 {
             return Applied::Nothing;
         }
+        let texts: Vec<&str> = paths.iter().take(PATHS_AHEAD).map(Path::as_str).collect();
+        self.state.tree.look_ahead(&texts);
+        self.state.history.look_ahead(texts.len());
+
         let at = self.stamp();
         // A container that was used or created again after the leader chose it keeps the grace
         // period of that use.
