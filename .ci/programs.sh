@@ -199,7 +199,6 @@ patch_programs() {
         0.8)
             # Contradiction: only this release removes the path of a lock with its last holder.
             edit '/"the semaphore is left"/d' cli/tests/commands/shared_locks.rs
-            edit '/The sessions of the claims expire/,/^}/c }' tests/integration/storage/transient.rs
             ;;
     esac
     if since 0.5 && [ "$release" != "$newest_rules" ]; then

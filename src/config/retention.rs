@@ -55,5 +55,6 @@ const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
 /// unless the limits are configured. The default itself stays higher, because founders of all
 /// releases must produce the same bootstrap snapshot (docs/design/releases.md, "Limits").
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;
-/// The unused paths of locks that are kept. They take about 4 MiB.
-const UNUSED_CONTAINERS: usize = 10_000;
+/// The unused paths of locks that are kept. With more, a flood of new names no longer fits into the
+/// CPU's cache, and each lock gets slower (`cargo bench --bench locks`).
+const UNUSED_CONTAINERS: usize = 2_000;

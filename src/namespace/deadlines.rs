@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::OrdSet;
 
 use super::znode::Znode;
-use crate::release::Release;
+use crate::{id::Zxid, release::Release};
 
 /// The TTL znodes and the empty containers, by time. Cloning is O(1).
 #[derive(Clone)]
@@ -19,15 +19,16 @@ pub(super) struct Deadlines {
     /// The TTL znodes and ordinary containers, by the end of their lifetime.
     ordinary: OrdSet<(u64, Arc<str>)>,
     /// The transient containers, by the start of their grace period. They are kept apart so that
-    /// the leader can count them, and choose among them, beside millions of TTL znodes.
-    transient: OrdSet<(u64, Arc<str>)>,
+    /// the leader can count them, and choose among them, beside millions of TTL znodes. The
+    /// cluster's clock is coarse, so the zxid of the last use orders those of the same time.
+    transient: OrdSet<((u64, Zxid), Arc<str>)>,
 }
 
 /// The position of a znode in [`Deadlines`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deadline {
     Ordinary { end_us: u64 },
-    Transient { since_us: u64 },
+    Transient { since: (u64, Zxid) },
 }
 
 impl Deadlines {
@@ -37,15 +38,15 @@ impl Deadlines {
 
     pub(super) fn insert(&mut self, deadline: Deadline, path: Arc<str>) {
         match deadline {
-            Deadline::Ordinary { end_us } => self.ordinary.insert((end_us, path)),
-            Deadline::Transient { since_us } => self.transient.insert((since_us, path)),
+            Deadline::Ordinary { end_us } => self.ordinary.insert((end_us, path)).map(drop),
+            Deadline::Transient { since } => self.transient.insert((since, path)).map(drop),
         };
     }
 
     pub(super) fn remove(&mut self, deadline: Deadline, path: Arc<str>) {
         let removed = match deadline {
-            Deadline::Ordinary { end_us } => self.ordinary.remove(&(end_us, path)),
-            Deadline::Transient { since_us } => self.transient.remove(&(since_us, path)),
+            Deadline::Ordinary { end_us } => self.ordinary.remove(&(end_us, path)).map(drop),
+            Deadline::Transient { since } => self.transient.remove(&(since, path)).map(drop),
         };
         debug_assert!(removed.is_some(), "each deadline is in the index");
     }
@@ -71,7 +72,7 @@ impl Deadlines {
     pub(super) fn of(&self, znode: &Znode) -> Option<Deadline> {
         let end_us = self.lifetime_end(znode)?;
         if znode.is_transient() {
-            Some(Deadline::Transient { since_us: znode.since_us() })
+            Some(Deadline::Transient { since: (znode.since_us(), znode.listing().pzxid) })
         } else {
             Some(Deadline::Ordinary { end_us })
         }
@@ -85,7 +86,7 @@ impl Deadlines {
     pub(super) fn any(&self, release: Release) -> bool {
         let latest = self.transient.get_max();
         !self.ordinary.is_empty()
-            || latest.is_some_and(|(since_us, _)| *since_us >= since_us_min(release))
+            || latest.is_some_and(|((since_us, _), _)| *since_us >= since_us_min(release))
     }
 
     /// Returns up to `max` znodes whose lifetime `has_ended`, with that end, earliest first.
@@ -95,14 +96,14 @@ impl Deadlines {
         has_ended: impl Fn(u64) -> bool,
         max: usize,
     ) -> Vec<(u64, &Arc<str>)> {
-        let mut ended = Vec::new();
-        let sets =
-            [(&self.ordinary, 0, 0), (&self.transient, since_us_min(release), self.grace_us)];
-        for (set, first_us, delay_us) in sets {
-            let entries = set.range((first_us, Arc::from(""))..);
-            let ends = entries.map(|(time_us, path)| (time_us.saturating_add(delay_us), path));
-            ended.extend(ends.take_while(|(end_us, _)| has_ended(*end_us)).take(max));
-        }
+        let ordinary = self.ordinary.iter().map(|(end_us, path)| (*end_us, path));
+        let first = ((since_us_min(release), Zxid::default()), Arc::from(""));
+        let transient = self.transient.range(first..);
+        let transient =
+            transient.map(|((since_us, _), path)| (since_us.saturating_add(self.grace_us), path));
+        let has_ended = |(end_us, _): &(u64, &Arc<str>)| has_ended(*end_us);
+        let mut ended = Vec::from_iter(ordinary.take_while(has_ended).take(max));
+        ended.extend(transient.take_while(has_ended).take(max));
         crate::collections::sort_by_key(&mut ended, |entry| *entry);
         ended.truncate(max);
         ended

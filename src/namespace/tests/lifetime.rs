@@ -323,6 +323,7 @@ fn an_unused_container_tells_how_often_and_for_how_long_it_was_used() {
     }
     fixture.ns.begin_entry(5_000_000, 9_000);
     let unused = fixture.ns.unused_containers();
-    let unused = Vec::from_iter(unused.iter().map(|it| (&**it.path, it.uses, it.period.as_secs())));
+    let unused =
+        Vec::from_iter(unused.iter().map(|one| (&**one.path, one.uses, one.period.as_secs())));
     assert_eq!(unused, [("/once", 1, 0), ("/often", 3, 3)]);
 }

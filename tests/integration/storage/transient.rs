@@ -1,15 +1,17 @@
-//! The containers that `tests/stores/transient/mod.rs` left behind. Those of the last round are only
-//! in the log, which is replayed under the rules of 0.8.
+//! The containers that `tests/stores/transient/mod.rs` left behind are still *transient*: until the
+//! upgrade is finished, they are removed with their last child, and not after a grace period. Those
+//! of the last round are only in the log.
 
 use std::time::Duration;
 
 use fixtures::world::{World, numbers};
 use quorate::List;
+use tempfile::TempDir;
 
 use super::releases::{V0_8, check_recovered, copy, founders, open, path, stores};
 
-#[test]
-fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
+/// Opens a copy of the stores. Returns its directory, the cluster, and the paths of the containers.
+fn recovered() -> (TempDir, World, Vec<String>) {
     let stored = stores(V0_8);
     let copies = tempfile::tempdir().expect("a directory");
     let mut cluster = open(founders(), |id| {
@@ -28,8 +30,31 @@ fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
     for container in &containers {
         assert!(children(&cluster, container).is_some(), "{container} is missing");
     }
+    (copies, cluster, containers)
+}
 
-    // The upgrade is finished before the sessions of the claims expire.
+#[test]
+fn containers_of_0_8_are_removed_with_their_last_claim() {
+    let (_copies, mut cluster, containers) = recovered();
+    // The sessions of the claims expire.
+    cluster.until(|cluster| {
+        let counts = containers.iter().filter_map(|container| children(cluster, container));
+        let counts: Vec<usize> = counts.collect();
+        assert!(!counts.contains(&0), "a container has outlived its children");
+        counts.is_empty()
+    });
+    assert_eq!(children(&cluster, "/transient"), None);
+    for round in ROUNDS {
+        assert_eq!(children(&cluster, &format!("/written-{round}")), Some(0));
+    }
+}
+
+#[test]
+fn containers_of_0_8_get_a_grace_period_after_the_upgrade() {
+    let (_copies, mut cluster, containers) = recovered();
+    let client = cluster.servers[&numbers()[0]].host.client();
+    cluster.finish(client.finish_upgrade()).expect("all members run this release");
+
     cluster.until(|cluster| children(cluster, "/transient/1/lock") == Some(0));
     cluster.run_for(Duration::from_secs(50));
     for container in &containers {

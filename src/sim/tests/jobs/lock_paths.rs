@@ -44,7 +44,7 @@ fn member_of(release: Release) -> Fleet {
     Fleet::of(builder.config(move |config| config.limits(limits.clone()).release(release)))
 }
 
-/// Returns the znodes of `/orders` that remain when the rules of `release` have removed all they do.
+/// Returns the znodes of `/orders` that remain for good under the rules of `release`.
 fn leftovers(fleet: &mut Fleet, release: Release) -> Vec<String> {
     if release > Release::V0_8 {
         // A semaphore has four levels, and each waits for the grace period and a renewal interval.
