@@ -59,15 +59,14 @@ quoted() {
 
 # check DIRECTORY SED_SCRIPT: runs each page's first `sh` block there, as the script changes it.
 check() {
-    local page process
+    local page
     cd "$1"
     for page in README.md docs/service.md; do
         awk '/^```sh/ { inside = 1; next } inside && /^```/ { exit } inside' "quorate/$page" |
             sed "$2" | bash -e
     done
     readme_program quorate/README.md >hello/src/main.rs
-    quoted quorate/README.md main.rs >orders/src/main.rs
-    quoted quorate/docs/service.md main.rs | diff - orders/src/main.rs
+    quoted quorate/docs/service.md main.rs >orders/src/main.rs
     quoted quorate/docs/service.md app.rs >orders/src/app.rs
     # In one workspace, both programs use one build of the library.
     printf '[workspace]\nresolver = "3"\nmembers = ["hello", "orders"]\nexclude = ["quorate"]\n' \
@@ -78,11 +77,7 @@ check() {
 
     cargo build --workspace
     cargo test --workspace
-    "$CARGO_TARGET_DIR/debug/hello" >output &
-    process=$!
-    eventually grep -q "writing report" output || true
-    kill "$process"
-    grep -m 1 "writing report" output
+    "$CARGO_TARGET_DIR/debug/hello" | grep "is now.*broker-2"
     unshare --net python3 -B "$tree/tests/deploy/consumer.py" "$CARGO_TARGET_DIR/debug/orders"
 }
 
@@ -105,6 +100,10 @@ check_object_store() {
     unshare --net python3 -B "$tree/tests/deploy/bucket_consumer.py" "$CARGO_TARGET_DIR/debug/bucket"
 }
 
+# The example that the manual names must run without the repository.
+if [ "$mode" != --resolve-only ]; then
+    (cd "$work/packaged/quorate" && cargo run --example own_transport)
+fi
 check_object_store
 check "$work/packaged" ""
 check "$work/git" "s|--path ../quorate/anchors|quorate-anchors --git file://$repository|

@@ -18,7 +18,7 @@
 //! - Operate: [`failures`], [`recovery`], [`anchor_events`], [`anchor_platforms`], [`observing`],
 //!   [`configuration`], [`upgrading`].
 //! - Repair: [`on_call`], [`problems`], [`split_brain`].
-//! - Embed without `Member`: [`embedding`], [`members`].
+//! - Embed without `Member`: [`embedding`], [`own_store`], [`members`].
 //! - Serve ZooKeeper clients: [`sharing`].
 //! - Evaluate: [`performance`], [`comparison`].
 //!
@@ -111,6 +111,10 @@ pub mod clients {}
 #[doc = include_str!("../docs/embedding.md")]
 #[doc = link_script!()]
 pub mod embedding {}
+
+#[doc = include_str!("../docs/own-store.md")]
+#[doc = link_script!()]
+pub mod own_store {}
 
 #[doc = include_str!("../docs/members.md")]
 #[doc = link_script!()]

@@ -1946,7 +1946,8 @@ pub mod server_message_record {
         #[prost(bool, tag = "20")]
         ClaimRemoved(bool),
         /// Since version 6, if the client has set `takes_reports`: 1 if the watched path is readable or absent,
-        /// 2 if it is unreadable, 3 like 1 if a hidden change calls for a reload. The first one follows `armed`.
+        /// 2 if it is unreadable, 3 like 1 if a hidden change calls for a reload, 4 like 1 if a readable
+        /// znode has become unreadable. The first one follows `armed`.
         #[prost(uint32, tag = "21")]
         Access(u32),
     }

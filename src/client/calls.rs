@@ -218,6 +218,12 @@ macro_rules! calls {
         /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
         /// for at most the request timeout until the member has applied `from` and set the watch.
         ///
+        /// A watch from now on reports no change that the member applied before its restart, and
+        /// its view has those changes. The last of them need a leader's confirmation, for which the
+        /// call waits during the member's first ten election timeouts (5 s by default). After that,
+        /// a member without a quorum sets the watch on the state that it is sure of, and ends it
+        /// with `Compacted` if an earlier change to the watched znodes turns up.
+        ///
         /// Events contain only paths; to get data, use [`watch_with`](Self::watch_with) and
         /// [`Detail`](crate::Detail).
         ///

@@ -34,6 +34,7 @@ mod shared;
 pub(crate) mod state;
 pub(crate) mod states;
 pub(crate) mod streams;
+mod voters;
 mod watcher;
 
 use std::{
@@ -60,7 +61,7 @@ use crate::{
     node::{Image, Status},
     op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    request::{Caller, Consistency, MembershipError, Read, ReadOp, Request, RequestError, Watch},
+    request::{Caller, Consistency, Read, ReadOp, Request, RequestError, Watch},
     task::HostSignal,
 };
 
@@ -339,7 +340,8 @@ impl Client {
         self.request(identity, |promise| Call::Local(LocalCall::Loads(promise)))
     }
 
-    /// Adds a learner, whose id must never have been used.
+    /// Adds a learner, whose id must never have been used. To add a voter, use
+    /// [`add_voter`](Self::add_voter).
     ///
     /// Any member accepts membership changes and forwards them to the leader. If the leader rejects
     /// a change, the membership is unchanged and
@@ -352,35 +354,6 @@ impl Client {
     #[doc(alias("member_add", "reconfig"))]
     pub fn add_learner(&self, id: NodeId) -> Completion<()> {
         self.change(Request::AddLearner(id))
-    }
-
-    /// Promotes a learner to voter as soon as it has caught up, which must be within `timeout`.
-    ///
-    /// The call also waits for an election or another change of the membership to finish. Dropping
-    /// the result stops the waiting, but not a promotion that has been submitted.
-    ///
-    /// After the timeout, the call fails with the last refusal of [`promote`](Self::promote). An
-    /// attempt that is in progress at the timeout is still awaited, which takes the request timeout
-    /// if there is no leader.
-    pub fn promote_when_ready(&self, id: NodeId, timeout: Duration) -> Completion<()> {
-        let client = self.clone();
-        self.run_cancellable_write(async move {
-            let deadline = client.now().saturating_add(timeout);
-            loop {
-                match client.promote(id).await {
-                    // These refusals end by themselves: with an election, the return of a voter,
-                    // the learner's progress, or the end of another change.
-                    Err(Error::Request(
-                        RequestError::NoLeader
-                        | RequestError::NoMajorityLeft { .. }
-                        | RequestError::Membership(
-                            MembershipError::NotCaughtUp { .. } | MembershipError::UnderWay,
-                        ),
-                    )) if client.now() < deadline => client.sleep(PROMOTION_INTERVAL).await,
-                    result => return result,
-                }
-            }
-        })
     }
 
     /// Promotes a learner that has caught up to voter. To wait for that, use
@@ -573,6 +546,3 @@ impl fmt::Debug for Client {
         f.debug_struct("Client").finish_non_exhaustive()
     }
 }
-
-/// The interval between attempts to promote a learner that is behind.
-const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);

@@ -31,8 +31,8 @@ macro_rules! impl_stream {
             /// Blocks until the next item, as [`Iterator::next`] does.
             ///
             /// **Do not call this in async code**, even though the compiler suggests removing the
-            /// `.await` after it. Await `next_async` there, or `changed` on a followed value, or
-            /// use [`into_stream`](Self::into_stream).
+            /// `.await` after it. Await `next_async` there, or `changed` on a followed value or
+            /// a mirror, or use [`into_stream`](Self::into_stream).
             #[expect(clippy::should_implement_trait, reason = "it selects one of two traits")]
             pub fn next(&mut self) -> Option<$item> {
                 Iterator::next(self)

@@ -178,9 +178,14 @@ impl Follows {
         self.count_changes(id, &changes, routes.now);
         let Some(group) = self.groups.get(&id) else { return };
         let Some(feed) = &group.feed else { return };
+        if group.is_paused() {
+            return;
+        }
         let cell = group.any_cell();
+        // A mirror has no unreadable znodes if the member reports them.
+        let is_exact = cell.scope == Scope::Mirror && group.access.detection == Detection::Reports;
         let has_new_acl = || changes.events.iter().any(|event| event.kind == EventKind::AclChanged);
-        if cell.scope != Scope::Value && has_new_acl() {
+        if cell.scope != Scope::Value && !is_exact && has_new_acl() {
             // The reload drops the znodes that are unreadable, or were deleted while they were. A
             // single value needs none, because the event itself has its data.
             let deadline = group.access.reload_deadline.unwrap_or(Duration::MAX);

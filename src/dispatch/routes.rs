@@ -24,7 +24,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{
-        Lease, NodeGone, Session, Watcher,
+        Error, Lease, NodeGone, Session, Watcher,
         answer::Reply,
         completion::{Failure, Promise},
         state::{
@@ -37,7 +37,7 @@ use crate::{
         ids::{ConnectionId, RequestKind},
         sessions::{SessionWrite, Sessions},
     },
-    id::{LeaseId, Secret, SessionId, Zxid},
+    id::{LeaseId, Lineage, Secret, SessionId, Zxid},
     namespace::outcome_bytes,
     op::Identities,
     request::{
@@ -151,6 +151,8 @@ pub(crate) enum Routed {
         session: SessionId,
         cause: Detach,
     },
+    /// A watch that had to wait has started after this zxid.
+    Armed(u64, Zxid, Lineage),
     /// The events of one transaction for a watch.
     Changes(u64, Delivery),
     /// A watch has had all its events up to this zxid.
@@ -319,6 +321,10 @@ impl Routes {
         collections::sort_by_key(&mut watches, |(watch, _)| *watch);
         for (_, owner) in watches {
             match owner {
+                // No request has failed, so the error of one would name the wrong cause and remedy.
+                WatchOwner::Handle(stream, _) if matches!(gone, NodeGone::Replaced) => {
+                    stream.end(Error::WatchEnded(WatchEnd::NodeEnded));
+                }
                 WatchOwner::Handle(stream, _) => {
                     // A watch changes nothing, so its error must not report an unknown outcome.
                     let was_submitted = false;

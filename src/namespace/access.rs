@@ -145,9 +145,9 @@ impl Change {
         self.values().next()?.acl()
     }
 
-    /// Returns whether the znode existed before the change, and `who` could read it.
+    /// Returns whether `who` could read the znode before or after the change.
     pub(crate) fn was_readable_by(&self, who: &Identities) -> bool {
-        self.before.as_ref().is_some_and(|value| value.is_readable_by(who))
+        self.values().any(|value| value.is_readable_by(who))
     }
 
     /// Returns whether the znode has a restrictive ACL before or after the change.

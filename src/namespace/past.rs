@@ -210,7 +210,7 @@ impl fmt::Debug for Diff {
     }
 }
 
-/// A znode that differs between two zxids.
+/// A znode that differs between two zxids, as a [`Diff`] or a mirror of a subtree reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Difference {

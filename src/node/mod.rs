@@ -260,6 +260,8 @@ pub struct Node {
     source: Source,
     /// The requests that wait until this member knows the cluster's rules and limits.
     early: EarlyRequests,
+    /// Set until the node has applied all entries that it may have applied before it was opened.
+    restoring: Option<requests::restoring::Restoring>,
     /// The unanswered writes, and the sessions that are attached to this member.
     pending: PendingCommands,
     reads: Reads,
@@ -353,6 +355,7 @@ impl Node {
         self.update_tie();
         // This releases the local reads that wait for the state of a replaced node (see `read`).
         self.tick_read_floor();
+        self.tick_restoring();
         self.tick_requests();
         self.tick_keep_alives();
         // This asks the leader to allow very short sessions, if this member is configured for them.
@@ -538,6 +541,9 @@ impl Node {
     /// Registers a watch and atomically returns a view of the tree, so that no change is missed
     /// between the two. Both are restricted to the znodes that the caller may read.
     ///
+    /// The watch starts from the state that this node has applied. Just after [`open`](Self::open),
+    /// that can be older than the state of its previous run, so first make a linearizable read.
+    ///
     /// # Errors
     ///
     /// Returns [`SubmitError::Compacted`] if the watch resumes from before the retained history or
@@ -548,24 +554,29 @@ impl Node {
     /// [`SubmitError::Overloaded`] if the limit on watches is reached, and
     /// [`SubmitError::RateLimited`] if the session exceeds its rate limit.
     pub fn watch(&mut self, watch: Watch) -> Result<Armed, SubmitError> {
+        let (id, identities, from) = self.admit_watch(&watch)?;
+        let view = self.view().seen_by(identities.clone());
+        let flow = self.flow_of(&watch.caller);
+        self.watches.insert(id, watch, identities, from, flow, &self.namespace);
+        Ok(Armed { id, view })
+    }
+
+    /// Checks a new watch. Returns its id, the identities of its caller, and its start.
+    fn admit_watch(&mut self, watch: &Watch) -> Result<(WatchId, Identities, Zxid), SubmitError> {
         self.check_running()?;
         let identities = self.identities_of(&watch.caller)?;
         let max = self.config.limits.watches_max;
         refuse_if(self.watches.len() >= max, "watches_max", max)?;
-        let from = self.start_of_watch(&watch)?;
+        let from = self.start_of_watch(watch)?;
         if let Caller::Session(session) = watch.caller {
             let queue = self.pending.attached(session)?;
             queue.check_rate(session, &self.config, self.clock.tick)?;
             self.pending.charge(session, &self.config);
         }
 
-        // Watch ids and tickets come from one counter.
-        let id = WatchId(self.pending.take_ticket().0);
         self.drain.is_due = true;
-        let view = self.view().seen_by(identities.clone());
-        let flow = self.flow_of(&watch.caller);
-        self.watches.insert(id, watch, identities, from, flow, &self.namespace);
-        Ok(Armed { id, view })
+        // Watch ids and tickets come from one counter.
+        Ok((WatchId(self.pending.take_ticket().0), identities, from))
     }
 
     /// Returns the zxid after which a watch starts, or fails if this node cannot deliver every

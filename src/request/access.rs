@@ -16,4 +16,7 @@ pub(crate) enum Access {
     /// Like `Granted`, and the copy must be loaded again, because it may have missed a change that
     /// no event will make up for.
     Outdated,
+    /// Like `Granted`, and a znode of the copy has become unreadable, so its later changes are
+    /// hidden. Only a copy that must be exact is loaded again for that.
+    Shrunk,
 }

@@ -63,7 +63,8 @@ pub(crate) trait Endpoint {
     /// two is missed.
     ///
     /// A node returns a view of the tree. A link has none: a later event confirms the registration
-    /// and, if `content` is set, carries the current state of the watched znodes.
+    /// and, if `content` is set, carries the current state of the watched znodes. A node that has
+    /// just started may also confirm a watch without `content` later.
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
     /// Makes a node report what ACLs hide from a watch that was just [armed](Self::arm), and

@@ -320,7 +320,9 @@ impl ReadOp {
 /// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// Reads the state that this node has applied. It may be stale, but never goes backwards.
+    /// Reads the state that this node has applied, without a quorum. It may be stale, but never
+    /// goes backwards while the member runs. After a restart, it lacks the member's last few writes
+    /// until a leader has confirmed them.
     Local,
     /// Waits until this node has applied the given transaction, then reads.
     AtLeast(Zxid),
@@ -614,9 +616,10 @@ pub enum WatchEnd {
     /// attachment.
     #[error("its session is no longer attached")]
     Detached,
-    /// The node has stopped. Its status gives the reason. Resume from the last zxid on a running
-    /// member. If the whole host has stopped, a `Watcher` ends with `Error::Closed` instead.
-    #[error("the node has stopped")]
+    /// The node has stopped, for example because its member replaces a lost store. Its status gives
+    /// the reason. Resume from the last zxid on a running member, which may be the same one. If the
+    /// whole host has stopped, a `Watcher` ends with `Error::Closed` instead.
+    #[error("the node has stopped, or was replaced by one that rejoins; set the watch again")]
     NodeEnded,
     /// The cluster has lost changes that this remote client had seen, because the members' data
     /// directories were replaced with older copies. Discard what was read, read the tree again and

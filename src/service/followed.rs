@@ -114,13 +114,14 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "watch", alias = "NodeCache", alias = "CuratorCache")]
+    #[doc(alias = "watch", alias = "NodeCache")]
     pub fn follow(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         with_path(path, |path| Followed::checked_value(self.client(), path))
     }
 
     /// Follows the znode at `path` and all its descendants, as a map from path to data. Waits as
-    /// [`follow`](Self::follow) does.
+    /// [`follow`](Self::follow) does. To learn which znodes have changed, use
+    /// [`mirror`](Self::mirror).
     ///
     /// # Errors
     ///
@@ -340,6 +341,11 @@ impl<T> Followed<T> {
         self.source.cell.version()
     }
 
+    /// Returns the state that the host shares with this follower, and the client of that host.
+    pub(super) fn parts(&self) -> (&Arc<FollowedCell>, &Client) {
+        (&self.source.cell, &self.source.client)
+    }
+
     /// Returns the value if it is newer than version `seen`, or the error that has ended it.
     fn newer_than(&self, seen: u64) -> Option<Result<T, Error>> {
         let cell = &self.source.cell;
@@ -422,10 +428,10 @@ impl<T> Followed<T> {
         let mut znodes = self.source.znodes.lock();
         let (update, version) = cell.take();
         if let Some(snapshot) = update.snapshot {
-            *znodes = Snapshots::new(cell.read(snapshot));
+            *znodes = Snapshots::new(cell.read(snapshot, |content| content.data));
         }
-        for (path, data) in update.changes {
-            znodes.set(path, data);
+        for (path, content) in update.changes {
+            znodes.set(path, content.map(|content| content.data.clone()));
         }
         (znodes, version)
     }

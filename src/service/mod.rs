@@ -36,6 +36,7 @@ mod values;
 mod update;
 
 mod followed;
+mod mirror;
 
 mod recipes;
 
@@ -96,6 +97,7 @@ pub use followed::Followed;
 pub use held_lock::HeldLock;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
+pub use mirror::Mirror;
 pub use operation::Operation;
 #[cfg(feature = "tcp")]
 pub(crate) use recipes::Survey;

@@ -11,12 +11,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     mem,
+    sync::Arc,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{id::Zxid, op::EventKind, path::Path, task::Notify};
+use crate::{
+    id::Zxid,
+    op::{Content, EventKind},
+    path::Path,
+    task::Notify,
+};
 
 /// The changes after a snapshot, kept until every follower has read them.
 ///
@@ -31,14 +36,16 @@ pub(crate) struct Feed {
     journal: Mutex<Journal>,
 }
 
-/// The new data at a path. `None` removes the path from a follower's copy.
-pub(crate) type NewData = (Path, Option<Bytes>);
+/// The new content at a path. `None` removes the path from a follower's copy.
+pub(crate) type NewData = (Path, Option<Arc<Content>>);
 
 /// The changes that the host has recorded since a follower last read the feed.
 #[derive(Debug, Default)]
 struct Inbox {
     /// The number of recorded transactions.
     version: u64,
+    /// The last of them, or 0 if there is none.
+    zxid: Zxid,
     changes: BTreeMap<Path, Change>,
     /// The followers that the journal does not know yet, each as its id and its position.
     joined: Vec<(u64, u64)>,
@@ -66,7 +73,7 @@ struct Journal {
 #[derive(Debug)]
 struct Change {
     /// The new data, or `None` if the path no longer belongs in a follower's copy.
-    data: Option<Bytes>,
+    data: Option<Arc<Content>>,
     /// Whether the znode was deleted. `data` is also `None` for a znode that exists but is not
     /// followed, such as a persistent child where only ephemeral ones are.
     is_deletion: bool,
@@ -96,11 +103,13 @@ impl Feed {
     /// Records the changes of one transaction, and adds the followers to notify to `woken`.
     pub(super) fn record(
         &self,
+        zxid: Zxid,
         changes: impl Iterator<Item = (EventKind, NewData)>,
         woken: &mut Vec<Notify>,
     ) {
         let mut inbox = self.inbox.lock();
         inbox.version += 1;
+        inbox.zxid = zxid;
         let version = inbox.version;
         let newest_position = inbox.newest_position;
         for (kind, (path, data)) in changes {
@@ -131,11 +140,13 @@ impl Feed {
         inbox.version
     }
 
-    /// Adds the changes that a follower has not read to `unread`. Returns its new position.
-    pub(super) fn read(&self, follower: u64, unread: &mut Vec<NewData>) -> u64 {
+    /// Adds the changes that a follower has not read to `unread`. Returns its new position, and the
+    /// zxid of the state that the changes lead to.
+    pub(super) fn read(&self, follower: u64, unread: &mut Vec<NewData>) -> (u64, Zxid) {
         let mut journal = self.journal.lock();
         let mut inbox = self.inbox.lock();
         let version = inbox.version;
+        let zxid = inbox.zxid.max(self.snapshot_zxid);
         inbox.newest_position = version;
         let changes = mem::take(&mut inbox.changes);
         let joined = mem::take(&mut inbox.joined);
@@ -158,7 +169,7 @@ impl Feed {
             }
             journal.insert(path, change);
         }
-        version
+        (version, zxid)
     }
 
     /// Removes a follower, and the changes that were kept only for it.
@@ -240,14 +251,16 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::op::Stat;
 
-    type Znodes = BTreeMap<Path, Bytes>;
+    type Znodes = BTreeMap<Path, Arc<Content>>;
 
     /// Sets the znode `/name` of `tree` to one byte, or deletes it if `data` is `None`. Records
     /// that change in `feed`.
     fn write(feed: &Feed, tree: &mut Znodes, name: u64, data: Option<u8>) {
         let path = Path::new(&format!("/{name}")).unwrap();
-        let data = data.map(|byte| Bytes::from(vec![byte]));
+        let data =
+            data.map(|byte| Arc::new(Content { data: vec![byte].into(), stat: Stat::default() }));
         let kind = match data.clone() {
             Some(data) => match tree.insert(path.clone(), data) {
                 Some(_) => EventKind::DataChanged,
@@ -256,7 +269,7 @@ mod tests {
             None if tree.remove(&path).is_some() => EventKind::Deleted,
             None => return,
         };
-        feed.record([(kind, (path, data))].into_iter(), &mut Vec::new());
+        feed.record(Zxid::ZERO, [(kind, (path, data))].into_iter(), &mut Vec::new());
     }
 
     /// Applies the changes that the follower with this id has not read yet to its `copy`.
@@ -346,7 +359,11 @@ mod tests {
         // Records one transaction, and returns the number of followers that it wakes.
         let record = || {
             let mut woken = Vec::new();
-            feed.record([(EventKind::DataChanged, (Path::root(), None))].into_iter(), &mut woken);
+            feed.record(
+                Zxid::ZERO,
+                [(EventKind::DataChanged, (Path::root(), None))].into_iter(),
+                &mut woken,
+            );
             woken.len()
         };
         for follower in 0..10 {

@@ -18,7 +18,6 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
@@ -30,6 +29,7 @@ use crate::{
         },
     },
     cost::{self, Unit},
+    id::Zxid,
     namespace::{Contents, View},
     op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
     path::Path,
@@ -66,6 +66,8 @@ pub(crate) enum Scope {
     Value,
     /// That znode and all its descendants.
     Subtree,
+    /// Like `Subtree`, for a copy that is always exactly the readable subtree at one zxid.
+    Mirror,
     /// Its direct children that are ephemeral, such as registrations or candidates.
     EphemeralChildren,
 }
@@ -112,6 +114,8 @@ pub(crate) struct Update {
     pub(crate) snapshot: Option<Snapshot>,
     /// To be applied after the snapshot, in order.
     pub(crate) changes: Vec<NewData>,
+    /// The zxid of the state that results.
+    pub(crate) zxid: Zxid,
 }
 
 /// The followed znodes at one zxid. Cloning is cheap.
@@ -242,8 +246,9 @@ impl FollowedCell {
             return false;
         }
         cost::count(Unit::Event, changes.events.len());
+        let zxid = changes.zxid;
         let changes = changes.events.into_iter().map(|Event { kind, path, after, .. }| {
-            let data = after.filter(|after| self.includes(&path, after)).map(|after| after.data);
+            let data = after.filter(|after| self.includes(&path, after)).map(Arc::from);
             // The feed drops a creation together with its deletion if no follower has read it. But
             // the cell of a single value may still hold an earlier znode, whose deletion an ACL has
             // hidden, and then needs the later deletion. So its creations are recorded as changes
@@ -252,7 +257,7 @@ impl FollowedCell {
             let kind = if may_replace { EventKind::DataChanged } else { kind };
             (kind, (path, data))
         });
-        feed.record(changes, woken);
+        feed.record(zxid, changes, woken);
         true
     }
 
@@ -275,21 +280,28 @@ impl FollowedCell {
         drop(state);
         let mut changes = Vec::new();
         let mut version = 0;
+        let mut zxid = Zxid::ZERO;
         for joined in feeds {
-            version = joined.version_at(joined.feed.read(self.id, &mut changes));
+            let feed_version;
+            (feed_version, zxid) = joined.feed.read(self.id, &mut changes);
+            version = joined.version_at(feed_version);
         }
-        (Update { snapshot, changes }, version)
+        (Update { snapshot, changes, zxid }, version)
     }
 
-    /// Reads a snapshot of this cell into a map.
-    pub(crate) fn read(&self, snapshot: Snapshot) -> BTreeMap<Path, Bytes> {
-        match snapshot {
+    /// Reads a snapshot of this cell into a map, with the part of each znode that `keep` returns.
+    pub(crate) fn read<T>(&self, snapshot: Snapshot, keep: fn(Content) -> T) -> BTreeMap<Path, T> {
+        let znodes: Box<dyn Iterator<Item = (Path, Content)>> = match snapshot {
             Snapshot::Znodes(znodes) => {
                 let znodes = Arc::unwrap_or_clone(znodes).into_iter();
-                self.collect(znodes.map(|znode| (znode.path, znode.content)))
+                Box::new(znodes.map(|znode| (znode.path, znode.content)))
             }
-            Snapshot::View(view) => self.collect(Contents::new(*view, &self.filter())),
-        }
+            Snapshot::View(view) => Box::new(Contents::new(*view, &self.filter())),
+        };
+        znodes
+            .filter(|(path, content)| self.includes(path, content))
+            .map(|(path, content)| (path, keep(content)))
+            .collect()
     }
 
     /// Returns a number that grows with each change, and is 0 before the first load.
@@ -347,17 +359,12 @@ impl FollowedCell {
         self.dropped.load(Ordering::Acquire)
     }
 
-    fn collect(&self, znodes: impl Iterator<Item = (Path, Content)>) -> BTreeMap<Path, Bytes> {
-        znodes
-            .filter(|(path, content)| self.includes(path, content))
-            .map(|(path, content)| (path, content.data))
-            .collect()
-    }
-
     fn filter(&self) -> Filter {
         match self.scope {
             Scope::Value => Filter::Node(self.path.clone()),
-            Scope::Subtree | Scope::EphemeralChildren => Filter::Subtree(self.path.clone()),
+            Scope::Subtree | Scope::Mirror | Scope::EphemeralChildren => {
+                Filter::Subtree(self.path.clone())
+            }
         }
     }
 

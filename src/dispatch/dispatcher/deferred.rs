@@ -41,13 +41,26 @@ impl Dispatcher {
     /// Completes the call that waits for a watch to be *armed*, which means registered on the
     /// member.
     pub(crate) fn armed(&mut self, watch: WatchId, zxid: Zxid, lineage: Lineage) {
+        // A remote client has no tree, so its view has only the lineage and the zxid from which the
+        // watch starts.
+        self.watch_started(watch, View::absent(lineage, zxid));
+    }
+
+    /// Tells the owner of a watch that it has started from `view`.
+    pub(crate) fn watch_started(&mut self, watch: WatchId, view: View) {
         // Look before removing the entry, because a watch with any other owner must keep it.
-        if let Some(WatchOwner::Arming(..)) = self.routes.watch_owner(watch) {
-            if let Some(WatchOwner::Arming(promise, buffer)) = self.routes.take_watch_owner(watch) {
-                // A remote client has no tree, so its view has only the lineage and the zxid from
-                // which the watch starts.
-                self.complete_watch_call(watch, View::absent(lineage, zxid), promise, buffer);
+        match self.routes.watch_owner(watch) {
+            Some(WatchOwner::Arming(..)) => {
+                if let Some(WatchOwner::Arming(promise, buffer)) =
+                    self.routes.take_watch_owner(watch)
+                {
+                    self.complete_watch_call(watch, view, promise, buffer);
+                }
             }
+            Some(&WatchOwner::Connection(client, number)) => {
+                self.routes.route(client, Routed::Armed(number, view.zxid(), view.lineage()));
+            }
+            _ => {}
         }
     }
 

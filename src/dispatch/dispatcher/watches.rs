@@ -49,7 +49,7 @@ impl Dispatcher {
                 self.routes.read(read, promise, |promise| Waiter::Watch(watch, promise), endpoint);
             }
             Err(error) => promise.fill(Err(error.into())),
-            // A remote client learns later that its member has armed the watch.
+            // A remote client, or a member that has just started, learns later that it is armed.
             Ok((id, None)) => self.routes.watch(id, WatchOwner::Arming(promise, buffer)),
             Ok((id, Some(view))) => self.complete_watch_call(id, view, promise, buffer),
         }

@@ -66,7 +66,8 @@ impl Follows {
         let ends_denial = group.access.denial.is_some() && cell.scope != Scope::Value;
         // The previous member may have hidden a deletion since the last check.
         let ends_checks = previous == Detection::Checks;
-        if access == Access::Outdated || ends_denial || ends_checks {
+        let is_inexact = access == Access::Shrunk && cell.scope == Scope::Mirror;
+        if access == Access::Outdated || ends_denial || ends_checks || is_inexact {
             self.set_outdated(id, now);
         }
         self.set_denial(id, None, now);
@@ -84,6 +85,8 @@ impl Follows {
 
     /// Schedules the reload of a group that has missed a change.
     fn set_outdated(&mut self, id: u64, now: Duration) {
+        // A mirror records nothing until the reload, so no other group may take its position.
+        self.stop_merging(id);
         let access = &mut self.groups.get_mut(&id).expect("the caller has found it").access;
         if access.reload_deadline.is_some() {
             return;
@@ -111,6 +114,15 @@ impl Follows {
 
     /// Replaces the denial of the group `id`.
     pub(super) fn set_denial(&mut self, id: u64, denial: Option<Error>, now: Duration) {
+        let group = &self.groups[&id];
+        if group.any_cell().scope == Scope::Mirror {
+            match (&group.access.denial, &denial) {
+                (None, Some(_)) => self.stop_merging(id),
+                // The mirror has recorded nothing during the denial.
+                (Some(_), None) => self.set_outdated(id, now),
+                (None, None) | (Some(_), Some(_)) => {}
+            }
+        }
         let group = self.groups.get_mut(&id).expect("the caller has found it");
         if group.access.denial != denial {
             for cell in group.cells.values() {
@@ -166,6 +178,13 @@ impl Follows {
 }
 
 impl Group {
+    /// Returns whether this is a mirror that must stay at its last transaction until it is loaded
+    /// again. With the later changes but without the hidden ones, it would be no state of the tree.
+    pub(super) fn is_paused(&self) -> bool {
+        self.any_cell().scope == Scope::Mirror
+            && (self.access.reload_deadline.is_some() || self.access.denial.is_some())
+    }
+
     /// Replaces the way of detection, and returns the previous one.
     pub(super) fn set_detection(&mut self, detection: Detection) -> Detection {
         if self.access.detection != detection {

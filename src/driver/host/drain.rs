@@ -38,6 +38,7 @@ impl Host {
             while let Some(ready) = self.next_ready() {
                 self.handle_ready(ready);
             }
+            self.deliver_started_watches();
             self.deliver_claim_updates();
             self.deliver_access_reports();
             self.deliver_late_refusals();
@@ -68,6 +69,8 @@ impl Host {
             self.handle_disk_results();
         }
 
+        // The outputs may have the first events of these watches.
+        self.deliver_started_watches();
         if !ready.outputs.is_empty() {
             self.woke_handles = true;
             // A handle that sees a response must not read an older tree afterwards.
@@ -82,6 +85,16 @@ impl Host {
         // Freeing large values would delay the turn.
         if !ready.garbage.is_empty() {
             self.background_tasks.push(BackgroundTask::drop(ready.garbage));
+        }
+    }
+
+    /// Completes the calls whose watches have waited for the node to regain its state.
+    fn deliver_started_watches(&mut self) {
+        for (watch, view) in self.node.take_started_watches() {
+            self.woke_handles = true;
+            self.renew_view();
+            self.dispatcher.watch_started(watch, view);
+            self.server.deliver(&mut self.node, &mut self.dispatcher);
         }
     }
 

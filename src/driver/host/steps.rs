@@ -43,7 +43,9 @@ impl HandleLoop for Host {
         // `next_tick` is zero until the first tick.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
-        if self.handle_disk_results() || awaits_first_tick {
+        // A call must not see the tree of the last snapshot, without the log that follows it.
+        let must_replay = self.node.has_unapplied_store();
+        if self.handle_disk_results() || awaits_first_tick || must_replay {
             self.drain();
         }
 

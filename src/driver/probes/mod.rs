@@ -375,7 +375,7 @@ impl Shared {
         if self.is_numbered && *waiting == Waiting::Admission {
             return "waiting for the leader to admit this server, whose storage is empty: start a \
                     majority of the voters, all with `self_healing`. If this server is new or was \
-                    removed, add the member id in its status as a learner"
+                    removed, call `Client::add_voter` with its number on a running server"
                 .to_owned();
         }
         waiting.describe(|ids| self.name(ids))

@@ -205,12 +205,13 @@ impl Gateways {
             Routed::WatchEnded(_, cause) => {
                 self.end_gateway(id.queue, Error::WatchEnded(cause), node, routes);
             }
-            // Gateways have no additional leases, claims, followers or progress notifications. Only
-            // a transaction without a session can be `Refused` after it was accepted, and gateways
-            // submit none.
+            // Gateways have no additional leases, claims, followers, deferred watches or progress
+            // notifications. Only a transaction without a session can be `Refused` after it was
+            // accepted, and gateways submit none.
             Routed::LeaseRenewed { .. }
             | Routed::LeaseEnded { .. }
             | Routed::Claim(..)
+            | Routed::Armed(..)
             | Routed::Progress(..)
             | Routed::Access(..)
             | Routed::Refused(..) => {}

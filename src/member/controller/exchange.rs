@@ -30,6 +30,7 @@ use crate::{
         rescue,
     },
     mutant::Mutant,
+    node::Waiting,
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
 
@@ -182,6 +183,33 @@ impl Controller {
             .recent(Stage::Joining, now)
             .filter(|peer| self.is_of_own_cluster(peer) && !peer.location.leaves)
             .filter_map(|peer| peer.id)
+    }
+
+    /// Returns the cause and the remedy if so many of the voters for which the node is `waiting`
+    /// have restarted empty that only an operator can restore a quorum.
+    pub(super) fn describe_lost_majority(
+        &self,
+        waiting: &Waiting,
+        now: Duration,
+    ) -> Option<String> {
+        let Waiting::Voters(silent) = waiting else { return None };
+        let status = self.status().filter(|status| status.recover_after.is_none())?;
+        let has_restarted_empty = |voter: &NodeId| {
+            let name = self.directory.get(*voter).map(|location| location.name());
+            let mut empty = self.peers.recent(Stage::Joining, now);
+            empty.any(|peer| peer.id != Some(*voter) && Some(peer.location.name()) == name)
+        };
+        let lost: Vec<NodeId> = silent.iter().copied().filter(has_restarted_empty).collect();
+        let voters = status.members.values().filter(|member| member.voter).count();
+        if lost.len() * 2 < voters {
+            return None;
+        }
+        Some(format!(
+            "no leader can be elected without {}: too many voters have lost their data and \
+             restarted empty. Give them their data directories back. If those are gone, rescue \
+             the cluster on this instance with `quorate rescue`",
+            self.directory.name(&lost)
+        ))
     }
 
     /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.

@@ -293,8 +293,7 @@ impl Controller {
                  majority of the voters is running with its data"
                     .to_owned()
             }
-            // The node's own text would recommend a rescue, which automatic recovery makes
-            // unnecessary.
+            // Automatic recovery makes any action of an operator unnecessary.
             Waiting::Voters(ids)
                 if self.status().is_some_and(|own| own.recover_after.is_some()) =>
             {

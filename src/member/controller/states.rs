@@ -181,7 +181,7 @@ impl Controller {
             Lifecycle::Discovering(_) | Lifecycle::Bootstrapping | Lifecycle::Joining(_)
                 if self.anchor.is_some() =>
             {
-                self.node_waiting()
+                self.node_waiting(now)
             }
             Lifecycle::Discovering(_) => {
                 match self.discovery(now).decide() {
@@ -195,12 +195,14 @@ impl Controller {
                 // The check has met a cluster with data. That is usually the one being
                 // bootstrapped, so the node's own reason for waiting is reported, unless a stranger
                 // has called.
-                Err(Wait::HasMet(_)) => self.waits_for_stranger().or_else(|| self.node_waiting()),
-                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(),
+                Err(Wait::HasMet(_)) => {
+                    self.waits_for_stranger().or_else(|| self.node_waiting(now))
+                }
+                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(now),
                 Err(wait) => Some(self.discovery(now).explain(&wait)),
             },
             Lifecycle::Joining(_) => {
-                let node_reason = self.node_waiting()?;
+                let node_reason = self.node_waiting(now)?;
                 match find_cluster(&self.settings, &self.peers, now) {
                     Ok(_) => Some(node_reason),
                     Err(ambiguity) => Some(ambiguity.to_string()),
@@ -211,7 +213,7 @@ impl Controller {
                 if let Some(address) = self.running_original(now) {
                     actions.push(Action::RejectCopy(address.clone()));
                 }
-                self.node_waiting()
+                self.node_waiting(now)
             }
             Lifecycle::Rescuing(rescue) => {
                 // The rescue must wait until the old leases have expired.
@@ -220,7 +222,7 @@ impl Controller {
                 }
                 // If the node serves, the rescue is going to be refused, and must not make the
                 // member unready meanwhile.
-                if self.node_waiting().is_some() { Some(rescue.describe()) } else { None }
+                if self.node_waiting(now).is_some() { Some(rescue.describe()) } else { None }
             }
             Lifecycle::Replacing(_) | Lifecycle::Retiring => {
                 if let Some(id) = self.id() {
@@ -251,10 +253,12 @@ impl Controller {
 
     /// Returns the reason why the node cannot serve, followed by the reason why the last rescue was
     /// refused. Returns `None` if it serves.
-    fn node_waiting(&self) -> Option<String> {
+    fn node_waiting(&self, now: Duration) -> Option<String> {
         let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
         let reason = match &status.waiting {
-            Some(waiting) => self.describe(waiting),
+            Some(waiting) => {
+                self.describe_lost_majority(waiting, now).unwrap_or_else(|| self.describe(waiting))
+            }
             None => self.unreachable_leader()?,
         };
         match self.node.as_ref().and_then(|node| node.refused_rescue.as_ref()) {

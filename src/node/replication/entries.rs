@@ -89,6 +89,7 @@ impl Node {
         let mut count = 0;
         while let Some(entry) = self.unapplied.entries.front().cloned() {
             let was_paused = self.is_within_entry();
+            self.check_restored(Some(&entry));
             if !self.may_apply(entry.index, began) || !self.apply_entry(&entry, began) {
                 break;
             }
@@ -106,6 +107,7 @@ impl Node {
         if self.ended.is_some() {
             return;
         }
+        self.check_restored(None);
         if let Some(last) = last {
             self.consensus.applied(last);
             // Drop the in-memory entries that no member needs, and evaluate the comparisons of the

@@ -321,6 +321,11 @@ impl Freshness {
         }
     }
 
+    /// Returns the time by which the tree of a ready member may be behind.
+    pub(in crate::node) fn limit(&self) -> Duration {
+        self.limit
+    }
+
     /// Returns `true` if the member has caught up with a leader since it started.
     pub(in crate::node) fn has_been_current(&self) -> bool {
         self.has_been_current

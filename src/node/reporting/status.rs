@@ -651,10 +651,35 @@ impl Node {
         if !is_leaderless || !lacks_quorum || self.ended.is_some() {
             return None;
         }
+        if let Some(waiting) = self.waits_after_lost_stores(&silent) {
+            return Some(waiting);
+        }
         // The voters may be running and only seem silent: if this process runs on a copy of a
         // store, they send the frames for its id to the original.
         self.waits_as_ignored(&silent)
             .or_else(|| Some(Waiting::Voters(silent.into_iter().collect())))
+    }
+
+    /// Returns the wait of a self-healing host if so many of the `silent` voters have restarted
+    /// empty that the others are no quorum. The owners of other nodes know their own remedies.
+    fn waits_after_lost_stores(&self, silent: &BTreeSet<NodeId>) -> Option<Waiting> {
+        if !self.addressing.is_numbered() {
+            return None;
+        }
+        let server = |id: &NodeId| self.addressing.address_of(*id);
+        let empty = self.applicants().iter().map(server).collect_set();
+        let lost = silent.iter().map(server).filter(|server| empty.contains(server)).collect_set();
+        if lost.len() * 2 < self.membership.voters().len() {
+            return None;
+        }
+        let numbers: Vec<String> = lost.iter().map(NodeId::to_string).collect();
+        Some(Waiting::Cluster(format!(
+            "no leader can be elected, because too many voters have lost their storage and \
+             restarted empty (server numbers: {}). Give them their storage back. If it is gone, \
+             call `Client::image` on each remaining server, and restore the image with the highest \
+             zxid with `Config::restoring`",
+            numbers.join(", ")
+        )))
     }
 
     /// On the leader, returns the peers that respond and keep up. Other members cannot know.

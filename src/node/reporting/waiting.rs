@@ -13,8 +13,9 @@ use crate::{id::NodeId, node::Conflict, request::listed};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Waiting {
-    /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. The
-    /// text gives the reason and the remedy.
+    /// The member has not found its cluster, or is ignored by it, and may not bootstrap one. Or the
+    /// majority of a self-healing cluster has lost its storage. The text gives the reason and the
+    /// remedy.
     Cluster(String),
     /// The bootstrap needs all founders to agree on each other's stores (data directories), and
     /// these founders have not confirmed that yet. Start them, and check the addresses and

@@ -77,9 +77,12 @@ impl Endpoint for Node {
         // start behind the state that the handles have already seen. `check_read_floor` fails until
         // this node has reached that state. A caller that asks for `content`, such as the follower
         // of a path, makes that check itself.
-        #[cfg(feature = "driver")]
         if !content && watch.from.is_none() {
             self.check_read_floor()?;
+            if self.restoring.is_some() {
+                let deferred = self.defer_watch(watch).map(|id| (id, None));
+                return self.count_refusal(deferred);
+            }
         }
         let armed = Self::watch(self, watch).map(|armed| (armed.id, Some(armed.view)));
         self.count_refusal(armed)

@@ -6,7 +6,8 @@
 //!   leases.
 //! - A read waits in [`reads`], if it is linearizable also for one of the [`rounds`], and is
 //!   executed by [`answers`].
-//! - [`watches`] and [`claims`] report later changes of the tree.
+//! - [`watches`] and [`claims`] report later changes of the tree. [`restoring`] keeps a new watch
+//!   from reporting the changes that a restarted member applies again.
 //! - [`capacity`] and [`rate`] limit the requests, and [`early`] holds those that a member might
 //!   refuse only because it has not applied the cluster's current rules and limits yet. On the
 //!   leader, [`replay`] detects a forwarded duplicate.
@@ -27,6 +28,7 @@ pub(super) mod pending;
 pub(super) mod rate;
 pub(super) mod reads;
 pub(super) mod replay;
+pub(super) mod restoring;
 pub(super) mod rounds;
 #[cfg(feature = "driver")]
 pub(super) mod serving;

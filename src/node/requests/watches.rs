@@ -14,6 +14,7 @@
 //! not of a clock.
 
 mod access;
+mod deferred;
 mod progress;
 mod runnable;
 mod sharing;
@@ -28,6 +29,7 @@ use foldhash::fast::FixedState;
 
 use self::{
     access::{AccessTracker, HiddenChanges},
+    deferred::Deferred,
     progress::{Due, ProgressSchedule},
     runnable::Runnable,
     sharing::{Sharing, Transaction},
@@ -47,6 +49,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     cursors: BTreeMap<WatchId, Cursor>,
+    /// The watches that wait for the member to regain its state.
+    deferred: Deferred,
     /// The indexes by watched path, one for each kind of filter. They have all watches that are up
     /// to date, and some that lag. They are never iterated, so their order cannot affect a run.
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
@@ -83,7 +87,10 @@ struct Cursor {
     lags: bool,
     /// The client whose share of the budget the watch uses to catch up.
     flow: Flow,
-    /// Whether this is a one-shot watch that has fired.
+    /// Whether the watch started from a state that may be older than one from before the member's
+    /// restart. It then ends at its first event, which may not be new.
+    is_provisional: bool,
+    /// Whether the watch must end after an event, because it is a one-shot or provisional watch.
     fired: bool,
     /// Whether a progress notification has been requested.
     progress_requested: bool,
@@ -129,6 +136,7 @@ impl Watches {
             position: from,
             lags,
             flow,
+            is_provisional: false,
             fired: false,
             progress_requested: false,
             notified: from,
@@ -141,6 +149,7 @@ impl Watches {
 
     pub(crate) fn remove(&mut self, id: WatchId) {
         let Some(cursor) = self.cursors.remove(&id) else {
+            self.deferred.remove(id);
             return;
         };
         self.runnable.remove(id);
@@ -350,6 +359,7 @@ impl Watches {
         let report = cursor.check_access(HiddenChanges::default(), namespace);
         self.access_reports.extend(report.map(|access| (id, access)));
         cursor.position = cursor.position.max(namespace.zxid());
+        cursor.is_provisional &= !self.deferred.is_restored;
         // A watch that owes a progress notification keeps lagging, so that new credit runs it.
         cursor.lags = cursor.progress_requested && cursor.watch.credit == 0;
         cursor.send_progress(id, namespace.zxid(), self.tick, out);
@@ -427,7 +437,7 @@ impl Watches {
 
     /// Ends all watches because the node has stopped.
     pub(crate) fn end_all(&mut self, out: &mut Vec<Output>) {
-        for &watch in self.cursors.keys() {
+        for watch in self.cursors.keys().copied().chain(self.deferred.ids()) {
             out.push(Output::WatchEnded { watch, cause: WatchEnd::NodeEnded });
         }
         // Queued outputs may still need their shared lists.
@@ -435,7 +445,7 @@ impl Watches {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.cursors.len()
+        self.cursors.len() + self.deferred.len()
     }
 
     /// Returns the first watch that is behind, and cannot catch up for lack of credit. The node
@@ -450,10 +460,17 @@ impl Watches {
         !self.runnable.is_empty()
     }
 
-    /// Ends a one-shot watch that has delivered its events.
+    /// Ends a one-shot watch that has delivered its events, or a provisional one that has withheld
+    /// them.
     fn end_fired(&mut self, id: WatchId, out: &mut Vec<Output>) {
+        let cause = match self.cursors.get(&id) {
+            Some(cursor) if cursor.is_provisional => {
+                WatchEnd::Compacted { resume_at: cursor.position }
+            }
+            _ => WatchEnd::Fired,
+        };
         self.remove(id);
-        out.push(Output::WatchEnded { watch: id, cause: WatchEnd::Fired });
+        out.push(Output::WatchEnded { watch: id, cause });
     }
 
     fn index(&mut self, filter: &Filter) -> &mut HashMap<Path, BTreeSet<WatchId>, FixedState> {
@@ -603,6 +620,10 @@ impl Cursor {
             return;
         }
         self.position = if Mutant::EventTwice.active() { zxid.before() } else { zxid };
+        if self.is_provisional {
+            self.fired = true;
+            return;
+        }
         self.notified = zxid;
         self.notified_tick = tick;
         self.fired = self.watch.once;

@@ -258,6 +258,7 @@ impl Node {
         // The budget of a turn does not pause the applying of these entries, so that the first
         // drain restores the state that the store has.
         node.unapplied.restored_through = consensus.commit();
+        node.begin_restoring();
         // A long recovered log makes a snapshot due at once.
         node.log.schedule.recovered(&node.config);
         Ok(node)
@@ -313,6 +314,7 @@ impl Node {
             // If an earlier boot has found its state diverged, the node resumes replacing it.
             integrity: Integrity::new(digests, identity.diverged_at()),
             early: EarlyRequests::default(),
+            restoring: None,
             pending: PendingCommands::default(),
             scans: Scans::default(),
             reads: Reads::new(ReadRounds::new(&config, identity.own.boot.nonce)),

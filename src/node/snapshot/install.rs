@@ -107,6 +107,7 @@ impl Node {
         // No events were reported for the skipped entries. Watches take them from the history in
         // the new state, and the claims of locks are checked against its tree.
         self.watches.installed(zxid);
+        self.check_restored(None);
         self.claims.installed(&self.namespace);
         // Any command submitted so far may be in the new state. `answer_from_snapshot` resolves
         // those.

@@ -22,6 +22,7 @@ pub(super) const CLAIM_DETACHED: u32 = 3;
 pub(super) const ACCESS_GRANTED: u32 = 1;
 pub(super) const ACCESS_DENIED: u32 = 2;
 pub(super) const ACCESS_OUTDATED: u32 = 3;
+pub(super) const ACCESS_SHRUNK: u32 = 4;
 
 // `Detach`. `RolledBack` has no code, here or in `WatchEnd`, because only a client concludes that
 // there was a rollback.

@@ -213,6 +213,7 @@ impl ServerPayload {
                 Access::Granted => codes::ACCESS_GRANTED,
                 Access::Denied => codes::ACCESS_DENIED,
                 Access::Outdated => codes::ACCESS_OUTDATED,
+                Access::Shrunk => codes::ACCESS_SHRUNK,
             }),
             Self::Chunk { data, last } => {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
@@ -330,6 +331,7 @@ impl ServerPayload {
                 codes::ACCESS_GRANTED => Access::Granted,
                 codes::ACCESS_DENIED => Access::Denied,
                 codes::ACCESS_OUTDATED => Access::Outdated,
+                codes::ACCESS_SHRUNK => Access::Shrunk,
                 _ => return None,
             }),
             Record::WatchEnded(ended) => Self::WatchEnded(match ended.cause {

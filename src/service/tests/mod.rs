@@ -554,7 +554,7 @@ fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
         cell.record(&feed, changes.expect("it goes on"), &mut Vec::new());
     }
     let (update, _) = cell.take();
-    assert_eq!(cell.read(update.snapshot.expect("loaded"))[&path], "new");
+    assert_eq!(cell.read(update.snapshot.expect("loaded"), |content| content.data)[&path], "new");
     assert!(update.changes.is_empty());
 }
 

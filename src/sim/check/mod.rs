@@ -35,6 +35,8 @@ mod lease;
 mod linear;
 mod lock;
 mod matching;
+#[cfg(test)]
+pub(super) mod mirror;
 mod monotone;
 mod moves;
 mod order;

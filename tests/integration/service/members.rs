@@ -148,6 +148,47 @@ fn a_survivor_rescues_the_data_of_a_cluster_that_has_lost_its_quorum() {
 }
 
 #[test]
+fn the_survivor_names_a_rescue_if_a_majority_has_restarted_empty() {
+    let data = tempfile::tempdir().unwrap();
+    let founders = Founders::new("emptied", 3, data.path());
+    let mut members = founders.start(|builder| builder);
+    members.iter().for_each(await_ready);
+    members.truncate(1);
+    let mut emptied = Vec::new();
+    for index in 1..3 {
+        std::fs::remove_dir_all(founders.directory(index)).unwrap();
+        emptied.push(founders.founder(index).never_found(true).start().unwrap());
+    }
+    let text = wait::until_some("the cause", || {
+        members[0].waiting().filter(|text| text.contains("have lost their data"))
+    });
+    assert!(text.contains("quorate rescue") && text.contains(&founders.addresses()[2]), "{text}");
+}
+
+#[test]
+fn a_member_refuses_to_add_a_voter_and_adds_no_learner() {
+    let (_cluster, member) = Members::single();
+    let refused = member.client().add_voter(quorate::NodeId::new(9).unwrap(), SECOND).wait();
+    assert_eq!(refused, Err(quorate::error::SubmitError::FoundersVote.into()));
+    assert_eq!(member.client().status().wait().unwrap().members.len(), 1);
+}
+
+#[test]
+fn a_watch_right_after_a_restart_has_the_data_and_reports_only_new_changes() {
+    let data = tempfile::tempdir().unwrap();
+    let founders = Founders::new("watched", 3, data.path());
+    let mut members = founders.start(|builder| builder.configure(patient));
+    wait::until_ok("a write", || members[2].put("/topics/old", "").wait());
+    members.pop();
+    let restarted = founders.founder(2).configure(patient).start().unwrap();
+    let topics = quorate::tree::Filter::Subtree("/topics".parse().unwrap());
+    let mut watcher = restarted.client().watch(topics, None).wait().unwrap();
+    assert!(watcher.view().read(&"/topics/old".parse().unwrap()).is_ok());
+    wait::until_ok("a write", || members[0].put("/topics/new", "").wait());
+    assert_eq!(watcher.next().unwrap().unwrap().events[0].path.as_str(), "/topics/new");
+}
+
+#[test]
 fn only_one_of_three_voters_may_stop() {
     let (_cluster, members) = Members::found(3);
     wait::until_ok("the permission to stop", || members[0].may_stop());

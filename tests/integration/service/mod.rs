@@ -14,6 +14,7 @@
     reason = "some of these tests use real time, threads and sockets"
 )]
 
+mod broker;
 mod client;
 mod distance;
 mod embedding;

@@ -239,6 +239,9 @@ impl RemoteServer {
             Routed::Changes(number, Delivery { zxid, events }) => {
                 self.send(id, number, ServerPayload::Events { zxid, events });
             }
+            Routed::Armed(number, zxid, lineage) => {
+                self.send(id, number, ServerPayload::Armed { zxid, lineage });
+            }
             Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
             Routed::Access(number, access) => self.send(id, number, ServerPayload::Access(access)),
             Routed::WatchEnded(number, cause) => self.watch_ended(id, number, cause),
@@ -487,7 +490,7 @@ impl RemoteServer {
             node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match registered {
-            Ok((watch, view)) => (watch, view.expect("a node has the tree")),
+            Ok(armed) => armed,
             Err(error) => return self.send(id, number, ServerPayload::Refused(error)),
         };
 
@@ -497,6 +500,8 @@ impl RemoteServer {
             routes.unwatch(previous, node);
         }
         routes.watch(watch, WatchOwner::Connection(id, number));
+        // A member that has just started confirms the watch later, with `Routed::Armed`.
+        let Some(view) = view else { return };
         let zxid = view.zxid();
         let lineage = view.lineage();
         if content {

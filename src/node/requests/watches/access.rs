@@ -20,7 +20,8 @@ use crate::{
 pub(super) struct HiddenChanges {
     /// Whether there are any.
     exist: bool,
-    /// Whether one of their znodes was readable before, and so may be in the copy.
+    /// Whether one of their znodes was readable before or after its change, and so may be in the
+    /// copy or belong there.
     hide_readable: bool,
     /// Whether one of them is a deletion.
     delete: bool,
@@ -38,6 +39,8 @@ pub(super) struct AccessTracker {
     may_have_hidden: bool,
     /// Whether `Outdated` was reported. Once is enough, because a reload replaces the watch.
     is_outdated: bool,
+    /// Whether `Shrunk` was reported, which is also needed only once.
+    has_shrunk: bool,
 }
 
 impl Watches {
@@ -47,7 +50,12 @@ impl Watches {
         let is_denied = namespace.denies_reading(cursor.watch.filter.path(), &cursor.identities);
         // This member does not know what was hidden from a resumed watch before its position.
         let may_have_hidden = cursor.watch.from.is_some();
-        cursor.access = Some(AccessTracker { is_denied, may_have_hidden, is_outdated: false });
+        cursor.access = Some(AccessTracker {
+            is_denied,
+            may_have_hidden,
+            is_outdated: false,
+            has_shrunk: false,
+        });
         Some(if is_denied { Access::Denied } else { Access::Granted })
     }
 
@@ -107,6 +115,10 @@ impl AccessTracker {
         if needs_reload && !self.is_outdated {
             self.is_outdated = true;
             return Some(Access::Outdated);
+        }
+        if hidden.hide_readable && !self.has_shrunk {
+            self.has_shrunk = true;
+            return Some(Access::Shrunk);
         }
         if was_denied { Some(Access::Granted) } else { None }
     }

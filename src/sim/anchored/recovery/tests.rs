@@ -416,3 +416,33 @@ async fn make_every_call(client: Client, progress: Progress) {
 
 /// The interval at which the side work of these tests samples its state.
 const POLL: Duration = Duration::from_millis(200);
+
+#[test]
+fn a_mirror_on_a_survivor_follows_the_tree_through_a_recovery() {
+    use crate::sim::check::mirror::{CheckedMirror, SubtreeStates};
+
+    let mut world = Deployment::unattended(Conditions::IDEAL, Faults::none(), 0);
+    let (survivor, others) = world.leader_of_three().unwrap();
+    let client = world.cluster.client(world.cluster.machines[survivor].id).unwrap();
+    let mut call = Service::new(client).mirror("/");
+    world.run_for(seconds(1)).unwrap();
+    let mut checked = CheckedMirror::new(call.try_take().unwrap().unwrap());
+    let mut states = SubtreeStates::new("/");
+    let first = world.lineage();
+
+    let mut batches_before = 0;
+    for step in 0..500 {
+        if step == 30 {
+            world.replace(&others);
+            batches_before = checked.batches;
+        }
+        world.run_for(Duration::from_millis(100)).unwrap();
+        if let Some(node) = world.cluster.machines[survivor].node() {
+            states.record(&node.past());
+        }
+        checked.poll(&states);
+    }
+    assert!(world.lineage().is_some_and(|lineage| Some(lineage) != first), "no recovery");
+    assert!(checked.batches > batches_before + 2);
+    assert_eq!(checked.mirror.znodes(), states.newest());
+}

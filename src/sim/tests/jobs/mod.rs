@@ -45,6 +45,7 @@ mod life_cycle;
 mod load;
 mod lock_paths;
 mod long_runs;
+mod mirrors;
 mod obstacles;
 mod operating;
 mod outcomes;
