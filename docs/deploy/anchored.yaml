@@ -19,7 +19,9 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      app: "orders"
+      app: orders
+      app.kubernetes.io/instance: orders
+      app.kubernetes.io/name: orders
   ingress:
     # The members.
     - ports: [{ port: 7001 }, { port: members }]
@@ -27,6 +29,7 @@ spec:
         - podSelector:
             matchLabels:
               app: "orders"
+            matchExpressions: [{ key: pod-template-hash, operator: Exists }]
     # The probes and the metrics. A pod's own node is always admitted.
     - ports: [{ port: 8080 }, { port: probes }]
       from:
@@ -47,8 +50,11 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app: "orders"
+      app: orders
+      app.kubernetes.io/instance: orders
+      app.kubernetes.io/name: orders
 ---
+# The last pod of an uninstall needs the account, the role and the binding to record its stop.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -57,7 +63,6 @@ metadata:
     app: "orders"
     app.kubernetes.io/name: "orders"
     app.kubernetes.io/instance: "orders"
-  # The last pod of an uninstall needs the account, the role and the binding to record its stop.
   annotations:
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
     helm.sh/resource-policy: keep
@@ -66,14 +71,14 @@ automountServiceAccountToken: true
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: orders-anchor
+  name: "orders-anchor"
   labels:
     app: "orders"
     app.kubernetes.io/name: "orders"
     app.kubernetes.io/instance: "orders"
   annotations:
-    helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    helm.sh/resource-policy: keep
 rules:
   # The pods create their Lease, so that an uninstall leaves it alone.
   - apiGroups: [coordination.k8s.io]
@@ -85,14 +90,14 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: orders-anchor
+  name: "orders-anchor"
   labels:
     app: "orders"
     app.kubernetes.io/name: "orders"
     app.kubernetes.io/instance: "orders"
   annotations:
-    helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    helm.sh/resource-policy: keep
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -112,7 +117,9 @@ metadata:
 spec:
   type: ClusterIP
   selector:
-    app: "orders"
+    app: orders
+    app.kubernetes.io/instance: orders
+    app.kubernetes.io/name: orders
   # A named target reaches both the old and the new pods while an update changes a port.
   ports:
     - { name: http, port: 80, targetPort: http }
@@ -155,6 +162,8 @@ spec:
           labelSelector:
             matchLabels:
               app: "orders"
+              app.kubernetes.io/name: "orders"
+              app.kubernetes.io/instance: "orders"
           matchLabelKeys: [pod-template-hash] # ignores the pods that an update will stop
       securityContext:
         fsGroup: 10001
@@ -177,17 +186,19 @@ spec:
               cpu: 100m
               ephemeral-storage: 2Gi
               memory: 256Mi
-          livenessProbe:
-            failureThreshold: 6
-            httpGet:
-              path: /alive
-              port: probes
-            timeoutSeconds: 3
           readinessProbe:
             httpGet:
               path: /ready
               port: probes
             periodSeconds: 2
+            timeoutSeconds: 3
+          # With a longer grace period, a restart by this probe would give up the tree.
+          livenessProbe:
+            failureThreshold: 6
+            httpGet:
+              path: /alive
+              port: probes
+            terminationGracePeriodSeconds: 1
             timeoutSeconds: 3
           env:
             - { name: LEASE, value: "orders" }

@@ -3,10 +3,13 @@
 # One replica works, and two or more survive the loss of a pod.
 replicaCount: 3
 
-# The repository and the tag are required.
+# The repository is required, and so is the tag or the digest.
 image:
   repository: ""
+  # Always put it in quotes: YAML reads 2.0 as 2.
   tag: ""
+  # Such as "sha256:" and 64 hexadecimal digits. It takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 # These replace the entry point of the image, and its arguments.
@@ -14,9 +17,15 @@ command: []
 args: []
 
 # All objects have the name of the release, or `RELEASE-NAME` with `nameOverride: NAME`, or
-# `fullnameOverride`. A new name means a new cluster: see docs/anchors.md, "Names and ports".
+# `fullnameOverride`. A new name means a new cluster: see docs/anchors.md, "Names and ports". In an
+# umbrella chart, give each service a `nameOverride` before you install it.
 nameOverride: ""
 fullnameOverride: ""
+
+# For all objects except `extraObjects`, and for the pods.
+commonLabels: {}
+commonAnnotations: {}
+deploymentAnnotations: {}
 
 # Each port reaches the program as a variable, such as PORT_HTTP, which `quorate_anchors::listen`
 # reads. You can add further ports. Like `http`, they are open to all, and part of the Service.
@@ -103,6 +112,7 @@ service:
   type: ClusterIP
   port: 80
   annotations: {}
+  loadBalancerSourceRanges: []
 
 ingress:
   enabled: false
@@ -138,6 +148,31 @@ networkPolicy:
     - podSelector: {}
   # The sources other than these pods that may reach `ports.members`, such as remote clients.
   membersFrom: []
+  # Further rules, as in a NetworkPolicy.
+  extraIngress: []
+  # Enable this if the namespace denies egress by default. The pods may then reach each other, DNS,
+  # any address at the ports of the API server, and `extraEgress`, but nothing else.
+  egress:
+    enabled: false
+    # The ports that `kubectl get endpointslice kubernetes --namespace default` shows.
+    apiServerPorts: [443, 6443]
+  extraEgress: []
+
+# These two need the Prometheus Operator, which often selects them by a label such as `release`.
+# Add the namespace of your Prometheus to `networkPolicy.probesFrom`.
+podMonitor:
+  enabled: false
+  labels: {}
+  interval: ""
+  scrapeTimeout: ""
+  relabelings: []
+  metricRelabelings: []
+# quorate's alerts (docs/observing.md), for the pods of `podMonitor`.
+prometheusRule:
+  enabled: false
+  labels: {}
+  # The label `job` of the metrics, if you relabel it. By default NAMESPACE/NAME.
+  job: ""
 
 # Node drains evict one pod at a time.
 podDisruptionBudget:
@@ -151,7 +186,8 @@ resources:
     memory: 256Mi
     ephemeral-storage: 2Gi
 
-# Six failures are allowed, so that a short disk stall causes no restart.
+# Six failures are allowed, so that a short disk stall causes no restart. The chart gives this probe
+# and `startupProbe` a `terminationGracePeriodSeconds` of 1, so that a restart keeps the tree.
 livenessProbe:
   httpGet:
     path: /alive
@@ -166,6 +202,9 @@ readinessProbe:
     port: probes
   periodSeconds: 2
   timeoutSeconds: 3
+# For a program that is slow to open its ports. A probe of another path than /alive must allow for
+# the longest start of a cluster (docs/anchor-events.md, "Starting").
+startupProbe: {}
 
 # Turning this on resets a running Deployment to one replica, until the autoscaler raises that.
 autoscaling:
@@ -174,6 +213,7 @@ autoscaling:
   maxReplicas: 10
   targetCPUUtilizationPercentage: 80
   # targetMemoryUtilizationPercentage: 80
+  behavior: {}
 
 # An old pod stops only when a new one has joined, so a bad image or an outage of the anchor costs no
 # voter. The type `Recreate` starts an empty tree at each update.
@@ -182,6 +222,24 @@ strategy:
   rollingUpdate:
     maxSurge: 1
     maxUnavailable: 0
+# As in a Deployment. With null, the defaults of Kubernetes apply.
+minReadySeconds: null
+progressDeadlineSeconds: null
+revisionHistoryLimit: null
+
+# The emptyDir with the member's data.
+dataVolume:
+  # At least 128Mi. Kubernetes evicts a pod that exceeds it on a disk, and all pods have the same
+  # data, so leave ample room (docs/storage.md, "Sizing").
+  sizeLimit: ""
+  # "Memory" needs a `sizeLimit`. Add that to the memory in `resources`.
+  medium: ""
+
+# Containers that run to their end before the service starts.
+initContainers: []
+# Containers that run beside the service. They become init containers with `restartPolicy: Always`,
+# which start before the service and stop after it, so that a proxy outlives the handover.
+sidecars: []
 
 # Further volumes and mounts. The names `data` and `secret` are taken.
 volumes: []
@@ -191,9 +249,17 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+runtimeClassName: ""
+schedulerName: ""
+dnsPolicy: ""
+dnsConfig: {}
+hostAliases: []
 # The loss of a node with two of the three voters pauses all jobs. If you always have three nodes,
 # use DoNotSchedule. An entry without a `labelSelector` selects the pods of one revision.
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
+
+# Further objects, as maps or as text. Helm expands the templates in them.
+extraObjects: []

@@ -16,39 +16,81 @@ chart, which many services share.
 {{- $name }}
 {{- end }}
 
-{{/* A Deployment's selector is immutable, and earlier manifests have this one. */}}
-{{- define "quorate.selector" -}}
+{{/*
+The selector of the Deployment, which is immutable, and which earlier manifests have too. It has the
+name of any other Lease than the default one, so that Kubernetes refuses to change that name. The
+new pods would found a cluster beside the running one.
+*/}}
+{{- define "quorate.deploymentSelector" -}}
 app: {{ include "quorate.fullname" . | quote }}
+{{- with include "quorate.leaseHash" . }}
+quorate-lease-cannot-change: {{ quote . }}
+{{- end }}
 {{- end }}
 
 {{/*
-The selector of the Deployment. It has the name of any other Lease than the default one, so that
-Kubernetes refuses to change that name. The new pods would found a cluster beside the running one.
+The labels that identify the pods. Other pods of an application often share `app`, and all of an
+umbrella chart share the instance. The version of the chart would restart the pods although nothing
+has changed.
 */}}
-{{- define "quorate.deploymentSelector" -}}
-{{ include "quorate.selector" . }}
-{{- if ne (include "quorate.leaseName" .) (include "quorate.fullname" .) }}
-quorate-lease-cannot-change: {{ include "quorate.leaseName" . | sha256sum | trunc 16 | quote }}
-{{- end }}
-{{- end }}
-
-{{/* They omit the version of the chart, which would restart the pods although nothing has changed. */}}
-{{- define "quorate.labels" -}}
-{{ include "quorate.selector" . }}
+{{- define "quorate.identity" -}}
+app: {{ include "quorate.fullname" . | quote }}
 app.kubernetes.io/name: {{ .Values.nameOverride | default (include "quorate.fullname" .) | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- define "quorate.metadata" -}}
-name: {{ include "quorate.fullname" . | quote }}
-labels:
-  {{- include "quorate.labels" . | nindent 2 }}
+{{/*
+Selects both the old and the new pods of an update. If Helm can look up the running Deployment, this
+omits each label that the update adds or changes. It never has the label of the Lease, with which a
+refused change of the Lease would deselect the running pods.
+*/}}
+{{- define "quorate.selector" -}}
+{{- $labels := include "quorate.identity" . | fromYaml }}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace (include "quorate.fullname" .) }}
+{{- $running := .spec.template.metadata.labels }}
+{{- range $key, $value := omit $labels "app" }}
+{{- if ne (get $running $key) $value }}
+{{- $_ := unset $labels $key }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toYaml $labels }}
 {{- end }}
 
-{{/* The annotations of an object that an uninstall or an upgrade must leave. */}}
-{{- define "quorate.keep" -}}
-helm.sh/resource-policy: keep
-argocd.argoproj.io/sync-options: Delete=false,Prune=false
+{{/*
+The pods with which a member may talk. It has only the labels that no upgrade can change, because an
+update hangs unless the old pods reach the new ones. A pod that matches still needs the secret.
+*/}}
+{{- define "quorate.memberPeer" -}}
+podSelector:
+  matchLabels:
+    app: {{ include "quorate.fullname" . | quote }}
+  matchExpressions: [{ key: pod-template-hash, operator: Exists }]
+{{- end }}
+
+{{/*
+The metadata of an object. The argument has `root`, and optionally a `name`, further `labels` and
+`annotations`, and `keep` if an uninstall or an upgrade must leave the object.
+*/}}
+{{- define "quorate.metadata" -}}
+{{- $values := .root.Values }}
+{{- $annotations := deepCopy ($values.commonAnnotations | default dict) }}
+{{- if .keep }}
+{{- $key := "argocd.argoproj.io/sync-options" }}
+{{- $options := list "Delete=false,Prune=false" (get $annotations $key) | compact | join "," }}
+{{- $_ := set $annotations $key $options }}
+{{- $_ := set $annotations "helm.sh/resource-policy" "keep" }}
+{{- end -}}
+name: {{ .name | default (include "quorate.fullname" .root) | quote }}
+labels:
+  {{- include "quorate.identity" .root | nindent 2 }}
+  {{- with merge (dict) (.labels | default dict) ($values.commonLabels | default dict) }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- with mergeOverwrite $annotations (.annotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end }}
 
 {{- define "quorate.serviceAccountName" -}}
@@ -60,12 +102,21 @@ argocd.argoproj.io/sync-options: Delete=false,Prune=false
 {{- end }}
 
 {{/*
+Each Lease has a role of its own. `kubectl apply` and Argo CD change the role even if Kubernetes
+refuses the Deployment, and the running pods would then lose their Lease.
+*/}}
+{{- define "quorate.roleName" -}}
+{{- include "quorate.fullname" . }}-anchor
+{{- with include "quorate.leaseHash" . }}-{{ . }}{{ end }}
+{{- end }}
+
+{{/*
 Each account has a binding of its own. After a change of the account, the old pods need theirs to
 admit the new ones.
 */}}
 {{- define "quorate.bindingName" -}}
 {{- $account := include "quorate.serviceAccountName" . }}
-{{- include "quorate.fullname" . }}-anchor
+{{- include "quorate.roleName" . }}
 {{- if ne $account (include "quorate.fullname" .) }}-{{ $account }}{{ end }}
 {{- end }}
 
@@ -73,69 +124,65 @@ admit the new ones.
 {{- .Values.cluster.lease | default (include "quorate.fullname" .) }}
 {{- end }}
 
+{{/* It is empty for the default Lease. */}}
+{{- define "quorate.leaseHash" -}}
+{{- if ne (include "quorate.leaseName" .) (include "quorate.fullname" .) }}
+{{- include "quorate.leaseName" . | sha256sum | trunc 16 }}
+{{- end }}
+{{- end }}
+
 {{- define "quorate.secretName" -}}
 {{- .Values.secret.name | default (include "quorate.fullname" .) }}
 {{- end }}
 
 {{- define "quorate.image" -}}
-{{- $repository := required "image.repository must be set to the image of your service" .Values.image.repository }}
-{{- $tag := required "image.tag must be set to a tag of your image" .Values.image.tag }}
-{{- /* A number in a values file is a float, and 20270103 would become 2.0270103e+07. */}}
-{{- if kindIs "float64" $tag }}
-{{- $tag = int64 $tag }}
-{{- end }}
-{{- printf "%s:%v" $repository $tag }}
+{{- required "image.repository must be set to the image of your service" .Values.image.repository }}
+{{- with include "quorate.tag" . }}:{{ . }}{{ end }}
+{{- with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
-{{/* Fails on the mistakes that concern several values, which the schema cannot express. */}}
-{{- define "quorate.check" -}}
-{{- $names := dict }}
-{{- range $name, $port := .Values.ports }}
-{{- with get $names (toString $port) }}
-{{- fail (printf "ports.%s and ports.%s are both %v: each must have a port of its own" . $name $port) }}
+{{- define "quorate.tag" -}}
+{{- $tag := .Values.image.tag }}
+{{- if not .Values.image.digest }}
+{{- $_ := required "image.tag must be set to a tag of your image, or image.digest to its digest" $tag }}
 {{- end }}
-{{- $_ := set $names (toString $port) $name }}
+{{- /* A number in a values file is a float, and 20270103 would become 2.0270103e+07. */}}
+{{- if kindIs "float64" $tag }}
+{{- /* From 2^53 on, a float has lost digits. */}}
+{{- if or (lt $tag 0.0) (ge $tag 9007199254740992.0) }}
+{{- fail (printf "image.tag was read as the number %v: put the tag in quotes" $tag) }}
 {{- end }}
-{{- if ge (int .Values.shutdownDelaySeconds) (int .Values.terminationGracePeriodSeconds) }}
-{{- fail (printf "shutdownDelaySeconds is %v: it must be less than terminationGracePeriodSeconds (%v), or every stop is a kill" .Values.shutdownDelaySeconds .Values.terminationGracePeriodSeconds) }}
+{{- $tag = int64 $tag }}
 {{- end }}
-{{- range $name, $port := omit .Values.ports "http" "members" "probes" }}
-{{- if eq (int $port) (int $.Values.service.port) }}
-{{- fail (printf "ports.%s and service.port are both %v: the Service needs a port for each" $name $port) }}
+{{- $tag }}
 {{- end }}
+
+{{/*
+The liveness or the startup probe. After its failure, the kubelet restarts the container as it
+deletes a pod, with the stop hook and SIGTERM, at which the process begins to give up its data. Only
+the grace period can differ. With this one, the process is killed 2 s after SIGTERM, long before the
+last instance ends its wait for a successor, and so restarts with the tree. The default is here and
+not in values.yaml, which `helm upgrade --reuse-values` ignores.
+*/}}
+{{- define "quorate.restartingProbe" -}}
+{{- merge (deepCopy .) (dict "terminationGracePeriodSeconds" 1) | toYaml }}
 {{- end }}
-{{- if and .Values.rbac.create (eq (include "quorate.serviceAccountName" .) "default") }}
-{{- fail "serviceAccount.name must not be \"default\", or every pod of the namespace could write the Lease" }}
+
+{{/* The value `extraObjects`, as a list in YAML with its templates expanded. */}}
+{{- define "quorate.extraObjects" -}}
+{{- $objects := list }}
+{{- range $index, $source := .Values.extraObjects }}
+{{- if not (kindIs "string" $source) }}
+{{- $source = toYaml $source }}
 {{- end }}
-{{- if .Values.secret.value }}
-{{- if lt (len .Values.secret.value) 32 }}
-{{- fail (printf "secret.value has %d characters, and needs at least 32: use `openssl rand -hex 32`" (len .Values.secret.value)) }}
+{{- range regexSplit "(?m)^---\\s*$" (tpl $source $) -1 }}
+{{- with fromYaml . }}
+{{- if not .kind }}
+{{- fail (printf "extraObjects[%d] is not a Kubernetes object: %s" $index (.Error | default "it has no kind")) }}
 {{- end }}
-{{- range $purpose, $key := .Values.secret.keys }}
-{{- if and $key (ne $key $.Values.secret.keys.members) }}
-{{- fail (printf "secret.keys.%s is %q, but the Secret from secret.value has only the key of the members: create a Secret with all keys, set secret.name, and clear secret.value" $purpose $key) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- range .Values.env }}
-{{- /* A later entry would replace the chart's, and could turn off the secret or select another Lease. */}}
-{{- if regexMatch "^(LEASE|DATA|POD_IP|CLUSTER_NAME|RECOVER_AFTER_SECONDS|OUTLAST_OUTAGE_SECONDS|SECRET_FILE)$" (toString .name) }}
-{{- fail (printf "env must not have %s, which the chart sets: use the values under `cluster` and `secret`" .name) }}
-{{- end }}
-{{- end }}
-{{- /* Unlike the selector, this fails before the role has changed. Only Helm itself can look it up. */}}
-{{- with lookup "apps/v1" "Deployment" .Release.Namespace (include "quorate.fullname" .) }}
-{{- range .spec.template.spec.containers }}
-{{- range .env }}
-{{- if and (eq .name "LEASE") .value (ne (toString .value) (include "quorate.leaseName" $)) }}
-{{- fail (printf "the pods use the Lease %q, and pods with %q would form a second cluster: set cluster.lease to the former" .value (include "quorate.leaseName" $)) }}
+{{- $objects = append $objects . }}
 {{- end }}
 {{- end }}
 {{- end }}
-{{- end }}
-{{- range $key, $_ := merge (include "quorate.labels" . | fromYaml) (include "quorate.deploymentSelector" . | fromYaml) }}
-{{- if hasKey $.Values.podLabels $key }}
-{{- fail (printf "podLabels must not have the label %q, which the chart sets" $key) }}
-{{- end }}
-{{- end }}
+{{- toYaml $objects }}
 {{- end }}

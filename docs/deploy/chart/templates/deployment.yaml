@@ -1,11 +1,18 @@
-{{- include "quorate.check" . -}}
+{{- include "quorate.check" . }}
+{{- include "quorate.warnings" . | replace "\n" "\n# " }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  {{- include "quorate.metadata" . | nindent 2 }}
+  {{- include "quorate.metadata" (dict "root" . "annotations" .Values.deploymentAnnotations) | nindent 2 }}
 spec:
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicaCount }}
+  {{- end }}
+  {{- range $key := list "minReadySeconds" "progressDeadlineSeconds" "revisionHistoryLimit" }}
+  {{- /* Zero is a value too. */}}
+  {{- if not (kindIs "invalid" (index $.Values $key)) }}
+  {{ $key }}: {{ int (index $.Values $key) }}
+  {{- end }}
   {{- end }}
   strategy:
     type: {{ .Values.strategy.type }}
@@ -19,29 +26,31 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "quorate.labels" . | nindent 8 }}
+        {{- include "quorate.identity" . | nindent 8 }}
         {{- with omit (include "quorate.deploymentSelector" . | fromYaml) "app" }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        {{- with .Values.podLabels }}
+        {{- with mergeOverwrite (dict) (.Values.commonLabels | default dict) .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       # By default, the cluster autoscaler removes no node on which a pod has an emptyDir.
       annotations:
         {{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "data" }}
-        {{- merge (dict) .Values.podAnnotations $evictable | toYaml | nindent 8 }}
+        {{- merge (dict) .Values.podAnnotations (.Values.commonAnnotations | default dict) $evictable | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "quorate.serviceAccountName" . | quote }}
       automountServiceAccountToken: true
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
-      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "dnsConfig" "hostAliases" }}
       {{- with get $.Values $key }}
       {{ $key }}:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
+      {{- range $key := list "priorityClassName" "runtimeClassName" "schedulerName" "dnsPolicy" }}
+      {{- with get $.Values $key }}
+      {{ $key }}: {{ quote . }}
+      {{- end }}
       {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
@@ -50,7 +59,7 @@ spec:
           {{- if not .labelSelector }}
           labelSelector:
             matchLabels:
-              {{- include "quorate.selector" $ | nindent 14 }}
+              {{- include "quorate.identity" $ | nindent 14 }}
           {{- if not .matchLabelKeys }}
           matchLabelKeys: [pod-template-hash] # ignores the pods that an update will stop
           {{- end }}
@@ -61,14 +70,31 @@ spec:
       securityContext:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- if or .Values.initContainers .Values.sidecars }}
+      initContainers:
+        {{- with .Values.initContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- /* An ordinary container would stop with the service, which needs its proxy to hand over. */}}
+        {{- range .Values.sidecars }}
+        {{- list (set (deepCopy .) "restartPolicy" "Always") | toYaml | nindent 8 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: {{ include "quorate.fullname" . | quote }}
           image: {{ include "quorate.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- range $key := list "command" "args" "envFrom" "securityContext" "resources" "livenessProbe" "readinessProbe" }}
+          {{- range $key := list "command" "args" "envFrom" "securityContext" "resources" "readinessProbe" }}
           {{- with get $.Values $key }}
           {{ $key }}:
             {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- end }}
+          {{- range $key := list "livenessProbe" "startupProbe" }}
+          {{- with get $.Values $key }}
+          # With a longer grace period, a restart by this probe would give up the tree.
+          {{ $key }}:
+            {{- include "quorate.restartingProbe" . | nindent 12 }}
           {{- end }}
           {{- end }}
           env:
@@ -112,7 +138,13 @@ spec:
       volumes:
         # It outlives a restart of the container, so a process that crashes keeps its vote.
         - name: data
-          emptyDir: {}
+          {{- $emptyDir := dict }}
+          {{- range $key, $value := .Values.dataVolume }}
+          {{- if $value }}
+          {{- $_ := set $emptyDir $key $value }}
+          {{- end }}
+          {{- end }}
+          emptyDir: {{ toJson $emptyDir }}
         - name: secret
           secret: { secretName: {{ include "quorate.secretName" . | quote }} }
         {{- with .Values.volumes }}

@@ -2,7 +2,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  {{- include "quorate.metadata" . | nindent 2 }}
+  {{- include "quorate.metadata" (dict "root" .) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -12,9 +12,7 @@ spec:
     # The members.
     - ports: [{ port: {{ .Values.ports.members }} }, { port: members }]
       from:
-        - podSelector:
-            matchLabels:
-              {{- include "quorate.selector" . | nindent 14 }}
+        - {{ include "quorate.memberPeer" . | indent 10 | trim }}
         {{- with .Values.networkPolicy.membersFrom }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -29,4 +27,25 @@ spec:
     {{- range $name, $port := omit .Values.ports "members" "probes" }}
     - ports: [{ port: {{ $port }} }, { port: {{ $name | quote }} }]
     {{- end }}
+    {{- with .Values.networkPolicy.extraIngress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- if (.Values.networkPolicy.egress).enabled }}
+  policyTypes: [Ingress, Egress]
+  egress:
+    # The members.
+    - ports: [{ port: {{ .Values.ports.members }} }, { port: members }]
+      to:
+        - {{ include "quorate.memberPeer" . | indent 10 | trim }}
+    # The API server, which has the Lease. No selector can name it.
+    - ports:
+        {{- range .Values.networkPolicy.egress.apiServerPorts | default (list 443 6443) }}
+        - { port: {{ . }} }
+        {{- end }}
+    # DNS.
+    - ports: [{ port: 53, protocol: UDP }, { port: 53, protocol: TCP }]
+    {{- with .Values.networkPolicy.extraEgress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  {{- end }}
 {{- end }}

@@ -2,7 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  {{- include "quorate.metadata" . | nindent 2 }}
+  {{- include "quorate.metadata" (dict "root" .) | nindent 2 }}
 spec:
   # Node drains evict one pod at a time.
   maxUnavailable: 1

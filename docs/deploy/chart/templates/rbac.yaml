@@ -2,11 +2,7 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "quorate.fullname" . }}-anchor
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-  annotations:
-    {{- include "quorate.keep" . | nindent 4 }}
+  {{- include "quorate.metadata" (dict "root" . "name" (include "quorate.roleName" .) "keep" true) | nindent 2 }}
 rules:
   # The pods create their Lease, so that an uninstall leaves it alone.
   - apiGroups: [coordination.k8s.io]
@@ -18,15 +14,11 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "quorate.bindingName" . }}
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-  annotations:
-    {{- include "quorate.keep" . | nindent 4 }}
+  {{- include "quorate.metadata" (dict "root" . "name" (include "quorate.bindingName" .) "keep" true) | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "quorate.fullname" . }}-anchor
+  name: {{ include "quorate.roleName" . }}
 subjects:
   - kind: ServiceAccount
     name: {{ include "quorate.serviceAccountName" . | quote }}

@@ -1,14 +1,10 @@
 {{- /* A random default would differ at each rendering, so Argo CD would replace the secret. */}}
 {{- if .Values.secret.value }}
+# It is kept, so that an upgrade that omits the value does not take it from a running cluster.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ include "quorate.secretName" . | quote }}
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-  # An upgrade that omits the value must not take the secret from a running cluster.
-  annotations:
-    {{- include "quorate.keep" . | nindent 4 }}
+  {{- include "quorate.metadata" (dict "root" . "name" (include "quorate.secretName" .) "keep" true) | nindent 2 }}
 # With another value, no new or restarted pod could reach the running ones.
 immutable: true
 data:

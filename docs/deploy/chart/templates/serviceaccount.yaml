@@ -1,12 +1,8 @@
 {{- if .Values.serviceAccount.create }}
+# The last pod of an uninstall needs the account, the role and the binding to record its stop.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "quorate.serviceAccountName" . | quote }}
-  labels:
-    {{- include "quorate.labels" . | nindent 4 }}
-  # The last pod of an uninstall needs the account, the role and the binding to record its stop.
-  annotations:
-    {{- merge (dict) .Values.serviceAccount.annotations (include "quorate.keep" . | fromYaml) | toYaml | nindent 4 }}
+  {{- include "quorate.metadata" (dict "root" . "name" (include "quorate.serviceAccountName" .) "keep" true "annotations" .Values.serviceAccount.annotations) | nindent 2 }}
 automountServiceAccountToken: {{ .Values.serviceAccount.automount }}
 {{- end }}

@@ -1,0 +1,4 @@
+{{- range include "quorate.extraObjects" . | fromYamlArray }}
+---
+{{ toYaml . }}
+{{- end }}
