@@ -35,6 +35,8 @@ mod kubernetes;
 mod link;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(any(feature = "kubernetes", feature = "object-store", feature = "postgres"))]
+mod refusals;
 mod report;
 mod service;
 

@@ -16,7 +16,7 @@ use std::{env, io::ErrorKind, time::Duration};
 
 use axum::{
     Router,
-    http::{Method, Request, StatusCode},
+    http::{Method, Request, Response, StatusCode},
 };
 use futures_util::future::join_all;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -157,6 +157,30 @@ async fn a_new_label_costs_at_most_one_write_and_is_kept() {
     let mut write = async || anchor.replace(Some("first"), "second").await.unwrap();
     assert!(write().await || write().await);
     assert_eq!(leases.get("labelled").await.unwrap().labels(), lease.labels());
+}
+
+#[tokio::test]
+async fn conflicts_over_an_unchanged_lease_are_reported_with_their_message() {
+    create(&Api::default_namespaced(client().await), "held").await;
+    // An admission webhook can refuse a write with any status.
+    let refusing = tower::service_fn(|request: Request<Body>| async move {
+        if request.method() != Method::PUT {
+            return client().await.send(request).await;
+        }
+        let status = r#"{"status": "Failure", "code": 409, "reason": "Conflict",
+            "message": "denied during the freeze"}"#;
+        let response = Response::builder().status(StatusCode::CONFLICT);
+        Ok(response.body(Body::from(status.as_bytes().to_vec())).unwrap())
+    });
+    // The second Lease is missing.
+    for name in ["held", "never-created"] {
+        let anchor = KubernetesLease::new(Client::new(refusing, "default"), name);
+        let mut anchor = anchor.create_if_missing(true);
+        assert!(!anchor.replace(None, "first").await.unwrap());
+        let error = anchor.replace(None, "first").await.unwrap_err().to_string();
+        assert!(error.contains("although the record has not changed"), "{error}");
+        assert!(error.contains("denied during the freeze"), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -61,6 +61,22 @@ async fn it_conforms_over_tls() {
 }
 
 #[tokio::test]
+async fn updates_that_the_database_skips_are_reported() {
+    let schema = Schema::create("skipped").await;
+    let mut anchor = schema.anchor();
+    assert!(anchor.replace(None, "first").await.unwrap());
+    // The row can be read, but no policy allows an update, which then finds no row.
+    let setup = "ALTER TABLE quorate_anchors ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY reading ON quorate_anchors FOR SELECT USING (true)";
+    schema.run(setup).await;
+    assert!(!anchor.replace(Some("first"), "second").await.unwrap());
+    assert_eq!(anchor.read().await.unwrap().unwrap(), "first");
+    let error = anchor.replace(Some("first"), "second").await.unwrap_err().to_string();
+    assert!(error.contains("although the record has not changed"), "{error}");
+    assert!(error.contains("row-level security"), "{error}");
+}
+
+#[tokio::test]
 async fn it_conforms_and_commits_synchronously_under_other_defaults() {
     let schema = Schema::create("other_defaults").await;
     // The constraint fails every write for which the anchor has not turned synchronous commits on.

@@ -23,7 +23,12 @@ class Anchors(unittest.TestCase):
             # The tests use its role. No pod runs, because there is no node.
             applied = plane.kubectl("apply", "-f", str(ROOT / "docs/deploy/anchored.yaml"))
             self.assertEqual(applied.returncode, 0, applied.stderr)
-            self.run_tests("kubernetes", {"TEST_KUBECONFIG": plane.environment["KUBECONFIG"]})
+            variables = {
+                "TEST_KUBECONFIG": plane.environment["KUBECONFIG"],
+                "TEST_KUBERNETES_CA": str(plane.certificate),
+            }
+            self.run_tests("kubernetes", variables)
+            self.run_tests("provider", variables)
 
     def test_postgres(self) -> None:
         with ExitStack() as cleanup:

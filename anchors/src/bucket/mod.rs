@@ -19,7 +19,7 @@ use self::{
     object::{Contents, Object, Outcome},
     probe::Probe,
 };
-use crate::link::Link;
+use crate::{link::Link, refusals::Refusals};
 
 /// An [`Anchor`] that keeps its record in an object store with conditional writes, such as Amazon
 /// S3, Google Cloud Storage or Azure Blob Storage.
@@ -60,6 +60,7 @@ pub struct BucketObject {
     /// The record of the latest response, with which a write needs no read of its own. A stale one
     /// does no harm, because the store refuses a write with an outdated version.
     known: Known,
+    refusals: Refusals<PutMode>,
 }
 
 /// The state of the record's object, according to the latest response.
@@ -96,7 +97,13 @@ impl BucketObject {
         }
         let record = Object::new(Arc::new(store), path);
         let probe = Arc::new(Probe::beside(&record)?);
-        Ok(Self { record, probe, link: Link::new(), known: Known::Nothing })
+        Ok(Self {
+            record,
+            probe,
+            link: Link::new(),
+            known: Known::Nothing,
+            refusals: Refusals::None,
+        })
     }
 
     /// Runs `request` on the record, once the store has passed the probe.
@@ -136,7 +143,10 @@ impl Anchor for BucketObject {
     async fn read(&mut self) -> io::Result<Option<String>> {
         let contents = self.send(|record| async move { record.get().await }).await?;
         self.known = contents.clone().map_or(Known::Missing, Known::Present);
-        Ok(contents.map(|contents| contents.text))
+        let text = contents.map(|contents| contents.text);
+        let current = self.condition(text.as_deref()).expect("it is the known record");
+        self.refusals.note_read(current);
+        Ok(text)
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
@@ -149,9 +159,11 @@ impl Anchor for BucketObject {
         // the known version were kept after a refusal, every later write would use it, and fail.
         self.known = Known::Nothing;
         let text = new.to_owned();
-        let write = move |record: Object| async move { record.put(text, condition).await };
+        let mode = condition.clone();
+        let write = move |record: Object| async move { record.put(text, mode).await };
         match self.send(write).await? {
             Outcome::Written(version) => {
+                self.refusals.note_write();
                 // Without a version in the response, the next write gets one from a read.
                 if let Some(version) = version {
                     self.known = Known::Present(Contents { text: new.to_owned(), version });
@@ -161,7 +173,9 @@ impl Anchor for BucketObject {
             // The store's client may have repeated a successful write whose response was lost, and
             // the store refuses that repetition. The member then finds its record with the next
             // read.
-            Outcome::Refused(_) => Ok(false),
+            Outcome::Refused(_) if self.refusals.may_be_race(condition) => Ok(false),
+            // Azure gives the statuses of a lost race under a legal hold, and for a leased blob.
+            Outcome::Refused(error) => Err(self.record.explain_refusal(&error)),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use futures_util::TryStreamExt as _;
 use object_store::{Error, GetOptions, ObjectStore, PutMode, UpdateVersion, path::Path};
 
-use crate::report::with_causes;
+use crate::{refusals::UNCHANGED, report::with_causes};
 
 /// The location of an object, which need not exist.
 #[derive(Clone)]
@@ -96,6 +96,13 @@ impl Object {
             Err(error @ Error::NotFound { .. }) if is_update => Ok(Outcome::Refused(error)),
             Err(error) => Err(self.explain("write", &error)),
         }
+    }
+
+    /// Returns the error for a [refusal](Outcome::Refused) that is no lost race.
+    pub(super) fn explain_refusal(&self, error: &Error) -> io::Error {
+        let remedy = "check the object for a lease, a lock or a retention policy";
+        let cause = format!("{UNCHANGED}; {remedy}: {}", with_causes(error));
+        self.error("write", ErrorKind::Other, &cause)
     }
 
     fn explain(&self, verb: &str, error: &Error) -> io::Error {

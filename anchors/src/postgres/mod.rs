@@ -32,6 +32,7 @@ use tokio_postgres::{
 
 use crate::{
     link::{Link, Slot, Task},
+    refusals::{Refusals, UNCHANGED},
     report::with_causes,
 };
 
@@ -78,6 +79,8 @@ pub struct PostgresRow {
     /// The latest error of connecting that no call has returned. An attempt to connect can outlive
     /// its call, and then leaves its error here.
     unreported: Slot<Failure>,
+    /// Its conditions are records.
+    refusals: Refusals<Option<String>>,
 }
 
 impl PostgresRow {
@@ -146,7 +149,13 @@ impl PostgresRow {
                 result
             })
         };
-        Self { name: name.into(), connect: Box::new(connect), link: Link::new(), unreported }
+        Self {
+            name: name.into(),
+            connect: Box::new(connect),
+            link: Link::new(),
+            unreported,
+            refusals: Refusals::None,
+        }
     }
 
     /// Runs `statement`, and returns the first column of its row, if it has one.
@@ -198,7 +207,9 @@ impl Anchor for PostgresRow {
     async fn read(&mut self) -> io::Result<Option<String>> {
         let name = escape_literal(&self.name);
         let statement = format!("SELECT record FROM quorate_anchors WHERE name = {name}");
-        self.query(&statement).await.map_err(|error| self.explain("read", &error))
+        let record = self.query(&statement).await.map_err(|error| self.explain("read", &error))?;
+        self.refusals.note_read(record.clone());
+        Ok(record)
     }
 
     async fn replace(&mut self, old: Option<&str>, new: &str) -> io::Result<bool> {
@@ -218,7 +229,16 @@ impl Anchor for PostgresRow {
         };
         // `RETURNING` yields a row only if the statement has changed one.
         let row = self.query(&statement).await.map_err(|error| self.explain("write", &error))?;
-        Ok(row.is_some())
+        if row.is_some() {
+            self.refusals.note_write();
+            return Ok(true);
+        }
+        if self.refusals.may_be_race(old.map(str::to_owned)) {
+            return Ok(false);
+        }
+        // The server skips such a row without an error.
+        let cause = format!("{UNCHANGED}; check the table for row-level security and triggers");
+        Err(self.explain("write", &Failure { code: None, cause }))
     }
 }
 

@@ -33,6 +33,10 @@ use crate::report::with_causes;
 /// is being deleted. A process whose task has failed skips the shutdown, and restarts with its
 /// directory. Otherwise a failure that occurs on every instance would lose the tree.
 ///
+/// Kubernetes also sends SIGTERM before it restarts a container whose liveness or startup probe has
+/// failed. Give those probes `terminationGracePeriodSeconds: 1`, as quorate's Helm chart does. The
+/// process is then killed long before the last instance would give up the tree.
+///
 /// The servers stop at the signal, so the load balancer must have stopped using the instance by
 /// then. quorate's Helm chart delays the signal for that.
 ///

@@ -114,6 +114,46 @@ async fn a_store_that_refuses_valid_updates_is_reported_until_it_stops() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refusals_of_an_unchanged_record_are_reported_with_the_words_of_the_store() {
+    // Azure has the first status for a leased blob, and the second under a legal hold.
+    for (habits, words) in [
+        (&[Habit::RefusesUpdates][..], "status 412"),
+        (&[Habit::RefusesUpdates, Habit::ReportsConflicts], "status 409"),
+    ] {
+        let store = Store::with(&[]);
+        let mut anchor = anchor(&store);
+        assert!(anchor.replace(None, "first").await.unwrap());
+        store.state().habits = habits.to_vec();
+        // One refusal may be a collision with a write that is still in progress.
+        assert!(!anchor.replace(Some("first"), "second").await.unwrap());
+        for _ in 0..2 {
+            assert_eq!(anchor.read().await.unwrap().unwrap(), "first");
+            let error = anchor.replace(Some("first"), "second").await.unwrap_err().to_string();
+            assert!(error.contains("although the record has not changed"), "{error}");
+            assert!(error.contains(words), "{error}");
+        }
+        store.state().habits.clear();
+        assert!(anchor.replace(Some("first"), "second").await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_races_in_a_row_are_no_error() {
+    let store = Store::with(&[]);
+    let mut anchor = anchor(&store);
+    // The second half of the rounds loses the race to create a record that has been deleted.
+    for round in 0..6 {
+        if round >= 3 {
+            anchor.read().await.unwrap();
+            store.state().objects.remove(PATH);
+        }
+        let old = anchor.read().await.unwrap();
+        store.state().overwrite(PATH, format!("rival {round}").into());
+        assert!(!anchor.replace(old.as_deref(), "lost").await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_missing_bucket_is_not_taken_for_a_missing_record() {
     let error = anchor(&Store::with(&[Habit::LacksBucket])).read().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);

@@ -3,6 +3,8 @@
 //! A `Link` keeps a connection, here a kube `Client`, between calls. It discards the connection
 //! after an error or a dropped call, and connects again in a task that outlives a dropped call.
 
+mod client;
+
 use std::{
     fmt,
     io::{self, ErrorKind},
@@ -13,7 +15,11 @@ use kube::{Api, Client, Config, ResourceExt as _, api::PostParams};
 use quorate::member::Anchor;
 use tokio::task::spawn_blocking;
 
-use crate::{link::Link, report::with_causes};
+use crate::{
+    link::Link,
+    refusals::{Refusals, UNCHANGED},
+    report::with_causes,
+};
 
 /// An [`Anchor`] that keeps its record in the annotation `quorate/record` of a Lease.
 ///
@@ -46,6 +52,8 @@ pub struct KubernetesLease {
     /// The Lease of the latest response, with which a write needs no read of its own. A stale copy
     /// does no harm, because the API server refuses a write with an outdated version.
     known: Option<Lease>,
+    /// Its conditions are values of `resourceVersion`.
+    refusals: Refusals<Option<String>>,
 }
 
 impl KubernetesLease {
@@ -55,21 +63,33 @@ impl KubernetesLease {
     /// dropped call or a failed connection. It turns off [`Config::default_retry`], because a
     /// member repeats its calls, and reports their errors in the meantime.
     ///
+    /// With rustls, the client uses the default crypto provider of the process. While there is
+    /// none, it uses `aws-lc-rs` or else `ring`, whichever the build has, and leaves the application
+    /// free to install one later. Only if `config` has a client certificate, a credential plugin,
+    /// a proxy or no CA, which a pod's never has, is that provider installed as the default.
+    ///
     /// # Errors
     ///
-    /// Fails if kube cannot create a client from `config`, as with an invalid certificate.
+    /// Fails if kube cannot create a client from `config`, as with an invalid certificate, or
+    /// without any crypto provider.
     ///
     /// # Panics
     ///
     /// Panics outside a tokio runtime.
-    pub fn from_config(mut config: Config, name: impl Into<String>) -> Result<Self, kube::Error> {
-        config.default_retry = false;
+    pub fn from_config(config: Config, name: impl Into<String>) -> Result<Self, kube::Error> {
         let namespace = config.default_namespace.clone();
         // This client only checks the configuration, and is dropped. Requests use a client that the
         // link creates, because only the link goes on connecting after a dropped call.
-        Client::try_from(config.clone())?;
+        client::create(config.clone())?;
         let transport = Transport::Owned { config: Box::new(config), link: Link::new() };
-        Ok(Self { transport, namespace, name: name.into(), creates: false, known: None })
+        Ok(Self {
+            transport,
+            namespace,
+            name: name.into(),
+            creates: false,
+            known: None,
+            refusals: Refusals::None,
+        })
     }
 
     /// Uses the Lease `name` in the default namespace of a client that the application has built.
@@ -85,7 +105,14 @@ impl KubernetesLease {
     pub fn new(client: Client, name: impl Into<String>) -> Self {
         let namespace = client.default_namespace().to_owned();
         let transport = Transport::Provided(client);
-        Self { transport, namespace, name: name.into(), creates: false, known: None }
+        Self {
+            transport,
+            namespace,
+            name: name.into(),
+            creates: false,
+            known: None,
+            refusals: Refusals::None,
+        }
     }
 
     /// Creates the Lease with the first write, and again after a deletion. Default: false, with
@@ -122,6 +149,7 @@ impl KubernetesLease {
             }
             Err(error) => return Err(self.explain("get", &error)),
         };
+        self.refusals.note_read(lease.resource_version());
         self.known = Some(lease.clone());
         Ok(lease)
     }
@@ -131,12 +159,14 @@ impl KubernetesLease {
         // An update carries the `resourceVersion` and the `uid` that were read. Without the `uid`,
         // the API server would create a Lease that has been deleted since, whatever its version.
         let verb = if lease.metadata.uid.is_some() { "update" } else { "create" };
+        let version = lease.resource_version();
         let name = self.name.clone();
         let request = move |leases: Api<Lease>| async move {
             leases.replace(&name, &PostParams::default(), &lease).await
         };
         match self.transport.send(request).await {
             Ok(written) => {
+                self.refusals.note_write();
                 self.known = Some(written);
                 Ok(true)
             }
@@ -144,7 +174,12 @@ impl KubernetesLease {
                 // The version is outdated even if the record is unchanged, as after a new label. If
                 // it were kept, every later write would use it, and fail.
                 self.known = None;
-                Ok(false)
+                if self.refusals.may_be_race(version) {
+                    return Ok(false);
+                }
+                // An admission webhook can refuse a write with any status.
+                let cause = format!("{UNCHANGED}: {} (status {})", status.message, status.code);
+                Err(self.error(verb, ErrorKind::Other, &cause))
             }
             Err(error) => Err(self.explain(verb, &error)),
         }
@@ -179,6 +214,10 @@ impl KubernetesLease {
             }
             other => (ErrorKind::Other, with_causes(other)),
         };
+        self.error(verb, kind, &cause)
+    }
+
+    fn error(&self, verb: &str, kind: ErrorKind, cause: &str) -> io::Error {
         let Self { namespace, name, .. } = self;
         io::Error::new(kind, format!("cannot {verb} the Lease {namespace}/{name}: {cause}"))
     }
@@ -228,7 +267,7 @@ impl Transport {
         };
         // kube reads files and may run a credential plugin, which must not block the runtime.
         let connect = async move {
-            let created = spawn_blocking(move || Client::try_from(config).map_err(ClientFailure));
+            let created = spawn_blocking(move || client::create(config).map_err(ClientFailure));
             created.await.map_err(io::Error::from)?
         };
         // An `Err` makes the link discard the client. An error that a new client would get too is

@@ -1,0 +1,43 @@
+//! Tells a lost race from a server that refuses every write with the same response.
+//!
+//! A write that has lost a race finds another version at the next read. A single refusal of an
+//! unchanged record proves nothing, because the winner's write may still have been in progress.
+//! Waiting for the second one also needs no further request, for which a call has no time.
+
+/// The latest refused write of an anchor, whose conditions have the type `C`.
+#[derive(Clone, Debug)]
+pub(crate) enum Refusals<C> {
+    /// No write has been refused since the record has last changed.
+    None,
+    /// A write with this condition has been refused.
+    Refused(C),
+    /// A later read has shown that the condition of the refused write still held.
+    Unjustified(C),
+}
+
+impl<C: PartialEq> Refusals<C> {
+    /// Notes a read, after which a write would have the condition `current`.
+    pub(crate) fn note_read(&mut self, current: C) {
+        *self = match self {
+            Self::Refused(refused) | Self::Unjustified(refused) if *refused == current => {
+                Self::Unjustified(current)
+            }
+            _ => Self::None,
+        };
+    }
+
+    /// Notes a successful write.
+    pub(crate) fn note_write(&mut self) {
+        *self = Self::None;
+    }
+
+    /// Notes the refusal of a write with `condition`, and returns whether it may be a lost race.
+    pub(crate) fn may_be_race(&mut self, condition: C) -> bool {
+        let is_repeated = matches!(self, Self::Unjustified(earlier) if *earlier == condition);
+        *self = Self::Refused(condition);
+        !is_repeated
+    }
+}
+
+/// The start of the cause that an anchor reports for a refusal that is no lost race.
+pub(crate) const UNCHANGED: &str = "writes are refused although the record has not changed";
