@@ -92,6 +92,7 @@ anchors() {
 anchored_deployment() {
     require_seaweedfs
     require_kubernetes helm
+    command -v promtool >/dev/null || missing "promtool" "apt-get install prometheus"
     python3 -B tests/deploy/test_chart.py --verbose
     python3 -B tests/deploy/test_holders.py
     build_checked --bin quorate
@@ -106,6 +107,12 @@ consumer() {
     .ci/consumer.sh
 }
 
+providers() {
+    require_kubernetes
+    require_seaweedfs
+    .ci/providers.sh
+}
+
 deployment_files() {
     files docs/deploy tests/deploy .ci/jobs/systems.sh
 }
@@ -118,6 +125,7 @@ step kubernetes --reads deployment_files kubernetes
 step anchors --reads code_and_manual anchors
 step anchored-deployment --reads code_and_manual anchored_deployment
 step consumer --reads all_files consumer
+step providers --reads code_and_manual providers
 step regressions --reads code chaos --scenarios regressions --jobs 4
 # Every kind of fault once per seed.
 step chaos --reads code chaos --seed 1 2 --longest 15

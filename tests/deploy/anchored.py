@@ -21,6 +21,7 @@ from pathlib import Path
 
 import anchored_scenarios
 import bucket_scenarios
+import chart_scenarios
 import installation_scenarios
 import recovery_scenarios
 import sandbox
@@ -38,7 +39,7 @@ ISOLATE = "setpriv --pdeathsig KILL unshare --net --mount --pid --mount-proc --k
 SCENARIOS = (
     installation_scenarios.SCENARIOS | recovery_scenarios.SCENARIOS | anchored_scenarios.SCENARIOS
 )
-SCENARIOS |= bucket_scenarios.SCENARIOS
+SCENARIOS |= bucket_scenarios.SCENARIOS | chart_scenarios.SCENARIOS
 
 
 def main() -> None:

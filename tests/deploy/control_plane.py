@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import tempfile
 import time
+import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -41,6 +42,14 @@ def free_ports(count: int) -> list[int]:
         address = ("127.0.0.1", 0)
         listeners = [stack.enter_context(socket.create_server(address)) for _ in range(count)]
         return [listener.getsockname()[1] for listener in listeners]
+
+
+def selector_text(selector: Object) -> str:
+    terms = [f"{key}={value}" for key, value in selector["matchLabels"].items()]
+    for expression in selector.get("matchExpressions", []):
+        assert expression["operator"] == "Exists", expression
+        terms.append(expression["key"])
+    return ",".join(terms)
 
 
 class ControlPlane:
@@ -130,6 +139,29 @@ class ControlPlane:
                 assert event["type"] != "ERROR", f"the watch of {path} failed: {event['object']}"
                 if event["type"] in ("ADDED", "MODIFIED"):
                     yield event["object"]
+
+    def selectors(self, namespace: str, name: str) -> dict[str, str]:
+        """Returns the selectors of the chart's objects with this name, in kubectl's syntax."""
+        kinds = "service,networkpolicy,poddisruptionbudget"
+        result = self.kubectl("--namespace", namespace, "get", kinds, name, "--output=json")
+        assert result.returncode == 0, result.stderr
+        service, policy, budget = (item["spec"] for item in json.loads(result.stdout)["items"])
+        selectors = {
+            "Service": {"matchLabels": service["selector"]},
+            "policy": policy["podSelector"],
+            "policy's rule for members": policy["ingress"][0]["from"][0]["podSelector"],
+            "budget": budget["selector"],
+        }
+        return {name: selector_text(selector) for name, selector in selectors.items()}
+
+    def pods(self, namespace: str, selector: str = "") -> set[str]:
+        query = urllib.parse.urlencode({"labelSelector": selector})
+        items = self.request("GET", f"/api/v1/namespaces/{namespace}/pods?{query}")["items"]
+        return {item["metadata"]["name"] for item in items}
+
+    def unselected_pods(self, namespace: str, selector: str) -> set[str]:
+        # Pods may come and go between the requests.
+        return (self.pods(namespace) - self.pods(namespace, selector)) & self.pods(namespace)
 
     def write_config(self) -> Path:
         cluster = {"server": self.url, "certificate-authority": str(self.certificate)}

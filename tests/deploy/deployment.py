@@ -65,6 +65,7 @@ class Deployment:
 
     def use_chart(self) -> None:
         """Selects the chart, with its default values."""
+        self.chart = CHART
         self.manifest: str | None = None
         self.values: Object = {"env": []}
         self.set_image("orders:1")
@@ -132,7 +133,7 @@ class Deployment:
     def chart_arguments(self, replicas: int) -> list[str]:
         values = self.logs / "values.json"
         values.write_text(json.dumps(self.values | {"replicaCount": replicas}))
-        return ["orders", str(CHART), "--values", str(values)]
+        return ["orders", str(self.chart), "--values", str(values)]
 
     def update(self) -> None:
         self.version += 1
@@ -298,3 +299,13 @@ class Deployment:
     def note(self, text: str) -> None:
         with (self.logs / "scenario.log").open("a") as log:
             log.write(f"{datetime.now(timezone.utc):%FT%T.%fZ} {text}\n")
+
+
+def released_chart(release: str, directory: Path) -> Path:
+    """Unpacks the chart of an earlier release in `directory`, and returns its path."""
+    chart = directory / f"chart-{release}"
+    chart.mkdir(exist_ok=True)
+    script = f'. .ci/release.sh {release} && git archive "$commit:docs/deploy/chart"'
+    archive = subprocess.check_output(["bash", "-c", script], cwd=MANIFEST.parents[2])
+    subprocess.run(["tar", "--extract", "--directory", chart], input=archive, check=True)
+    return chart

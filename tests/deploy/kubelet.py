@@ -6,6 +6,7 @@ Resources, the spread constraint and network policies are ignored.
 
 import base64
 import math
+import signal
 import subprocess
 import threading
 import time
@@ -25,17 +26,20 @@ NODES = ("node-a", "node-b", "node-c")
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 RESTART_SECONDS = 2
 BACK_OFF_SECONDS_MAX = 300
+# A kubelet waits at least this long between SIGTERM and SIGKILL.
+GRACE_SECONDS_MIN = 2
 HTTP_PORT = 8000
 PROBE_PORT = 8080
 MEMBER_PORT = 7001
 PORT_NAMES = {HTTP_PORT: "http", PROBE_PORT: "probes", MEMBER_PORT: "members"}
-RELEASED_IMAGES = {"0.6": "orders:0.6", "0.7": "orders:0.7"}
+RELEASED_IMAGES = {"0.6": "orders:0.6", "0.7": "orders:0.7", "0.8": "orders:0.8"}
 EXAMPLE_IMAGE = "orders:example"
 MANUAL_IMAGE = "orders:manual"
 # The programs of build_images.sh. Every other image is the program `service`.
 IMAGES = {
     RELEASED_IMAGES["0.6"]: "orders-0_6",
     RELEASED_IMAGES["0.7"]: "orders-0_7",
+    RELEASED_IMAGES["0.8"]: "orders-0_8",
     EXAMPLE_IMAGE: "orders",
     MANUAL_IMAGE: "orders-manual",
 }
@@ -233,6 +237,8 @@ class Pod:
         self.note(f"starting {self.container['image']} at {self.ip} on {self.node}")
         self.readiness = Probe(self, self.container["readinessProbe"], passes=False)
         self.liveness = Probe(self, self.container["livenessProbe"], passes=True)
+        # A scenario sets this in place of a minute of failed liveness probes.
+        self.is_unhealthy = False
         self.was_killed = False
         self.is_backing_off = False
         program = IMAGES.get(self.container["image"], "service")
@@ -245,10 +251,12 @@ class Pod:
         try:
             self.report(is_ready=False)
             while not self.is_terminating and not self.is_lost:
-                if self.process.poll() is None:
-                    self.probe()
-                else:
+                if self.process.poll() is not None:
                     self.restart()
+                elif self.is_unhealthy:
+                    self.stop_unhealthy()
+                else:
+                    self.probe()
                 if self.kubelet.closed.wait(0.2):
                     return
             if not self.was_killed and not self.is_backing_off:
@@ -283,22 +291,36 @@ class Pod:
                 self.start_process()
                 return
 
+    def stop_unhealthy(self) -> None:
+        """Ends the container as after a failed liveness probe. It then restarts."""
+        key = "terminationGracePeriodSeconds"
+        self.report(is_ready=False)
+        self.stop(self.container["livenessProbe"].get(key, self.spec[key]))
+        self.was_killed = True
+
     def terminate(self) -> None:
-        grace = self.spec["terminationGracePeriodSeconds"]
+        code = self.stop(self.spec["terminationGracePeriodSeconds"])
+        self.exit_codes.append(code)
+        is_expected = code == 0 or self.kubelet.allows_failures
+        assert is_expected, f"{self.name} has exited with {code} after SIGTERM"
+
+    def stop(self, grace: int) -> int:
+        """Runs the stop hook, sends SIGTERM and perhaps SIGKILL, and returns the exit code."""
         if hook := self.container.get("lifecycle", {}).get("preStop"):
-            time.sleep(hook["sleep"]["seconds"])
-            grace -= hook["sleep"]["seconds"]
+            delay = min(grace, hook["sleep"]["seconds"])
+            time.sleep(delay)
+            grace -= delay
         self.note("SIGTERM")
         self.process.terminate()
+        # A stalled process does most harm if it goes on now.
+        self.process.send_signal(signal.SIGCONT)
         try:
-            self.process.wait(grace)
+            self.process.wait(max(grace, GRACE_SECONDS_MIN))
         except subprocess.TimeoutExpired:
             self.crash()
         code = self.process.wait()
-        self.exit_codes.append(code)
         self.note(f"exited with {code}")
-        is_expected = code == 0 or self.kubelet.allows_failures
-        assert is_expected, f"{self.name} has exited with {code} after SIGTERM"
+        return code
 
     def report(self, is_ready: bool) -> None:
         now = f"{datetime.now(timezone.utc):%FT%TZ}"

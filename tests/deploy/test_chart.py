@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Checks the chart without running a pod. Needs Helm, and the programs of control_plane.py."""
+"""Checks the chart without running a pod.
+
+Needs Helm, promtool, and the programs of control_plane.py.
+"""
 
 import base64
 import json
@@ -11,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from control_plane import ControlPlane, Object, until
+from deployment import released_chart
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "docs/deploy/chart"
@@ -41,6 +45,45 @@ EVERYTHING = {
     "priorityClassName": "high",
 }
 ROUTE = {"httpRoute": {"enabled": True}}
+DIGEST = "sha256:" + SECRET
+GRACE = "terminationGracePeriodSeconds"
+SYNC = "argocd.argoproj.io/sync-options"
+ALIVE = {"httpGet": {"path": "/alive", "port": "probes"}}
+READY = {"httpGet": {"path": "/ready", "port": "probes"}}
+TOOL = {"name": "tool", "image": "tool:1"}
+USUAL = {
+    "image": {"repository": "shop", "tag": "1", "digest": DIGEST},
+    "commonLabels": {"team": "tea", "tier": "common"},
+    "podLabels": {"tier": "pod"},
+    "commonAnnotations": {"owner": "tea", SYNC: "Validate=false"},
+    "deploymentAnnotations": {"reload": "yes"},
+    "minReadySeconds": 5,
+    "progressDeadlineSeconds": 900,
+    "revisionHistoryLimit": 0,
+    "initContainers": [TOOL],
+    "sidecars": [{"name": "proxy", "image": "proxy:1"}],
+    "startupProbe": READY | {"failureThreshold": 16},
+    "dataVolume": {"medium": "Memory", "sizeLimit": "512Mi"},
+    "resources": {"limits": {"memory": "1G"}},
+    "secret": {"value": SECRET},
+    "ingress": {"enabled": True},
+    "service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.1.0.0/16"]},
+    "autoscaling": {"enabled": True, "behavior": {"scaleDown": {"selectPolicy": "Disabled"}}},
+    "networkPolicy": {
+        "extraIngress": [{"ports": [{"port": 15008}]}],
+        "egress": {"enabled": True},
+        "extraEgress": [{"ports": [{"port": 5432}]}],
+    },
+    "runtimeClassName": "sandboxed",
+    "schedulerName": "other",
+    "dnsPolicy": "Default",
+    "dnsConfig": {"searches": ["example"]},
+    "hostAliases": [{"ip": "10.1.0.1", "hostnames": ["database"]}],
+}
+MONITORING = {
+    "podMonitor": {"enabled": True, "labels": {"release": "prometheus"}, "interval": "15s"},
+    "prometheusRule": {"enabled": True},
+}
 
 
 class Chart(unittest.TestCase):
@@ -52,12 +95,12 @@ class Chart(unittest.TestCase):
         until("the namespace", lambda: cls.plane.kubectl("get", "ns", "default").returncode == 0)
 
     def test_the_linter_accepts_it(self) -> None:
-        for values in {}, IMAGE, EVERYTHING | ROUTE:
+        for values in {}, IMAGE, EVERYTHING | ROUTE, USUAL | MONITORING:
             result = self.helm(["lint", "--strict"], values)
             self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
 
     def test_it_renders_the_same_each_time(self) -> None:
-        for values in IMAGE, EVERYTHING | ROUTE:
+        for values in IMAGE, EVERYTHING | ROUTE, USUAL | MONITORING:
             self.assertEqual(len({self.render(values) for _ in range(5)}), 1)
 
     def test_the_manifest_is_generated_from_it(self) -> None:
@@ -194,11 +237,223 @@ class Chart(unittest.TestCase):
             ({"serviceAccount": {"create": False}}, "serviceAccount.name must be set"),
             ({"podLabels": {"app": "other"}}, 'must not have the label "app"'),
             ({"fullnameOverride": "a" * 64}, "at most 63"),
+            ({"image": {"repository": "shop", "tag": 1234e56}}, "put the tag in quotes"),
+            ({"image": {"repository": "shop", "digest": "latest"}}, "/image/digest"),
+            ({"autoscaling": {"enabled": True, "minReplicas": 11}}, "maxReplicas (10)"),
+            ({"commonLabels": {"app.kubernetes.io/name": "a"}}, "commonLabels must not have"),
+            ({"commonAnnotations": {"helm.sh/hook": "pre-upgrade"}}, "delete the Deployment"),
+            ({"deploymentAnnotations": {SYNC: "Force=true,Replace=true"}}, "delete the Deployment"),
+            ({"minReadySeconds": 600}, "less than progressDeadlineSeconds (600)"),
+            ({"initContainers": [TOOL], "sidecars": [TOOL]}, "another container of the pod"),
+            ({"sidecars": [TOOL | {"volumeMounts": [{"name": "data"}]}]}, "with readOnly"),
+            ({"startupProbe": READY | {"failureThreshold": 15}}, "140 s, but a start can take 142"),
+            ({"startupProbe": READY, "cluster": {"recoverAfterSeconds": "off"}}, "can take 40 s"),
+            ({"startupProbe": ALIVE | {GRACE: 11}}, "a restart can discard the tree"),
+            ({"dataVolume": {"sizeLimit": "0.1Gi"}}, "at least 128Mi"),
+            ({"dataVolume": {"medium": "Memory"}}, "needs dataVolume.sizeLimit"),
+            (USUAL | {"resources": {"limits": {"memory": "536M"}}}, "must exceed dataVolume"),
+            ({"networkPolicy": {"extraEgress": [{}]}}, "needs networkPolicy.egress.enabled"),
+            (MONITORING | {"networkPolicy": {"probesFrom": []}}, "probesFrom is empty"),
+            ({"prometheusRule": {"enabled": True}}, "needs podMonitor.enabled"),
+            ({"extraObjects": ["kind: Lease\nmetadata: {name: shop}"]}, 'the Lease "shop"'),
+            ({"extraObjects": ["text"]}, "extraObjects[0] is not a Kubernetes object"),
         ]:
             with self.subTest(values):
                 result = self.helm(["template", "shop"], IMAGE | values)
                 self.assertNotEqual(result.returncode, 0)
                 self.assertIn(expected, result.stderr)
+
+    def test_the_usual_values_reach_their_objects(self) -> None:
+        objects = self.objects(USUAL)
+        for kind, item in objects.items():
+            self.assertEqual(item["metadata"]["labels"]["team"], "tea", kind)
+            self.assertEqual(item["metadata"]["annotations"]["owner"], "tea", kind)
+        for kind in "ServiceAccount", "Role", "RoleBinding", "Secret":
+            annotations = objects[kind]["metadata"]["annotations"]
+            self.assertEqual(annotations[SYNC], "Delete=false,Prune=false,Validate=false")
+            self.assertEqual(annotations["helm.sh/resource-policy"], "keep")
+
+        deployment = objects["Deployment"]
+        self.assertEqual(deployment["metadata"]["annotations"]["reload"], "yes")
+        self.assertEqual(deployment["spec"]["selector"], {"matchLabels": {"app": "shop"}})
+        for key in "minReadySeconds", "progressDeadlineSeconds", "revisionHistoryLimit":
+            self.assertEqual(deployment["spec"][key], USUAL[key])
+        labels = deployment["spec"]["template"]["metadata"]["labels"]
+        self.assertEqual((labels["team"], labels["tier"]), ("tea", "pod"))
+        spec = pod(objects)
+        for key in "runtimeClassName", "schedulerName", "dnsPolicy", "dnsConfig", "hostAliases":
+            self.assertEqual(spec[key], USUAL[key])
+        self.assertEqual(spec["volumes"][0]["emptyDir"], USUAL["dataVolume"])
+        others = [(entry["name"], entry.get("restartPolicy")) for entry in spec["initContainers"]]
+        self.assertEqual(others, [("tool", None), ("proxy", "Always")])
+        self.assertEqual(spec["containers"][0]["image"], f"shop:1@{DIGEST}")
+        untagged = self.objects({"image": {"repository": "shop", "digest": DIGEST}})
+        self.assertEqual(pod(untagged)["containers"][0]["image"], f"shop@{DIGEST}")
+
+        self.assertEqual(objects["Service"]["spec"]["loadBalancerSourceRanges"], ["10.1.0.0/16"])
+        behavior = objects["HorizontalPodAutoscaler"]["spec"]["behavior"]
+        self.assertEqual(behavior["scaleDown"]["selectPolicy"], "Disabled")
+        policy = objects["NetworkPolicy"]["spec"]
+        self.assertEqual(policy["ingress"][-1]["ports"][0]["port"], 15008)
+        ports = [[entry["port"] for entry in rule["ports"]] for rule in policy["egress"]]
+        self.assertEqual(ports, [[7001, "members"], [443, 6443], [53, 53], [5432]])
+        self.assertEqual(self.objects(IMAGE)["NetworkPolicy"]["spec"]["policyTypes"], ["Ingress"])
+
+    def test_extra_objects_are_templates(self) -> None:
+        settings = {"apiVersion": "v1", "kind": "ConfigMap"}
+        settings["metadata"] = {"name": "{{ .Release.Name }}-settings"}
+        text = (
+            "apiVersion: v1\nkind: Secret\nmetadata: {name: first}\n---\n"
+            "apiVersion: v1\nkind: LimitRange\nmetadata:\n  name: {{ .Release.Name }}\n"
+        )
+        objects = self.objects(IMAGE | {"extraObjects": [settings, text]})
+        names = [
+            objects[kind]["metadata"]["name"] for kind in ("ConfigMap", "Secret", "LimitRange")
+        ]
+        self.assertEqual(names, ["shop-settings", "first", "shop"])
+
+    def test_the_alerts_are_those_of_the_project_for_its_own_pods(self) -> None:
+        originals = sorted((ROOT / "examples/monitoring").glob("*alerts.yaml"))
+        for original in originals:
+            copy = CHART / "alerts" / original.name
+            self.assertEqual(copy.read_text(), original.read_text(), f"copy {original} to {copy}")
+
+        # The API server lacks the kinds of the Prometheus Operator.
+        file = self.plane.directory / "monitoring.yaml"
+        file.write_text(self.render(IMAGE | MONITORING))
+        template = '--output=jsonpath={@}{"\\n"}'
+        lines = self.run_client("kubectl", "label", "--local", "-f", str(file), "a=b", template)
+        objects = {item["kind"]: item for item in map(json.loads, lines.splitlines())}
+        monitor = objects["PodMonitor"]
+        self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
+        selector = {"matchLabels": objects["Service"]["spec"]["selector"]}
+        endpoint = {"port": "probes", "path": "/metrics", "interval": "15s"}
+        self.assertEqual(monitor["spec"], {"selector": selector, "podMetricsEndpoints": [endpoint]})
+
+        rules = objects["PrometheusRule"]["spec"]
+        file.write_text(json.dumps(rules))
+        count = sum(original.read_text().count("- alert:") for original in originals)
+        self.assertIn(
+            f"{count} rules found", self.run_client("promtool", "check", "rules", str(file))
+        )
+        for group in rules["groups"]:
+            for rule in group["rules"]:
+                scoped = re.findall(r'quorate_\w+\{job="default/shop"[,}]', rule["expr"])
+                self.assertEqual(len(scoped), rule["expr"].count("quorate_"), rule["expr"])
+
+    def test_a_restart_by_a_probe_has_no_time_to_give_up_the_tree(self) -> None:
+        # chart_scenarios.py shows the effect.
+        [container] = pod(self.objects(IMAGE | {"startupProbe": ALIVE}))["containers"]
+        for probe in "livenessProbe", "startupProbe":
+            self.assertEqual(container[probe][GRACE], 1)
+
+    def test_doubtful_values_get_a_warning_in_the_notes_and_in_the_manifest(self) -> None:
+        for values, warnings in [
+            (IMAGE, []),
+            ({"image": {"repository": "shop", "tag": 2.0}}, ["so the tag is 2."]),
+            (IMAGE | {"livenessProbe": {GRACE: 60}}, ["can discard the tree"]),
+        ]:
+            result = self.helm(["install", "shop", "--dry-run=server"], values)
+            self.assertEqual(result.returncode, 0, result.stderr)
+            for text in self.render(values), result.stdout.partition("\nNOTES:")[2]:
+                self.assertEqual(text.count("WARNING"), len(warnings), text)
+                for warning in warnings:
+                    self.assertIn(warning, text)
+
+    def test_dependencies_of_one_chart_need_names_of_their_own(self) -> None:
+        umbrella = self.plane.directory / "umbrella"
+        shutil.copytree(CHART, umbrella / "charts/quorate-service")
+
+        def render(**services: Object) -> subprocess.CompletedProcess[str]:
+            entry = {"name": "quorate-service", "version": ">=0.0.0"}
+            chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+            chart["dependencies"] = [entry | {"alias": alias} for alias in services]
+            (umbrella / "Chart.yaml").write_text(json.dumps(chart))
+            (umbrella / "values.yaml").write_text(json.dumps(services))
+            return self.plane.run("helm", "template", "shop", str(umbrella))
+
+        def leases(**services: Object) -> list[str]:
+            result = render(**services)
+            self.assertEqual(result.returncode, 0, result.stderr)
+            return sorted(re.findall(r'LEASE, value: "(.*?)"', result.stdout))
+
+        self.assertEqual(leases(orders=IMAGE), ["shop"])
+        self.assertEqual(
+            leases(orders=IMAGE, billing=IMAGE | {"nameOverride": "billing"}),
+            ["shop", "shop-billing"],
+        )
+        refusal = render(orders=IMAGE, billing=IMAGE)
+        self.assertNotEqual(refusal.returncode, 0)
+        self.assertIn("set nameOverride", refusal.stderr)
+
+    def test_only_its_own_pods_are_selected_also_during_an_upgrade(self) -> None:
+        namespace = "selectors"
+        scope = "--namespace", namespace
+        self.run_client("kubectl", "create", "namespace", namespace)
+
+        def upgrade(chart: Path, values: str, *flags: str) -> None:
+            before = self.plane.pods(namespace)
+            values = f"--set=image.repository=shop,fullnameOverride=shop,replicaCount=1,{values}"
+            self.run_client(
+                "helm", *scope, "upgrade", "--install", "shop", str(chart), values, *flags
+            )
+            # No pod becomes ready, so one of the earlier ones stays.
+            until("a new pod", lambda: self.plane.pods(namespace) - before)
+
+        upgrade(released_chart("0.8", self.plane.directory), "image.tag=1")
+        # The second is a database from a dependency of the same release.
+        strangers = {
+            "plain": "app=shop,tier=database",
+            "sibling": "app=shop,app.kubernetes.io/instance=shop,app.kubernetes.io/name=postgres",
+        }
+        for name, labels in strangers.items():
+            self.run_client("kubectl", *scope, "run", name, "--image=postgres", "--labels", labels)
+        # With this flag, all values that 0.8 lacks are missing.
+        upgrade(CHART, "image.tag=2", "--reuse-values")
+        own = self.plane.pods(namespace) - strangers.keys()
+        self.assertEqual(len(own), 2)
+        for name, selector in self.plane.selectors(namespace, "shop").items():
+            self.assertEqual(self.plane.pods(namespace, selector), own, name)
+
+        # This changes a label of the pods.
+        self.run_client("kubectl", *scope, "delete", "pods", *strangers)
+        upgrade(CHART, "image.tag=2,nameOverride=renamed")
+        for name, selector in self.plane.selectors(namespace, "shop").items():
+            self.assertEqual(self.plane.unselected_pods(namespace, selector), set(), name)
+
+    def test_a_refused_change_of_the_lease_leaves_the_former_one_allowed(self) -> None:
+        released = released_chart("0.8", self.plane.directory)
+        file = self.plane.directory / "manifest.yaml"
+
+        def apply(name: str, chart: Path, lease: str) -> str:
+            values = f"--set=image.repository=shop,image.tag=1,replicaCount=0,cluster.lease={lease}"
+            file.write_text(self.run_client("helm", "template", name, str(chart), values))
+            return self.plane.kubectl("apply", "-f", str(file)).stderr
+
+        # The installed chart and its Lease, and the Lease of the refused upgrade.
+        for name, chart, before, after in [
+            ("set-lease", CHART, "", "other"),
+            ("lost-lease", CHART, "former", ""),
+            ("other-lease", CHART, "former", "other"),
+            ("old-set-lease", released, "", "other"),
+            ("old-other-lease", released, "former", "other"),
+        ]:
+            with self.subTest(name):
+                self.assertEqual(apply(name, chart, before), "")
+                self.assertIn("field is immutable", apply(name, CHART, after))
+                account = f"--as=system:serviceaccount:default:{name}"
+
+                def may_update(lease: str, account: str = account) -> bool:
+                    question = "auth", "can-i", "update", f"lease/{lease}", account
+                    return self.plane.kubectl(*question).returncode == 0
+
+                until("the new role", lambda name=name, after=after: may_update(after or name))
+                self.assertTrue(may_update(before or name))
+
+    def run_client(self, *command: str) -> str:
+        result = self.plane.run(*command)
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+        return result.stdout
 
     def helm(self, command: list[str], values: Object) -> subprocess.CompletedProcess[str]:
         file = self.plane.directory / "values.json"

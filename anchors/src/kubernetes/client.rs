@@ -1,9 +1,10 @@
 //! Creates a kube `Client` without choosing the crypto provider of the process.
 //!
 //! kube takes rustls's default provider. If none is installed, rustls installs the only one that is
-//! compiled in, and panics if there are two, as after `cargo add reqwest`. Installing one here would
-//! make the application's own `install_default` fail, and only in a pod. Until the application has
-//! installed one, this file therefore gives kube a connector with a provider of its own.
+//! compiled in, and panics if there are two, as after `cargo add reqwest`. Installing one here
+//! would make the application's own `install_default` fail, and only in a pod. Until the
+//! application has installed one, this file therefore gives kube a connector with a provider of its
+//! own.
 
 use std::{any::TypeId, sync::Arc};
 

@@ -64,9 +64,10 @@ impl KubernetesLease {
     /// member repeats its calls, and reports their errors in the meantime.
     ///
     /// With rustls, the client uses the default crypto provider of the process. While there is
-    /// none, it uses `aws-lc-rs` or else `ring`, whichever the build has, and leaves the application
-    /// free to install one later. Only if `config` has a client certificate, a credential plugin,
-    /// a proxy or no CA, which a pod's never has, is that provider installed as the default.
+    /// none, it uses `aws-lc-rs` or else `ring`, whichever the build has, and leaves the
+    /// application free to install one later. Only if `config` has a client certificate, a
+    /// credential plugin, a proxy or no CA, which a pod's never has, is that provider installed as
+    /// the default.
     ///
     /// # Errors
     ///
