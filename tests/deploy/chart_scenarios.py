@@ -33,7 +33,9 @@ def upgrade_of_chart(service: Deployment, uses_helm: bool, lease: str = "") -> N
             service.settle()
         assert old.isdisjoint(service.pods()), "the upgrade has not replaced the pods"
     assert before <= identities(service), f"replaced or deleted: {before - identities(service)}"
-    service.expect_no_warning()
+    # The default of this option differs between the charts.
+    warnings = [line for line in service.warnings() if "`outlast_anchor_outage` is" not in line]
+    service.unexpected_warnings.update(warnings)
 
 
 def refused_lease(service: Deployment, before: str, after: str) -> None:
