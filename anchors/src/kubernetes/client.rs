@@ -105,6 +105,7 @@ fn authorities(config: &Config) -> Result<RootCertStore, BoxError> {
 
 /// Returns `aws-lc-rs`, which rustls prefers, or else `ring`, if the build has either.
 #[allow(dead_code, unused_imports, deprecated, reason = "they depend on rustls's features")]
+#[allow(clippy::useless_conversion, reason = "only a stand-in returns an `Option`")]
 fn compiled_provider() -> Option<CryptoProvider> {
     mod absent {
         pub(super) fn default_provider() -> Option<super::CryptoProvider> {
