@@ -78,4 +78,4 @@ async fn handle_requests(
 
 const PARENT: &str = "/locks";
 /// The number of unused paths at which the leader removes some (docs/recipes.md).
-const UNUSED_PATHS_MAX: u64 = 4_000;
+const UNUSED_PATHS_MAX: u64 = 1_250;

@@ -57,4 +57,4 @@ const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
 pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;
 /// The unused paths of locks that are kept. With more, a flood of new names no longer fits into the
 /// CPU's cache, and each lock gets slower (`cargo bench --bench locks`).
-const UNUSED_CONTAINERS: usize = 2_000;
+const UNUSED_CONTAINERS: usize = 1_000;

@@ -106,9 +106,9 @@ impl Reaper {
 /// Returns the commands that bring the number of unused containers down to its bound.
 fn reap_surplus(namespace: &Namespace, config: &Config) -> Vec<Bytes> {
     let kept = config.retention.unused_containers;
-    // The choice examines every container. Waiting for twice as many spreads that cost, so that
-    // at most two are examined for each removal.
-    if namespace.unused_container_count() <= 2 * kept {
+    // The choice examines every container. Waiting for a quarter more spreads that cost, so that
+    // at most five are examined for each removal.
+    if namespace.unused_container_count() <= kept + kept / 4 {
         return Vec::new();
     }
     let mut chosen = surplus(namespace.unused_containers(), kept).into_iter();

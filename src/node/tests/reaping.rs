@@ -193,8 +193,8 @@ fn exists(cluster: &Cluster, at: NodeId, path: &str) -> bool {
 }
 
 #[test]
-fn unused_containers_keep_their_grace_period_up_to_twice_the_number_that_is_kept() {
-    let (mut cluster, leader) = keeping(25);
+fn unused_containers_keep_their_grace_period_up_to_the_bound_and_a_quarter_more() {
+    let (mut cluster, leader) = keeping(40);
     for n in 0..50 {
         cluster.write(leader, use_lock(&format!("/{n}"))).expect("written");
     }
@@ -202,14 +202,14 @@ fn unused_containers_keep_their_grace_period_up_to_twice_the_number_that_is_kept
     assert_eq!(znodes(&cluster, leader), 1 + 50);
     cluster.write(leader, use_lock("/last")).expect("written");
     cluster.run(1);
-    assert_eq!(znodes(&cluster, leader), 1 + 25);
+    assert_eq!(znodes(&cluster, leader), 1 + 40);
     assert!(exists(&cluster, leader, "/last") && !exists(&cluster, leader, "/0"));
 }
 
 #[test]
 fn a_nested_flood_neither_grows_the_tree_nor_delays_a_ttl_nor_displaces_an_election() {
     for locks_per_tick in [10, 40] {
-        let (mut cluster, leader) = keeping(25);
+        let (mut cluster, leader) = keeping(40);
         let at = follower(&cluster);
         cluster.write(at, use_lock("/jobs/mailer/leader")).expect("written");
         cluster.write(at, create_op("/ttl", CreateMode::Ttl(LIFETIME)).into()).expect("created");
