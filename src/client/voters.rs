@@ -13,10 +13,15 @@ impl Client {
     /// Makes the server with this number a voter, whether it is new, was removed, is a learner or
     /// votes already. It is safe to repeat the call, also on several members at once.
     ///
-    /// A server that is no member must run with [`Config::joining`](crate::Config::joining) and an
-    /// empty store, and the transports of all members must be able to reach it. It must catch up
-    /// within `timeout`. The call also waits for an election, and for other changes of the
-    /// membership. Dropping the result stops it after the present step.
+    /// Call it on a member of the cluster. A server that is no member must run with an empty store,
+    /// and with [`Config::joining`](crate::Config::joining) unless it was a founder. The transports
+    /// of all members must be able to reach it, and it must catch up within `timeout`. The call
+    /// also waits for an election, and for other changes of the membership. Dropping the result
+    /// stops it after the present step.
+    ///
+    /// The call looks only at the membership. It succeeds for a voter that is down, or whose loss
+    /// of its storage the leader has not noticed yet. So before you stop another server, ask that
+    /// one's [`may_stop`](crate::driver::Probes::may_stop).
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client, server: quorate::NodeId)
@@ -28,7 +33,8 @@ impl Client {
     /// # Errors
     ///
     /// After the timeout, fails with the last refusal, such as [`MembershipError::NotCaughtUp`].
-    /// The server may then be a learner, and a further call goes on from there.
+    /// The server may then be a learner, and a further call goes on from there. Without a quorum,
+    /// the call takes at least the request timeout.
     ///
     /// A removed server can return only in a cluster with
     /// [self-healing](crate::driver::HostBuilder::self_healing). Otherwise the call fails with
@@ -78,14 +84,14 @@ impl Client {
         // The status of a member that lags could list a voter that has been removed.
         self.read(ReadOp::Barrier, Consistency::Linearizable).await?;
         let status = self.status().await?;
-        let mut learners = Vec::new();
-        for (&id, member) in &status.members {
-            if id == server || status.server_number(id) == server {
-                if member.voter {
-                    return Ok(());
-                }
-                learners.push(id);
-            }
+        let ids = status.members.keys().copied();
+        let ids = ids.filter(|&id| id == server || status.server_number(id) == server);
+        let (voters, mut learners): (Vec<_>, Vec<_>) = ids.partition(|id| status.members[id].voter);
+        if !voters.is_empty() {
+            // With another id beside it, the voter has lost its store, and the leader replaces it.
+            let is_replaced = voters.len() + learners.len() > 1;
+            let under_way = RequestError::Membership(MembershipError::UnderWay);
+            return if is_replaced { Err(under_way.into()) } else { Ok(()) };
         }
         if learners.is_empty() {
             learners.push(self.add_server(server, &status).await?);

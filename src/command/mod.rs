@@ -91,7 +91,8 @@ pub(crate) enum Command {
     /// Deletes a container or TTL znode if it still has this `czxid` and is due.
     ReapNode { path: Path, czxid: Zxid },
     /// Deletes those of `paths` that are transient containers, and have been empty since the
-    /// transaction `since` or longer, although their grace period has not ended.
+    /// transaction `since` or longer, although their grace period has not ended. The transient
+    /// parents that this leaves empty go too.
     ReapUnused { paths: Vec<Path>, since: Zxid },
     /// Records the id of a member's store, if that is not known yet. From then on, the peers reject
     /// any other store under that member's id.

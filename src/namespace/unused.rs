@@ -50,7 +50,8 @@ impl Namespace {
     }
 
     /// Deletes those of `paths` that are transient containers, and have been empty since the
-    /// transaction `since` or longer. The deletions are one transaction.
+    /// transaction `since` or longer, with the transient parents that this leaves empty. The
+    /// deletions are one transaction.
     pub(super) fn reap_unused(&mut self, paths: &[Path], since: Zxid) -> Applied {
         if self.state.release < Release::V0_9 {
             return Applied::Nothing;
@@ -60,15 +61,24 @@ impl Namespace {
         self.state.history.look_ahead(texts.len());
 
         let at = self.stamp();
+        let is_empty = |znode: &Znode| znode.is_transient() && znode.children() == 0;
         // A container that was used or created again after the leader chose it keeps the grace
         // period of that use.
-        let is_unused = |znode: &Znode| {
-            znode.is_transient() && znode.children() == 0 && znode.listing().pzxid <= since
-        };
+        let is_unused = |znode: &Znode| is_empty(znode) && znode.listing().pzxid <= since;
+        let tree = &mut self.state.tree;
         for path in paths {
-            if self.state.tree.get(path.as_str()).is_some_and(is_unused) {
-                self.changes.push(self.state.tree.remove_leaf(Arc::clone(path.shared()), at));
-                self.state.zxid = at.zxid;
+            if !tree.get(path.as_str()).is_some_and(is_unused) {
+                continue;
+            }
+            self.changes.push(tree.remove_leaf(Arc::clone(path.shared()), at));
+            self.state.zxid = at.zxid;
+            // The parents of a nested flood would otherwise seem to have been in use until now,
+            // and displace the paths that really were.
+            for parent in path.upward().skip(1) {
+                if !tree.get(parent).is_some_and(is_empty) {
+                    break;
+                }
+                self.changes.push(tree.remove_leaf(Arc::from(parent), at));
             }
         }
         Applied::Nothing

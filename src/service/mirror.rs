@@ -16,6 +16,7 @@ use crate::{
     namespace::{Difference, DifferenceKind},
     op::{Content, Stat},
     path::Path,
+    request::SubmitError,
     task::Subscription,
 };
 
@@ -41,8 +42,10 @@ use crate::{
 /// - [`znodes`](Self::znodes) is the result of all batches so far, and changes only with a batch.
 ///   It is the subtree at one [`zxid`](Self::zxid), so it never has a part of a transaction.
 /// - A slow reader gets merged changes. The memory for them is bounded by the size of the subtree.
-/// - After a compacted history, a new connection, a replaced store or a replaced cluster, the next
-///   batch has the difference. No error interrupts the batches until the member or client stops.
+/// - After a compacted history, a new connection, a replaced store, or a restore or recovery of the
+///   cluster, the next batch has the difference. No error interrupts the batches until the member
+///   or client stops. A remote client never moves to [an unrelated
+///   cluster](crate::manual::clients#staying-in-one-cluster), and [`error`](Self::error) says so.
 /// - A batch reflects every write that was acknowledged through the same member or remote client
 ///   before the call, except during the waits that an ACL causes.
 ///
@@ -59,8 +62,9 @@ use crate::{
 ///
 /// A znode that the service may not read counts as absent. When one becomes unreadable, the batches
 /// wait for up to 5 s while the copy is loaded again, and then report it as deleted. While the root
-/// of the subtree is unreadable, they wait too, and [`error`](Self::error) says so. A remote client
-/// whose member runs a release before 0.9 may instead keep an unreadable znode's last value.
+/// of the subtree is unreadable, the copy can be incomplete or outdated, and
+/// [`error`](Self::error) says so. A remote client whose member runs a release before 0.9 may
+/// instead keep an unreadable znode's last value.
 pub struct Mirror {
     /// Owns the watch. Its own copy stays empty, because the mirror takes all changes.
     followed: Followed<()>,
@@ -141,9 +145,13 @@ impl Mirror {
         self.zxid
     }
 
-    /// Returns the reason why no batches arrive, as [`Followed::error`] does.
+    /// Returns the reason why no batches arrive: an error of [`Followed::error`], or
+    /// [`SubmitError::Unreachable`] while a remote client finds no member of its cluster.
     pub fn error(&self) -> Option<Error> {
-        self.followed.error()
+        self.followed.error().or_else(|| {
+            let tried = self.followed.parts().1.shared().failed_addresses.lock().clone()?;
+            Some(SubmitError::Unreachable { tried }.into())
+        })
     }
 
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Difference>, Error>> {

@@ -16,4 +16,4 @@ pub(crate) use guarded::{Guarded, guarded, guarded_bytes, guarded_logger};
 pub(crate) use notify::{Notify, Subscription};
 pub(crate) use signal::{HostSignal, Work};
 pub(crate) use timers::{HOST_SLEEP_MAX, Timer, Timers};
-pub(crate) use wait::{LoopThread, Until, block_on, wake};
+pub(crate) use wait::{LoopThread, Until, WakeOnDrop, block_on, wake};

@@ -164,5 +164,15 @@ pub(crate) fn wake(waker: Waker) {
     guarded(|| waker.wake());
 }
 
+/// Wakers that are woken even if a panic ends their scope.
+#[derive(Default)]
+pub(crate) struct WakeOnDrop(pub(crate) Vec<Waker>);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.drain(..).for_each(wake);
+    }
+}
+
 /// The time without a turn after which a wait on the host's own thread counts as a deadlock.
 const DEADLOCK_SECONDS: u32 = 10;

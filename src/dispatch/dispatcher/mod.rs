@@ -257,6 +257,7 @@ impl Dispatcher {
         self.runners.tick(endpoint, &mut self.routes);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
+        *self.shared.failed_addresses.lock() = endpoint.failed_addresses().map(str::to_owned);
     }
 
     /// Returns whether any work is deferred to the next tick.
@@ -296,6 +297,8 @@ impl Dispatcher {
         self.routes.end(gone);
         self.runners.end(gone);
         self.follows.end();
+        // A panic may have ended the turn between a response and its wakeup.
+        self.wake();
     }
 
     /// Submits a request that has no sequence number, and registers its waiter.

@@ -134,7 +134,6 @@ impl Admission {
     }
 
     /// Returns the ids whose probes have recently arrived from their addresses.
-    #[cfg(feature = "driver")]
     pub(in crate::node) fn recent_answers(&self, cx: &Context<'_>) -> BTreeSet<NodeId> {
         let age_max = cx.election_timeouts(ANSWER_ELECTIONS);
         let answers = self.replacements.answers.values();
@@ -217,5 +216,4 @@ impl Context<'_> {
 
 /// The number of election timeouts for which an answer counts. The leader greets an unresponsive
 /// member once per election timeout, so an answer outlasts a few lost greetings.
-#[cfg(feature = "driver")]
 const ANSWER_ELECTIONS: u64 = 4;

@@ -342,6 +342,10 @@ impl Admission {
             if sender.boot.counter > boot.counter {
                 promise = self.identity.promise(from);
             }
+        } else if let (Refusal::Wiped, Some(store)) = (reason, cx.membership.store(from)) {
+            // This member has never met the lost store. Without the evidence of the log, the sender
+            // would ignore the rejection, and never heal. It compares only the store.
+            known = Some(Pin { node: from, incarnation: Incarnation { store, ..sender } });
         }
         Body::Refused { reason, known, promise, answers: Some(sender.boot.nonce) }
     }

@@ -1,11 +1,11 @@
 //! Chooses the unused containers that lose their grace period when there are too many
 //! (docs/design/tree.md, "Too many unused containers").
 //!
-//! A flood of new names consists of containers that were used alike, below one path. The room is
-//! therefore shared fairly: first among the patterns of use, and then among the subtrees at each
-//! level of the tree. The flood displaces only itself.
+//! A flood of new names consists of containers that were used briefly, alike, and below one path.
+//! The room is therefore shared fairly among the groups of each [`Division`] in turn, so that the
+//! flood displaces only itself.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use foldhash::fast::FixedState;
 
@@ -20,12 +20,14 @@ struct Group<'a> {
 /// The property by which a group is divided next.
 #[derive(Clone, Copy)]
 enum Division {
-    /// The pattern of use: the depth of the path, and the number of uses and their period, each
-    /// within a factor of two.
-    Use,
+    /// Whether the container was used often or for long.
+    Standing,
     /// The component of the path that follows the slash at this offset. All paths of the group are
     /// equal up to that slash.
     Name { offset: usize },
+    /// The pattern of use: the depth of the path, and the number of uses and their period, each
+    /// within a factor of two.
+    Use,
     /// The group is not divided further, and keeps its most recent containers.
     None,
 }
@@ -33,6 +35,7 @@ enum Division {
 /// The value of a [`Division`] for one container.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Key<'a> {
+    Standing { is_established: bool },
     Use { depth: usize, uses: u32, period: u32 },
     Name(&'a str),
 }
@@ -45,7 +48,7 @@ pub(super) fn surplus(containers: Vec<UnusedContainer<'_>>, kept: usize) -> Vec<
     let small_max = (kept / SHARES_MAX).max(1);
     let mut surplus = Vec::new();
     // A path can have thousands of components, which is too deep for a recursion.
-    let mut undecided = vec![(Group { containers, division: Division::Use }, kept)];
+    let mut undecided = vec![(Group { containers, division: Division::Standing }, kept)];
     while let Some((group, room)) = undecided.pop() {
         let excess = group.containers.len().saturating_sub(room);
         if excess == 0 {
@@ -110,6 +113,10 @@ impl Division {
     fn key<'a>(self, container: &UnusedContainer<'a>) -> Key<'a> {
         let magnitude = |count: u64| count.leading_zeros();
         match self {
+            Self::Standing => Key::Standing {
+                is_established: container.uses >= ESTABLISHED_USES
+                    || container.period >= ESTABLISHED_PERIOD,
+            },
             Self::Name { offset } => Key::Name(name_at(container.path, offset)),
             Self::Use | Self::None => Key::Use {
                 depth: container.path.bytes().filter(|byte| *byte == b'/').count(),
@@ -122,20 +129,21 @@ impl Division {
     /// Returns the next division for the containers that have the same key as `container`.
     fn within(self, container: &UnusedContainer<'_>) -> Self {
         match self {
-            Self::Use => Self::Name { offset: 0 },
+            Self::Standing => Self::Name { offset: 0 },
             // An empty container has no descendants, so paths that share a component go on.
             Self::Name { offset } => {
                 Self::Name { offset: offset + 1 + name_at(container.path, offset).len() }
             }
-            Self::None => Self::None,
+            Self::Use | Self::None => Self::None,
         }
     }
 
     /// Returns the next division for the containers whose keys are rare.
     fn of_rest(self) -> Self {
         match self {
-            Self::Use => Self::Name { offset: 0 },
-            Self::Name { .. } | Self::None => Self::None,
+            Self::Standing => Self::Name { offset: 0 },
+            Self::Name { .. } => Self::Use,
+            Self::Use | Self::None => Self::None,
         }
     }
 }
@@ -148,11 +156,12 @@ fn name_at(path: &str, offset: usize) -> &str {
 
 /// A subtree or a pattern of use gets its own share once it would fill a hundredth of the room.
 const SHARES_MAX: usize = 100;
+/// The uses, or their period, from which a container no longer counts as a new name.
+const ESTABLISHED_USES: u64 = 8;
+const ESTABLISHED_PERIOD: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// A path, its number of uses, and their period in seconds.
@@ -213,6 +222,16 @@ mod tests {
         let varied = (0..2 * KEPT).map(|n| (format!("/a/{n}"), 1 << (n % 17), 1 << (n % 19)));
         let cases = Vec::from_iter([("/b/leader".to_owned(), 1, 1)].into_iter().chain(varied));
         assert!(!removed(&cases, KEPT).contains(&cases[0].0));
+    }
+
+    #[test]
+    fn established_paths_have_half_of_the_room_beside_any_flood_of_brief_ones() {
+        let elections = (0..KEPT / 4).map(|n| (format!("/tenants/{n}/leader"), 1, 70));
+        let locks = (0..KEPT / 4).map(|n| (format!("/hot/{n}"), 40, 0));
+        let varied = (0..2 * KEPT as u64).map(|n| (format!("/t{}/{n}", n % 50), 1 + n % 7, n % 9));
+        let cases = Vec::from_iter(elections.chain(locks).chain(varied));
+        let removed = removed(&cases, KEPT);
+        assert!(cases[..KEPT / 2].iter().all(|(path, ..)| !removed.contains(path)));
     }
 
     #[test]

@@ -667,7 +667,10 @@ impl Node {
             return None;
         }
         let server = |id: &NodeId| self.addressing.address_of(*id);
-        let empty = self.applicants().iter().map(server).collect_set();
+        // An applicant that no longer answers may have got its storage back. The advice to restore
+        // would then lose the writes of a majority that is only out of reach.
+        let answering = self.admission.recent_answers(&self.admission_context());
+        let empty = self.applicants().intersection(&answering).map(server).collect_set();
         let lost = silent.iter().map(server).filter(|server| empty.contains(server)).collect_set();
         if lost.len() * 2 < self.membership.voters().len() {
             return None;

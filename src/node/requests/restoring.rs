@@ -60,7 +60,8 @@ impl Node {
             .config
             .tick_interval
             .saturating_mul(u32::try_from(self.clock.tick).unwrap_or(u32::MAX));
-        self.restoring.is_some() && waited < self.freshness.limit()
+        let is_within_timeout = self.clock.tick < u64::from(self.config.limits.request_ticks_max);
+        self.restoring.is_some() && waited < self.freshness.limit() && is_within_timeout
     }
 
     /// Returns whether entries that the store has as committed are still to be applied.

@@ -228,6 +228,17 @@ fn a_nested_flood_neither_grows_the_tree_nor_delays_a_ttl_nor_displaces_an_elect
 }
 
 #[test]
+fn the_parents_that_an_early_removal_leaves_empty_go_with_it() {
+    let (mut cluster, leader) = keeping(40);
+    for n in 0..51 {
+        cluster.write(leader, use_lock(&format!("/orders/{n}/items/lock"))).expect("written");
+    }
+    cluster.run(1);
+    assert_eq!(znodes(&cluster, leader), 2 + 3 * 40);
+    assert!(!exists(&cluster, leader, "/orders/0"));
+}
+
+#[test]
 fn a_surplus_is_proposed_once_and_in_commands_of_bounded_size() {
     for (name_bytes, sizes) in [(3, &[32, 8][..]), (300, &[2; 20])] {
         let (mut cluster, leader) = keeping(10);

@@ -42,7 +42,7 @@ use crate::{
     },
     mutant::Mutant,
     op::Txn,
-    task::wake,
+    task::WakeOnDrop,
 };
 
 /// The two sides of a service's write queue. They have separate locks, so that a caller never waits
@@ -196,15 +196,11 @@ impl WriteQueue for Inner {
 
     /// Sends the writes that are ready through `outlet`. Returns the number that have failed.
     fn advance(self: Arc<Self>, outlet: Outlet<'_>) -> usize {
-        let mut wakers = Vec::new();
+        // It is declared first, so that the callers are woken once the queue is unlocked.
+        let mut wakers = WakeOnDrop::default();
         let mut pipeline = self.writes.pipeline.lock();
-        let failed = pipeline.advance(&self, outlet, &mut wakers);
+        let failed = pipeline.advance(&self, outlet, &mut wakers.0);
         self.finish_step(&mut pipeline);
-        drop(pipeline);
-
-        for waker in wakers {
-            wake(waker);
-        }
         failed
     }
 

@@ -130,3 +130,51 @@ fn the_survivor_says_so_if_a_majority_has_lost_its_storage_and_not_if_one_is_onl
         assert!(text.contains("Config::restoring"), "{text}");
     }
 }
+
+#[test]
+fn servers_that_have_got_their_storage_back_are_not_reported_as_empty_when_they_are_down() {
+    let mut world = World::ready();
+    let [first, second, survivor] = numbers();
+    let stores = world.stores.clone();
+    for number in [first, second] {
+        world.stores.remove(&number);
+        world.start(number);
+    }
+    world.run_for(10 * SECOND);
+    world.stores = stores;
+    world.start(first);
+    world.start(second);
+    world.await_ready();
+
+    world.servers.retain(|number, _| *number == survivor);
+    world.run_for(10 * SECOND);
+    let waiting = world.status(survivor).waiting.unwrap().to_string();
+    assert!(waiting.contains("start any members that are down"), "{waiting}");
+}
+
+#[test]
+fn a_call_during_the_replacement_of_a_voter_ends_when_the_server_votes_again() {
+    let mut world = World::ready();
+    let [leader, _, wiped] = world.roles();
+    world.stores.remove(&wiped);
+    world.start(wiped);
+    world.until(|world| world.status(leader).members.len() == 4);
+    world.finish(world.client(leader).add_voter(wiped, 30 * SECOND)).unwrap();
+    let members = world.status(leader).members;
+    assert!(members.len() == 3 && members[&world.status(wiped).id].voter, "{members:?}");
+}
+
+#[test]
+fn the_mirror_of_a_worker_says_that_its_cluster_was_replaced_by_an_unrelated_one() {
+    let mut world = World::ready();
+    let service = Service::new(world.start_worker("worker"));
+    let mirror = world.finish(service.mirror("/topics")).unwrap();
+    assert_eq!(mirror.error(), None);
+
+    world.servers.clear();
+    world.stores.clear();
+    numbers().into_iter().for_each(|number| world.start(number));
+    world.until(|_| {
+        mirror.error().is_some_and(|error| error.to_string().contains("another cluster"))
+    });
+}

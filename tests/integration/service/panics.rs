@@ -78,6 +78,16 @@ fn the_owner_of_created_data_may_panic_when_it_is_dropped() {
 }
 
 #[test]
+fn a_call_returns_although_the_owner_of_its_data_has_stopped_the_member() {
+    let member = Member::standalone().start().unwrap();
+    member.ready().wait().unwrap();
+    let (fragile, _) = Fragile::new();
+    let service = member.service().clone();
+    let caller = thread::spawn(move || service.put("/value", Bytes::from_owner(fragile)).wait());
+    wait::until("the end of the call", || caller.is_finished());
+}
+
+#[test]
 fn the_waker_of_a_cancelled_job_may_panic_when_it_is_dropped() {
     let mut own = OwnLoop::new();
     let (fragile, has_panicked) = Fragile::new();

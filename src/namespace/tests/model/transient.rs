@@ -57,7 +57,11 @@ impl Model {
             let Some(stat) = self.stat(path.as_str()) else { continue };
             let is_unused = stat.is_transient && stat.children == 0 && stat.pzxid <= since;
             if is_unused && self.release >= Release::V0_9 {
-                changes.push(self.unlink(path.as_str()));
+                for path in path.upward() {
+                    if self.stat(path).is_some_and(|stat| stat.is_transient && stat.children == 0) {
+                        changes.push(self.unlink(path));
+                    }
+                }
             }
         }
         if !changes.is_empty() {

@@ -193,7 +193,6 @@ fn a_silent_member_is_unreachable_if_its_server_answers_with_another_id() {
     }
 }
 
-#[cfg(feature = "driver")]
 #[test]
 fn the_answers_of_expected_servers_count_for_a_time() {
     let answers = |fixture: &Fixture| fixture.admission.recent_answers(&fixture.node.context());

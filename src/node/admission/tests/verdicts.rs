@@ -50,6 +50,15 @@ fn a_frame_must_name_this_cluster_and_this_member() {
 }
 
 #[test]
+fn a_rejection_names_the_recorded_store_of_a_member_that_has_no_pin() {
+    let actions = Fixture::follower().receive_all(&[plain(3, 9, 1)]);
+    let [Action::Send(_, Body::Refused { known: Some(known), .. })] = &actions[..] else {
+        panic!("{actions:?}");
+    };
+    assert_eq!(known.incarnation.store, boot(3, 1).store);
+}
+
+#[test]
 fn a_member_checks_the_store_of_each_sender() {
     check(
         Fixture::follower,
