@@ -33,7 +33,8 @@ impl SubtreeStates {
     /// Records the states in a member's history. Call this before it has forgotten any.
     pub(in crate::sim) fn record(&mut self, past: &Past) {
         let oldest = past.oldest().as_u64();
-        for zxid in (oldest..=past.newest().as_u64()).rev().map(Zxid::new) {
+        // A restore skips far more zxids than could be recorded.
+        for zxid in (oldest..=past.newest().as_u64()).rev().take(1_000).map(Zxid::new) {
             if self.by_zxid.contains_key(&zxid) {
                 return;
             }
