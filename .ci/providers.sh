@@ -46,7 +46,7 @@ cargo add kube@5 --no-default-features --features client,rustls-tls
 build aws_lc_rs
 run consumer.py orders
 
-# All anchors and the members' TLS, with a provider that the application installs early, late or never.
+# All anchors and the members' TLS, in a program that installs a provider early, too late or never.
 cd "$work"
 cargo new providers
 cd providers

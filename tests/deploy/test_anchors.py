@@ -23,10 +23,7 @@ class Anchors(unittest.TestCase):
             # The tests use its role. No pod runs, because there is no node.
             applied = plane.kubectl("apply", "-f", str(ROOT / "docs/deploy/anchored.yaml"))
             self.assertEqual(applied.returncode, 0, applied.stderr)
-            variables = {
-                "TEST_KUBECONFIG": plane.environment["KUBECONFIG"],
-                "TEST_KUBERNETES_CA": str(plane.certificate),
-            }
+            variables = {"TEST_KUBECONFIG": plane.environment["KUBECONFIG"]}
             self.run_tests("kubernetes", variables)
             self.run_tests("provider", variables)
 

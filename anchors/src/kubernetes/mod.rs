@@ -63,11 +63,9 @@ impl KubernetesLease {
     /// dropped call or a failed connection. It turns off [`Config::default_retry`], because a
     /// member repeats its calls, and reports their errors in the meantime.
     ///
-    /// With rustls, the client uses the default crypto provider of the process. While there is
-    /// none, it uses `aws-lc-rs` or else `ring`, whichever the build has, and leaves the
-    /// application free to install one later. Only if `config` has a client certificate, a
-    /// credential plugin, a proxy or no CA, which a pod's never has, is that provider installed as
-    /// the default.
+    /// With rustls, the client uses the default crypto provider of the process. If there is none,
+    /// this installs `aws-lc-rs`, or `ring` if the build has only that. To use another provider,
+    /// install it first.
     ///
     /// # Errors
     ///

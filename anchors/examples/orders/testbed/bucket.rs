@@ -7,7 +7,7 @@ use quorate_anchors::BucketObject;
 use rustls::crypto::CryptoProvider;
 
 pub(super) fn anchor(endpoint: String) -> io::Result<BucketObject> {
-    // reqwest needs a provider even without TLS.
+    // reqwest needs a provider even without TLS. The Lease may have installed this one already.
     if CryptoProvider::get_default().is_none() {
         #[expect(deprecated, reason = "kube uses ring, and a second provider takes long to build")]
         let provider = rustls::crypto::ring::default_provider();
