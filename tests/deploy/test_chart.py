@@ -46,10 +46,13 @@ EVERYTHING = {
 }
 ROUTE = {"httpRoute": {"enabled": True}}
 DIGEST = "sha256:" + SECRET
+HEADER = r'(?m)^apiVersion: (\S+)\nkind: (\w+)\nmetadata:\n  name: "?([^"\n]+)'
 GRACE = "terminationGracePeriodSeconds"
 SYNC = "argocd.argoproj.io/sync-options"
 ALIVE = {"httpGet": {"path": "/alive", "port": "probes"}}
 READY = {"httpGet": {"path": "/ready", "port": "probes"}}
+PATIENT = {"failureThreshold": 16}
+DISK = {"resources": {"limits": {"ephemeral-storage": "2Gi"}}}
 TOOL = {"name": "tool", "image": "tool:1"}
 USUAL = {
     "image": {"repository": "shop", "tag": "1", "digest": DIGEST},
@@ -62,7 +65,7 @@ USUAL = {
     "revisionHistoryLimit": 0,
     "initContainers": [TOOL],
     "sidecars": [{"name": "proxy", "image": "proxy:1"}],
-    "startupProbe": READY | {"failureThreshold": 16},
+    "startupProbe": READY | PATIENT,
     "dataVolume": {"medium": "Memory", "sizeLimit": "512Mi"},
     "resources": {"limits": {"memory": "1G"}},
     "secret": {"value": SECRET},
@@ -248,7 +251,11 @@ class Chart(unittest.TestCase):
             ({"sidecars": [TOOL | {"volumeMounts": [{"name": "data"}]}]}, "with readOnly"),
             ({"startupProbe": READY | {"failureThreshold": 15}}, "140 s, but a start can take 142"),
             ({"startupProbe": READY, "cluster": {"recoverAfterSeconds": "off"}}, "can take 40 s"),
-            ({"startupProbe": ALIVE | {GRACE: 11}}, "a restart can discard the tree"),
+            ({"startupProbe": ALIVE}, "gives up after 20 s"),
+            ({"startupProbe": {"tcpSocket": {"port": "probes"}}}, "gives up after 20 s"),
+            ({"startupProbe": ALIVE | PATIENT | {GRACE: 11}}, "a restart can discard the tree"),
+            ({"dataVolume": {"sizeLimit": "3Gi"}} | DISK, "at least dataVolume.sizeLimit (3Gi)"),
+            ({"networkPolicy": {"enabled": False, "egress": {"enabled": True}}}, "needs networkP"),
             ({"dataVolume": {"sizeLimit": "0.1Gi"}}, "at least 128Mi"),
             ({"dataVolume": {"medium": "Memory"}}, "needs dataVolume.sizeLimit"),
             (USUAL | {"resources": {"limits": {"memory": "536M"}}}, "must exceed dataVolume"),
@@ -312,6 +319,39 @@ class Chart(unittest.TestCase):
         ]
         self.assertEqual(names, ["shop-settings", "first", "shop"])
 
+    def test_any_marker_separates_extra_objects(self) -> None:
+        documents = [f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {n}}}\n" for n in "ab"]
+        for marker in "---\n", "--- # second\n", "---\t\r\n", "...\n", "...\n---\n":
+            manifest = self.render(IMAGE | {"extraObjects": [marker.join(documents)]})
+            self.assertEqual(manifest.count("kind: ConfigMap"), 2, marker)
+
+    def test_an_extra_object_cannot_replace_another(self) -> None:
+        values = USUAL | MONITORING | ROUTE | {"cluster": {"lease": "former"}}
+        own = re.findall(HEADER, self.render(values))
+        self.assertEqual(len(own), 15)
+        for version, kind, name in own:
+            extra = {"apiVersion": version, "kind": kind, "metadata": {"name": name}}
+            result = self.helm(["template", "shop"], values | {"extraObjects": [extra]})
+            self.assertIn(f'extraObjects must not have the {kind} "{name}"', result.stderr)
+
+        service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "shop"}}
+        others = [
+            service | {"apiVersion": "serving.knative.dev/v1"},
+            service | {"metadata": {"name": "shop", "namespace": "other"}},
+        ]
+        self.assertEqual(self.render(IMAGE | {"extraObjects": others}).count("kind: Service\n"), 3)
+        twice = self.helm(["template", "shop"], IMAGE | {"extraObjects": others * 2})
+        self.assertIn("extraObjects must not have the Service", twice.stderr)
+
+    def test_a_data_volume_within_the_limits_of_the_pod_is_accepted(self) -> None:
+        for volume, sidecars in [
+            ({"sizeLimit": "2Gi"}, [TOOL]),
+            ({"sizeLimit": "3Gi"}, [TOOL | DISK]),
+            ({"sizeLimit": "3Gi", "medium": "Memory"}, []),
+        ]:
+            objects = self.objects(IMAGE | DISK | {"dataVolume": volume, "sidecars": sidecars})
+            self.assertEqual(pod(objects)["volumes"][0]["emptyDir"], volume)
+
     def test_the_alerts_are_those_of_the_project_for_its_own_pods(self) -> None:
         originals = sorted((ROOT / "examples/monitoring").glob("*alerts.yaml"))
         for original in originals:
@@ -343,7 +383,7 @@ class Chart(unittest.TestCase):
 
     def test_a_restart_by_a_probe_has_no_time_to_give_up_the_tree(self) -> None:
         # chart_scenarios.py shows the effect.
-        [container] = pod(self.objects(IMAGE | {"startupProbe": ALIVE}))["containers"]
+        [container] = pod(self.objects(IMAGE | {"startupProbe": ALIVE | PATIENT}))["containers"]
         for probe in "livenessProbe", "startupProbe":
             self.assertEqual(container[probe][GRACE], 1)
 
@@ -360,31 +400,82 @@ class Chart(unittest.TestCase):
                 for warning in warnings:
                     self.assertIn(warning, text)
 
-    def test_dependencies_of_one_chart_need_names_of_their_own(self) -> None:
-        umbrella = self.plane.directory / "umbrella"
-        shutil.copytree(CHART, umbrella / "charts/quorate-service")
-
-        def render(**services: Object) -> subprocess.CompletedProcess[str]:
-            entry = {"name": "quorate-service", "version": ">=0.0.0"}
-            chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
-            chart["dependencies"] = [entry | {"alias": alias} for alias in services]
-            (umbrella / "Chart.yaml").write_text(json.dumps(chart))
-            (umbrella / "values.yaml").write_text(json.dumps(services))
-            return self.plane.run("helm", "template", "shop", str(umbrella))
-
+    def test_dependencies_of_one_chart_need_objects_of_their_own(self) -> None:
         def leases(**services: Object) -> list[str]:
-            result = render(**services)
+            result = self.umbrella("shop", services)
             self.assertEqual(result.returncode, 0, result.stderr)
             return sorted(re.findall(r'LEASE, value: "(.*?)"', result.stdout))
 
-        self.assertEqual(leases(orders=IMAGE), ["shop"])
-        self.assertEqual(
-            leases(orders=IMAGE, billing=IMAGE | {"nameOverride": "billing"}),
-            ["shop", "shop-billing"],
-        )
-        refusal = render(orders=IMAGE, billing=IMAGE)
-        self.assertNotEqual(refusal.returncode, 0)
-        self.assertIn("set nameOverride", refusal.stderr)
+        billing = IMAGE | {"nameOverride": "billing"}
+        borrowed = {"serviceAccount": {"create": False, "name": "shop"}, "secret": {"name": "shop"}}
+        orders = IMAGE | {"secret": {"value": SECRET}}
+        self.assertEqual(leases(orders=orders), ["shop"])
+        for values in billing, billing | borrowed:
+            self.assertEqual(leases(orders=orders, billing=values), ["shop", "shop-billing"])
+
+        for values, expected in [
+            (IMAGE, "set nameOverride"),
+            (billing | {"cluster": {"lease": "shop"}}, 'both have the Lease "shop"'),
+            (billing | {"serviceAccount": {"name": "shop"}}, 'both have the ServiceAccount "shop"'),
+            (billing | {"secret": {"name": "shop", "value": SECRET}}, 'have the Secret "shop"'),
+        ]:
+            with self.subTest(expected):
+                refusal = self.umbrella("shop", {"orders": orders, "billing": values})
+                self.assertIn(expected, refusal.stderr)
+        services = {name: IMAGE | {"nameOverride": name} for name in ("orders", "billing")}
+        self.assertIn("fullnameOverride", self.umbrella("orders-billing", services).stderr)
+
+    def test_it_renders_beside_the_released_chart(self) -> None:
+        released = released_chart("0.8", self.plane.directory)
+        services = {name: IMAGE | {"nameOverride": name} for name in ("orders", "billing")}
+
+        def documents(names: list[str], charts: dict[str, Path]) -> set[str]:
+            result = self.umbrella("shop", {name: services[name] for name in names}, **charts)
+            self.assertEqual(result.returncode, 0, result.stderr)
+            return {text.strip() for text in result.stdout.split("---\n")}
+
+        # The order of the names decides whose templates replace the other's.
+        for old, new in ("orders", "billing"), ("billing", "orders"):
+            apart = documents([old], {old: released}) | documents([new], {})
+            self.assertEqual(documents([old, new], {old: released}), apart)
+
+    def test_it_keeps_the_names_of_the_released_chart(self) -> None:
+        """Helm 3 cannot roll back to a kept object that the later revision lacks."""
+        released = released_chart("0.8", self.plane.directory)
+        for values in IMAGE, IMAGE | {"cluster": {"lease": "former"}}, EVERYTHING | ROUTE:
+            before = re.findall(HEADER, self.helm(["template", "shop"], values, released).stdout)
+            self.assertGreaterEqual(len(before), 7)
+            self.assertLessEqual(set(before), set(re.findall(HEADER, self.render(values))))
+
+    def test_a_changed_label_is_selected_only_after_its_rollout(self) -> None:
+        namespace = "rollout"
+        scope = "--namespace", namespace
+        self.run_client("kubectl", "create", "namespace", namespace)
+
+        def upgrade(values: str) -> dict[str, str]:
+            values = f"--set=image.repository=shop,fullnameOverride=shop,replicaCount=1,{values}"
+            self.run_client("helm", *scope, "upgrade", "--install", "shop", str(CHART), values)
+            return self.plane.selectors(namespace, "shop")
+
+        def has_pods(count: int) -> bool:
+            path = f"/apis/apps/v1/namespaces/{namespace}/deployments/shop"
+            return self.plane.request("GET", path)["status"].get("replicas", 0) == count
+
+        upgrade("image.tag=1")
+        until("the first pod", lambda: has_pods(1))
+        # No pod becomes ready, so the first one stays.
+        for _ in range(2):
+            selectors = upgrade("image.tag=1,nameOverride=renamed")
+            until("both pods", lambda: has_pods(2))
+            for name, selector in selectors.items():
+                self.assertEqual(self.plane.unselected_pods(namespace, selector), set(), name)
+
+        old = "--selector=app.kubernetes.io/name=shop"
+        self.run_client("kubectl", *scope, "delete", "replicasets", old)
+        until("the end of the rollout", lambda: has_pods(1))
+        selectors = upgrade("image.tag=1,nameOverride=renamed")
+        for name in "Service", "policy", "budget":
+            self.assertIn("app.kubernetes.io/name=renamed", selectors[name])
 
     def test_only_its_own_pods_are_selected_also_during_an_upgrade(self) -> None:
         namespace = "selectors"
@@ -436,7 +527,6 @@ class Chart(unittest.TestCase):
             ("lost-lease", CHART, "former", ""),
             ("other-lease", CHART, "former", "other"),
             ("old-set-lease", released, "", "other"),
-            ("old-other-lease", released, "former", "other"),
         ]:
             with self.subTest(name):
                 self.assertEqual(apply(name, chart, before), "")
@@ -455,10 +545,28 @@ class Chart(unittest.TestCase):
         self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
         return result.stdout
 
-    def helm(self, command: list[str], values: Object) -> subprocess.CompletedProcess[str]:
+    def helm(
+        self, command: list[str], values: Object, chart: Path = CHART
+    ) -> subprocess.CompletedProcess[str]:
         file = self.plane.directory / "values.json"
         file.write_text(json.dumps(values))
-        return self.plane.run("helm", *command, str(CHART), "--values", str(file))
+        return self.plane.run("helm", *command, str(chart), "--values", str(file))
+
+    def umbrella(
+        self, release: str, services: dict[str, Object], **charts: Path
+    ) -> subprocess.CompletedProcess[str]:
+        """Renders a chart with a dependency for each service, by default on the present chart."""
+        root = self.plane.directory / "umbrella"
+        shutil.rmtree(root, ignore_errors=True)
+        dependencies = []
+        for alias in services:
+            chart = charts.get(alias, CHART)
+            [version] = re.findall(r"(?m)^version: (.*)", (chart / "Chart.yaml").read_text())
+            shutil.copytree(chart, root / "charts" / version, dirs_exist_ok=True)
+            dependencies.append({"name": "quorate-service", "version": version, "alias": alias})
+        parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+        (root / "Chart.yaml").write_text(json.dumps(parent | {"dependencies": dependencies}))
+        return self.helm(["template", release], services, root)
 
     def render(self, values: Object) -> str:
         result = self.helm(["template", "shop"], values)

@@ -202,8 +202,8 @@ readinessProbe:
     port: probes
   periodSeconds: 2
   timeoutSeconds: 3
-# For a program that is slow to open its ports. A probe of another path than /alive must allow for
-# the longest start of a cluster (docs/anchor-events.md, "Starting").
+# For a program that is slow to open its ports. It must allow for the longest start of a cluster
+# (docs/anchor-events.md, "Starting").
 startupProbe: {}
 
 # Turning this on resets a running Deployment to one replica, until the autoscaler raises that.
@@ -261,5 +261,6 @@ topologySpreadConstraints:
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
 
-# Further objects, as maps or as text. Helm expands the templates in them.
+# Further objects, as maps or as text. Helm expands the templates in them. They cannot replace an
+# object of the chart.
 extraObjects: []

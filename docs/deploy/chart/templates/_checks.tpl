@@ -1,10 +1,9 @@
 {{/* Fails on the mistakes that concern several values, which the schema cannot express. */}}
-{{- define "quorate.check" -}}
-{{- include "quorate.checkSiblings" . }}
-{{- include "quorate.checkMetadata" . }}
-{{- include "quorate.checkContainers" . }}
-{{- include "quorate.checkStartupProbe" . }}
-{{- include "quorate.checkDataVolume" . }}
+{{- define "quorate-0.9.check" -}}
+{{- include "quorate-0.9.checkMetadata" . }}
+{{- include "quorate-0.9.checkContainers" . }}
+{{- include "quorate-0.9.checkStartupProbe" . }}
+{{- include "quorate-0.9.checkDataVolume" . }}
 {{- $names := dict }}
 {{- range $name, $port := .Values.ports }}
 {{- with get $names (toString $port) }}
@@ -63,6 +62,9 @@
 {{- if and .extraEgress (not (.egress).enabled) }}
 {{- fail "networkPolicy.extraEgress needs networkPolicy.egress.enabled, which lets the pods reach each other and their Lease" }}
 {{- end }}
+{{- if and (.egress).enabled (not .enabled) }}
+{{- fail "networkPolicy.egress.enabled needs networkPolicy.enabled, because its rules are part of that policy" }}
+{{- end }}
 {{- if and .enabled ($.Values.podMonitor).enabled (not (or .probesFrom .extraIngress)) }}
 {{- fail "podMonitor is enabled, but networkPolicy.probesFrom is empty: add your Prometheus there" }}
 {{- end }}
@@ -70,28 +72,41 @@
 {{- if and (.Values.prometheusRule).enabled (not (.Values.podMonitor).enabled) }}
 {{- fail "prometheusRule needs podMonitor.enabled, because its alerts select the metrics of that monitor" }}
 {{- end }}
-{{- range include "quorate.extraObjects" . | fromYamlArray }}
+{{- range include "quorate-0.9.extraObjects" . | fromYamlArray }}
 {{- if and (eq .kind "Lease") (eq (toString (.metadata).name) (include "quorate.leaseName" $)) }}
 {{- fail (printf "extraObjects must not have the Lease %q: an uninstall would delete it, and the fencing tokens would start again" .metadata.name) }}
 {{- end }}
 {{- end }}
+{{- include "quorate-0.9.claim" (dict "root" . "kind" "Lease.coordination.k8s.io" "name" (include "quorate.leaseName" .)) }}
 {{- end }}
 
 {{/*
-Fails if another dependency of the same umbrella chart has the same name. Helm would install only
-one of them. A dependency cannot see the values of the others, but all share the map `.Release`.
+Fails if the release has this object already, because Helm would install only one of the two. The
+argument has `root`, `kind` and `name`, and for one of `extraObjects` also `isExtra` and `namespace`.
+A dependency cannot see the values of the others, but all share the map `.Release`.
 */}}
-{{- define "quorate.checkSiblings" -}}
-{{- $name := include "quorate.fullname" . }}
-{{- $key := printf "quorate/%s" $name }}
-{{- with get .Release $key }}
-{{- fail (printf "the dependencies %s and %s both name their objects and their Lease %q: set nameOverride for each, except for one that is installed already" . $.Chart.Name $name) }}
+{{- define "quorate-0.9.claim" -}}
+{{- $root := .root }}
+{{- $key := printf "quorate/%s/%s/%s" (.namespace | default $root.Release.Namespace) .kind .name }}
+{{- $kind := splitList "." .kind | first }}
+{{- $claim := dict "chart" $root.Chart.Name "path" $root.Template.BasePath "fullname" (include "quorate.fullname" $root) "isExtra" .isExtra }}
+{{- with get $root.Release $key }}
+{{- if or .isExtra $claim.isExtra }}
+{{- fail (printf "extraObjects must not have the %s %q, which the release has already: give it another name" $kind $.name) }}
+{{- else if eq .path $claim.path }}
+{{- /* A template may be rendered twice, as for a checksum. */}}
+{{- else if eq .fullname $claim.fullname }}
+{{- fail (printf "the dependencies %s and %s both name their objects %q: set nameOverride for each, except for one that is installed already, or fullnameOverride if the name of the release contains that nameOverride" .chart $claim.chart .fullname) }}
+{{- else }}
+{{- $remedies := dict "Lease" "give each its own cluster.lease" "ServiceAccount" "give each its own serviceAccount.name, or set serviceAccount.create to false for one" "Secret" "give each its own secret.name, or clear secret.value for one" }}
+{{- fail (printf "the dependencies %s and %s both have the %s %q: %s" .chart $claim.chart $kind $.name (get $remedies $kind | default "set fullnameOverride for the new one")) }}
 {{- end }}
-{{- $_ := set .Release $key .Chart.Name }}
+{{- end }}
+{{- $_ := set $root.Release $key $claim }}
 {{- end }}
 
-{{- define "quorate.checkMetadata" -}}
-{{- $own := merge (include "quorate.identity" . | fromYaml) (include "quorate.deploymentSelector" . | fromYaml) }}
+{{- define "quorate-0.9.checkMetadata" -}}
+{{- $own := merge (include "quorate-0.9.identity" . | fromYaml) (include "quorate-0.9.deploymentSelector" . | fromYaml) }}
 {{- $labels := dict "podLabels" .Values.podLabels "commonLabels" .Values.commonLabels "podMonitor.labels" (.Values.podMonitor).labels "prometheusRule.labels" (.Values.prometheusRule).labels }}
 {{- range $value, $entries := $labels }}
 {{- range $key, $_ := $entries }}
@@ -111,7 +126,7 @@ one of them. A dependency cannot see the values of the others, but all share the
 {{- end }}
 {{- end }}
 
-{{- define "quorate.checkContainers" -}}
+{{- define "quorate-0.9.checkContainers" -}}
 {{- $names := list (include "quorate.fullname" .) }}
 {{- range $value := list "initContainers" "sidecars" }}
 {{- range $container := get $.Values $value | default list }}
@@ -128,11 +143,12 @@ one of them. A dependency cannot see the values of the others, but all share the
 {{- end }}
 {{- end }}
 
-{{/* Each new process begins its waits again (docs/anchor-events.md, "Starting"). */}}
-{{- define "quorate.checkStartupProbe" -}}
+{{/*
+Each new process begins its waits again (docs/anchor-events.md, "Starting"). This applies to any
+path, because a program may wait for the cluster before it opens its ports.
+*/}}
+{{- define "quorate-0.9.checkStartupProbe" -}}
 {{- with .Values.startupProbe }}
-{{- /* The port is open, and /alive passes, as soon as the process runs. Other probes may wait. */}}
-{{- if not (or .tcpSocket (eq (toString (.httpGet).path) "/alive")) }}
 {{- $needed := 40 }}
 {{- with int $.Values.cluster.recoverAfterSeconds }}
 {{- $needed = add $needed . }}
@@ -143,25 +159,24 @@ one of them. A dependency cannot see the values of the others, but all share the
 {{- /* The first failure can come at the start, so only the gaps between the failures count. */}}
 {{- $allowed := mul (.periodSeconds | default 10) (sub (.failureThreshold | default 3) 1) | add (.initialDelaySeconds | default 0) }}
 {{- if lt (int $allowed) (int $needed) }}
-{{- fail (printf "startupProbe gives up after %d s, but a start can take %d s, so a new cluster might never start: raise its failureThreshold, or probe the path /alive" $allowed $needed) }}
+{{- fail (printf "startupProbe gives up after %d s, but a start can take %d s, so a new cluster might never start: raise its failureThreshold" $allowed $needed) }}
 {{- end }}
-{{- end }}
-{{- if include "quorate.restartsSlowly" . }}
+{{- if include "quorate-0.9.restartsSlowly" . }}
 {{- fail (printf "startupProbe.terminationGracePeriodSeconds is %v: it must be at most 10, or a restart can discard the tree" .terminationGracePeriodSeconds) }}
 {{- end }}
 {{- end }}
 {{- end }}
 
 {{/* Not empty if this probe's grace period is over half of the 20 s wait for a successor. */}}
-{{- define "quorate.restartsSlowly" -}}
+{{- define "quorate-0.9.restartsSlowly" -}}
 {{- if gt (int .terminationGracePeriodSeconds) 10 }}yes{{ end }}
 {{- end }}
 
 {{/* All pods have the same data, so a limit that ends one of them ends them all. */}}
-{{- define "quorate.checkDataVolume" -}}
+{{- define "quorate-0.9.checkDataVolume" -}}
 {{- with .Values.dataVolume }}
-{{- $size := include "quorate.bytes" .sizeLimit | float64 }}
-{{- if and .sizeLimit (lt $size (include "quorate.bytes" "128Mi" | float64)) }}
+{{- $size := include "quorate-0.9.bytes" .sizeLimit | float64 }}
+{{- if and .sizeLimit (lt $size (include "quorate-0.9.bytes" "128Mi" | float64)) }}
 {{- fail (printf "dataVolume.sizeLimit is %v: it must be at least 128Mi, and fit your tree (docs/storage.md, \"Sizing\")" .sizeLimit) }}
 {{- end }}
 {{- if eq (toString .medium) "Memory" }}
@@ -169,8 +184,19 @@ one of them. A dependency cannot see the values of the others, but all share the
 {{- fail "dataVolume.medium is Memory, which needs dataVolume.sizeLimit, so that the member refuses writes before the memory runs out" }}
 {{- end }}
 {{- with (($.Values.resources).limits).memory }}
-{{- if le (include "quorate.bytes" . | float64) $size }}
+{{- if le (include "quorate-0.9.bytes" . | float64) $size }}
 {{- fail (printf "resources.limits.memory is %v: it must exceed dataVolume.sizeLimit (%v), because the files count as the container's memory" . $.Values.dataVolume.sizeLimit) }}
+{{- end }}
+{{- end }}
+{{- else }}
+{{- with get (($.Values.resources).limits | default dict) "ephemeral-storage" }}
+{{- /* The volume counts against the sum of the limits of the pod's containers. */}}
+{{- $total := include "quorate-0.9.bytes" . }}
+{{- range $.Values.sidecars }}
+{{- $total = get ((.resources).limits | default dict) "ephemeral-storage" | include "quorate-0.9.bytes" | addf $total }}
+{{- end }}
+{{- if lt (float64 $total) $size }}
+{{- fail (printf "resources.limits.ephemeral-storage is %v: it must be at least dataVolume.sizeLimit (%v), or the pods are evicted before the volume is full" . $.Values.dataVolume.sizeLimit) }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -178,7 +204,7 @@ one of them. A dependency cannot see the values of the others, but all share the
 {{- end }}
 
 {{/* Converts a quantity of Kubernetes, such as 2Gi, to a number. */}}
-{{- define "quorate.bytes" -}}
+{{- define "quorate-0.9.bytes" -}}
 {{- $units := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- $unit := regexFind "[a-zA-Z]+$" (toString .) }}
 {{- mulf (toString . | trimSuffix $unit | float64) (get $units $unit | default 1) }}
@@ -188,11 +214,11 @@ one of them. A dependency cannot see the values of the others, but all share the
 Doubtful values that the chart has always accepted, one in each line. The notes show them, and so
 does a comment in the Deployment, because `helm template` and a dependency print no notes.
 */}}
-{{- define "quorate.warnings" -}}
+{{- define "quorate-0.9.warnings" -}}
 {{- if kindIs "float64" .Values.image.tag }}
-WARNING: image.tag was read as a number, so the tag is {{ include "quorate.tag" . }}. YAML reads 2.0 as 2, and 0123 as 83: put the tag in quotes.
+WARNING: image.tag was read as a number, so the tag is {{ include "quorate-0.9.tag" . }}. YAML reads 2.0 as 2, and 0123 as 83: put the tag in quotes.
 {{- end }}
-{{- if include "quorate.restartsSlowly" (.Values.livenessProbe | default dict) }}
+{{- if include "quorate-0.9.restartsSlowly" (.Values.livenessProbe | default dict) }}
 WARNING: livenessProbe.terminationGracePeriodSeconds is over 10, so a restart by that probe can discard the tree: remove it.
 {{- end }}
 {{- end }}

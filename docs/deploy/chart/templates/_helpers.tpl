@@ -1,4 +1,10 @@
 {{/*
+All charts of a release share the names of their templates, and an umbrella chart may have several
+versions of this one. A template whose name has no version must therefore never change. Before you
+change a released template, give it the new version.
+*/}}
+
+{{/*
 The name of the objects. Unlike in the chart of `helm create`, it does not include the name of the
 chart, which many services share.
 */}}
@@ -21,9 +27,9 @@ The selector of the Deployment, which is immutable, and which earlier manifests 
 name of any other Lease than the default one, so that Kubernetes refuses to change that name. The
 new pods would found a cluster beside the running one.
 */}}
-{{- define "quorate.deploymentSelector" -}}
+{{- define "quorate-0.9.deploymentSelector" -}}
 app: {{ include "quorate.fullname" . | quote }}
-{{- with include "quorate.leaseHash" . }}
+{{- with include "quorate-0.9.leaseHash" . }}
 quorate-lease-cannot-change: {{ quote . }}
 {{- end }}
 {{- end }}
@@ -33,7 +39,7 @@ The labels that identify the pods. Other pods of an application often share `app
 umbrella chart share the instance. The version of the chart would restart the pods although nothing
 has changed.
 */}}
-{{- define "quorate.identity" -}}
+{{- define "quorate-0.9.identity" -}}
 app: {{ include "quorate.fullname" . | quote }}
 app.kubernetes.io/name: {{ .Values.nameOverride | default (include "quorate.fullname" .) | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -41,16 +47,27 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{/*
 Selects both the old and the new pods of an update. If Helm can look up the running Deployment, this
-omits each label that the update adds or changes. It never has the label of the Lease, with which a
+omits each label that one of its pods may lack. It never has the label of the Lease, with which a
 refused change of the Lease would deselect the running pods.
 */}}
-{{- define "quorate.selector" -}}
-{{- $labels := include "quorate.identity" . | fromYaml }}
-{{- with lookup "apps/v1" "Deployment" .Release.Namespace (include "quorate.fullname" .) }}
-{{- $running := .spec.template.metadata.labels }}
+{{- define "quorate-0.9.selector" -}}
+{{- $name := include "quorate.fullname" . }}
+{{- $labels := include "quorate-0.9.identity" . | fromYaml }}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
+{{- $running := list .spec.template.metadata.labels }}
+{{- $status := .status | default dict }}
+{{- $isObserved := eq (int $status.observedGeneration) (int .metadata.generation) }}
+{{- /* The pods that serve during an unfinished rollout are older than the template. */}}
+{{- if not (and $isObserved (eq (int $status.updatedReplicas) (int $status.replicas))) }}
+{{- with ((lookup "v1" "Service" $.Release.Namespace $name).spec).selector }}
+{{- $running = append $running . }}
+{{- end }}
+{{- end }}
+{{- range $present := $running }}
 {{- range $key, $value := omit $labels "app" }}
-{{- if ne (get $running $key) $value }}
+{{- if ne (get $present $key) $value }}
 {{- $_ := unset $labels $key }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -61,7 +78,7 @@ refused change of the Lease would deselect the running pods.
 The pods with which a member may talk. It has only the labels that no upgrade can change, because an
 update hangs unless the old pods reach the new ones. A pod that matches still needs the secret.
 */}}
-{{- define "quorate.memberPeer" -}}
+{{- define "quorate-0.9.memberPeer" -}}
 podSelector:
   matchLabels:
     app: {{ include "quorate.fullname" . | quote }}
@@ -69,11 +86,14 @@ podSelector:
 {{- end }}
 
 {{/*
-The metadata of an object. The argument has `root`, and optionally a `name`, further `labels` and
-`annotations`, and `keep` if an uninstall or an upgrade must leave the object.
+The metadata of an object. The argument has `root` and the `kind` with its API group, and optionally
+a `name`, further `labels` and `annotations`, and `keep` if an uninstall or an upgrade must leave
+the object.
 */}}
-{{- define "quorate.metadata" -}}
+{{- define "quorate-0.9.metadata" -}}
 {{- $values := .root.Values }}
+{{- $name := .name | default (include "quorate.fullname" .root) }}
+{{- include "quorate-0.9.claim" (dict "root" .root "kind" .kind "name" $name) }}
 {{- $annotations := deepCopy ($values.commonAnnotations | default dict) }}
 {{- if .keep }}
 {{- $key := "argocd.argoproj.io/sync-options" }}
@@ -81,9 +101,9 @@ The metadata of an object. The argument has `root`, and optionally a `name`, fur
 {{- $_ := set $annotations $key $options }}
 {{- $_ := set $annotations "helm.sh/resource-policy" "keep" }}
 {{- end -}}
-name: {{ .name | default (include "quorate.fullname" .root) | quote }}
+name: {{ $name | quote }}
 labels:
-  {{- include "quorate.identity" .root | nindent 2 }}
+  {{- include "quorate-0.9.identity" .root | nindent 2 }}
   {{- with merge (dict) (.labels | default dict) ($values.commonLabels | default dict) }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
@@ -101,31 +121,12 @@ annotations:
 {{- end }}
 {{- end }}
 
-{{/*
-Each Lease has a role of its own. `kubectl apply` and Argo CD change the role even if Kubernetes
-refuses the Deployment, and the running pods would then lose their Lease.
-*/}}
-{{- define "quorate.roleName" -}}
-{{- include "quorate.fullname" . }}-anchor
-{{- with include "quorate.leaseHash" . }}-{{ . }}{{ end }}
-{{- end }}
-
-{{/*
-Each account has a binding of its own. After a change of the account, the old pods need theirs to
-admit the new ones.
-*/}}
-{{- define "quorate.bindingName" -}}
-{{- $account := include "quorate.serviceAccountName" . }}
-{{- include "quorate.roleName" . }}
-{{- if ne $account (include "quorate.fullname" .) }}-{{ $account }}{{ end }}
-{{- end }}
-
 {{- define "quorate.leaseName" -}}
 {{- .Values.cluster.lease | default (include "quorate.fullname" .) }}
 {{- end }}
 
 {{/* It is empty for the default Lease. */}}
-{{- define "quorate.leaseHash" -}}
+{{- define "quorate-0.9.leaseHash" -}}
 {{- if ne (include "quorate.leaseName" .) (include "quorate.fullname" .) }}
 {{- include "quorate.leaseName" . | sha256sum | trunc 16 }}
 {{- end }}
@@ -135,13 +136,13 @@ admit the new ones.
 {{- .Values.secret.name | default (include "quorate.fullname" .) }}
 {{- end }}
 
-{{- define "quorate.image" -}}
+{{- define "quorate-0.9.image" -}}
 {{- required "image.repository must be set to the image of your service" .Values.image.repository }}
-{{- with include "quorate.tag" . }}:{{ . }}{{ end }}
+{{- with include "quorate-0.9.tag" . }}:{{ . }}{{ end }}
 {{- with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
-{{- define "quorate.tag" -}}
+{{- define "quorate-0.9.tag" -}}
 {{- $tag := .Values.image.tag }}
 {{- if not .Values.image.digest }}
 {{- $_ := required "image.tag must be set to a tag of your image, or image.digest to its digest" $tag }}
@@ -164,18 +165,19 @@ the grace period can differ. With this one, the process is killed 2 s after SIGT
 last instance ends its wait for a successor, and so restarts with the tree. The default is here and
 not in values.yaml, which `helm upgrade --reuse-values` ignores.
 */}}
-{{- define "quorate.restartingProbe" -}}
+{{- define "quorate-0.9.restartingProbe" -}}
 {{- merge (deepCopy .) (dict "terminationGracePeriodSeconds" 1) | toYaml }}
 {{- end }}
 
 {{/* The value `extraObjects`, as a list in YAML with its templates expanded. */}}
-{{- define "quorate.extraObjects" -}}
+{{- define "quorate-0.9.extraObjects" -}}
 {{- $objects := list }}
 {{- range $index, $source := .Values.extraObjects }}
 {{- if not (kindIs "string" $source) }}
 {{- $source = toYaml $source }}
 {{- end }}
-{{- range regexSplit "(?m)^---\\s*$" (tpl $source $) -1 }}
+{{- /* `fromYaml` drops all documents but the first. Text may follow a marker on its line. */}}
+{{- range regexSplit `(?m)^(---|\.\.\.)(\s|$)` (tpl $source $) -1 }}
 {{- with fromYaml . }}
 {{- if not .kind }}
 {{- fail (printf "extraObjects[%d] is not a Kubernetes object: %s" $index (.Error | default "it has no kind")) }}

@@ -1,9 +1,9 @@
-{{- include "quorate.check" . }}
-{{- include "quorate.warnings" . | replace "\n" "\n# " }}
+{{- include "quorate-0.9.check" . }}
+{{- include "quorate-0.9.warnings" . | replace "\n" "\n# " }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  {{- include "quorate.metadata" (dict "root" . "annotations" .Values.deploymentAnnotations) | nindent 2 }}
+  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "Deployment.apps" "annotations" .Values.deploymentAnnotations) | nindent 2 }}
 spec:
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicaCount }}
@@ -22,12 +22,12 @@ spec:
     {{- end }}
   selector:
     matchLabels:
-      {{- include "quorate.deploymentSelector" . | nindent 6 }}
+      {{- include "quorate-0.9.deploymentSelector" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "quorate.identity" . | nindent 8 }}
-        {{- with omit (include "quorate.deploymentSelector" . | fromYaml) "app" }}
+        {{- include "quorate-0.9.identity" . | nindent 8 }}
+        {{- with omit (include "quorate-0.9.deploymentSelector" . | fromYaml) "app" }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- with mergeOverwrite (dict) (.Values.commonLabels | default dict) .Values.podLabels }}
@@ -59,7 +59,7 @@ spec:
           {{- if not .labelSelector }}
           labelSelector:
             matchLabels:
-              {{- include "quorate.identity" $ | nindent 14 }}
+              {{- include "quorate-0.9.identity" $ | nindent 14 }}
           {{- if not .matchLabelKeys }}
           matchLabelKeys: [pod-template-hash] # ignores the pods that an update will stop
           {{- end }}
@@ -82,7 +82,7 @@ spec:
       {{- end }}
       containers:
         - name: {{ include "quorate.fullname" . | quote }}
-          image: {{ include "quorate.image" . | quote }}
+          image: {{ include "quorate-0.9.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           {{- range $key := list "command" "args" "envFrom" "securityContext" "resources" "readinessProbe" }}
           {{- with get $.Values $key }}
@@ -94,7 +94,7 @@ spec:
           {{- with get $.Values $key }}
           # With a longer grace period, a restart by this probe would give up the tree.
           {{ $key }}:
-            {{- include "quorate.restartingProbe" . | nindent 12 }}
+            {{- include "quorate-0.9.restartingProbe" . | nindent 12 }}
           {{- end }}
           {{- end }}
           env:

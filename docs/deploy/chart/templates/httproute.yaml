@@ -2,7 +2,7 @@
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata:
-  {{- include "quorate.metadata" (dict "root" . "annotations" .Values.httpRoute.annotations) | nindent 2 }}
+  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "HTTPRoute.gateway.networking.k8s.io" "annotations" .Values.httpRoute.annotations) | nindent 2 }}
 spec:
   parentRefs:
     {{- toYaml .Values.httpRoute.parentRefs | nindent 4 }}

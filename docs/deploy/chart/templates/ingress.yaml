@@ -2,7 +2,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  {{- include "quorate.metadata" (dict "root" . "annotations" .Values.ingress.annotations) | nindent 2 }}
+  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "Ingress.networking.k8s.io" "annotations" .Values.ingress.annotations) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ quote . }}

@@ -2,11 +2,11 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  {{- include "quorate.metadata" (dict "root" .) | nindent 2 }}
+  {{- include "quorate-0.9.metadata" (dict "root" . "kind" "PodDisruptionBudget.policy") | nindent 2 }}
 spec:
   # Node drains evict one pod at a time.
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "quorate.selector" . | nindent 6 }}
+      {{- include "quorate-0.9.selector" . | nindent 6 }}
 {{- end }}
