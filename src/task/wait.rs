@@ -170,7 +170,9 @@ pub(crate) struct WakeOnDrop(pub(crate) Vec<Waker>);
 
 impl Drop for WakeOnDrop {
     fn drop(&mut self) {
-        self.0.drain(..).for_each(wake);
+        for waker in self.0.drain(..) {
+            wake(waker);
+        }
     }
 }
 

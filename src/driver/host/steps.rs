@@ -43,13 +43,15 @@ impl HandleLoop for Host {
         // `next_tick` is zero until the first tick.
         let awaits_first_tick = (self.turn_clock.is_some() || self.drains_before_first_tick)
             && self.next_tick.is_zero();
-        // A call must not see the tree of the last snapshot, without the log that follows it.
-        let must_replay = self.node.has_unapplied_store();
-        if self.handle_disk_results() || awaits_first_tick || must_replay {
+        if self.handle_disk_results() || awaits_first_tick {
             self.drain();
         }
 
         self.tick(now);
+        // A call must not see the tree of the last snapshot, without the log that follows it.
+        if self.node.has_unapplied_store() {
+            self.drain();
+        }
         self.fail_overdue_requests(now.mono);
         false
     }

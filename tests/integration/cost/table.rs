@@ -129,6 +129,13 @@ impl Scene {
                 self.assert_local(|| (value.get(), tree.get()));
                 format!("{writes} write, and local reads")
             }
+            "keep a copy of a subtree" => {
+                let mut mirror = self.wait(service.mirror("/a"));
+                self.wait(service.put("/a/b", "x"));
+                assert!(mirror.next_timeout(Duration::ZERO).is_some());
+                self.assert_local(|| mirror.znodes().len());
+                "local reads".into()
+            }
             "read or delete many values" => self.subtree(),
             _ => panic!("the cost of {need:?} has no test"),
         }
