@@ -178,3 +178,22 @@ fn the_mirror_of_a_worker_says_that_its_cluster_was_replaced_by_an_unrelated_one
         mirror.error().is_some_and(|error| error.to_string().contains("another cluster"))
     });
 }
+
+#[test]
+fn a_member_that_has_missed_a_removal_adds_that_server_again() {
+    let mut world = World::default();
+    let [first, removed, learner] = numbers();
+    for number in numbers() {
+        start(&mut world, number, true);
+    }
+    world.finish(world.client(first).add_voter(removed, 30 * SECOND)).unwrap();
+    world.finish(world.client(first).add_learner(learner)).unwrap();
+    world.run_for(5 * SECOND);
+    let lagging = world.servers.remove(&learner).unwrap();
+    remove(&mut world, removed);
+    world.servers.insert(learner, lagging);
+
+    start(&mut world, removed, true);
+    world.finish(world.client(learner).add_voter(removed, 30 * SECOND)).unwrap();
+    assert!(members(&world).contains(&(2, true)), "{:?}", members(&world));
+}

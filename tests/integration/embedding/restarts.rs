@@ -114,3 +114,14 @@ fn a_watch_on_a_healing_server_ends_with_its_cause_and_the_next_starts_from_the_
     world.await_ready();
     assert_eq!(events(&mut watcher).unwrap(), [""; 0]);
 }
+
+#[test]
+fn a_watch_on_a_restarted_follower_of_an_idle_cluster_starts_once_it_hears_from_the_leader() {
+    let mut world = World::ready();
+    let [leader, at, _] = world.roles();
+    write_topics(&mut world, leader);
+    world.start(at);
+    let began = world.now();
+    world.finish(watch(&world, at, "/topics")).unwrap();
+    assert!(world.now() - began < 2 * SECOND, "{:?}", world.now() - began);
+}
