@@ -94,6 +94,24 @@ fn a_member_of_0_8_is_checked_for_hidden_changes_and_sends_no_report() {
 }
 
 #[test]
+fn the_checks_of_a_member_of_0_8_tell_visible_changes_from_a_hidden_deletion() {
+    let mut scene = Scene::new(VERSION_OF_0_8);
+    for at in ["/tree/c", "/tree/d", "/tree/a"] {
+        scene.out.wait(scene.service.put(at, "2")).unwrap();
+    }
+    scene.delete("/tree/c");
+    scene.out.run(SECOND);
+    assert_eq!(scene.tree.get().len(), 4);
+    scene.out.run(12 * SECOND);
+    assert!(scene.tree.next_timeout(Duration::ZERO).is_none(), "it was loaded again");
+
+    scene.hide("/tree/a");
+    scene.delete("/tree/a");
+    scene.hide("/tree/b");
+    scene.expect_hidden_changes(12 * SECOND);
+}
+
+#[test]
 fn a_registration_on_a_member_of_0_8_returns_after_a_hidden_deletion() {
     let mut scene = Scene::new(VERSION_OF_0_8);
     let _here = scene.out.wait(scene.service.register("/instances", "here")).unwrap();
