@@ -16,10 +16,8 @@
 use std::collections::BTreeSet;
 
 use super::{Action, Admission, Context, removal_notice};
-#[cfg(feature = "driver")]
-use crate::collections::CollectOrdered;
 use crate::{
-    collections::SmallMap,
+    collections::{CollectOrdered, SmallMap},
     id::{Incarnation, Lineage, NodeId},
     mutant::Mutant,
     node::cluster::numbered::{is_replacement, observer_marker},

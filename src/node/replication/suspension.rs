@@ -9,13 +9,14 @@
 //! with or without automatic recovery. It also keeps every other member from leading, because
 //! another leader would not be suspended: it gives no vote, and allows no quorum without itself.
 
+#[cfg(feature = "tcp")]
 use std::time::Duration;
 
 use crate::{
     command::{Command, Entry},
     consensus::asks_for_vote,
     mutant::Mutant,
-    node::{Node, bootstrap_check::RECENT},
+    node::{Node, admission::bootstrap_check::RECENT},
     wire::RaftMessage,
 };
 
