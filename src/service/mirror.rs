@@ -60,10 +60,10 @@ use crate::{
 ///
 /// # ACLs
 ///
-/// A znode that the service may not read counts as absent. When one becomes unreadable, the batches
-/// wait for up to 5 s while the copy is loaded again, and then report it as deleted. While the root
-/// of the subtree is unreadable, the copy can be incomplete or outdated, and
-/// [`error`](Self::error) says so. A remote client whose member runs a release before 0.9 may
+/// A znode that the service may not read counts as absent. When one becomes unreadable, the copy is
+/// loaded again, which starts within 5 s. The batches wait for that load, and then report the znode
+/// as deleted. While the root of the subtree is unreadable, the copy can be incomplete or outdated,
+/// and [`error`](Self::error) says so. A remote client whose member runs a release before 0.9 may
 /// instead keep an unreadable znode's last value.
 pub struct Mirror {
     /// Owns the watch. Its own copy stays empty, because the mirror takes all changes.
