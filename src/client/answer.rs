@@ -1,8 +1,4 @@
 //! The result of a read, and the decoders that turn an endpoint's `Output` into a typed result.
-//!
-//! An output of the wrong kind becomes `Error::unexpected_response`. The flag that is passed to
-//! that function says whether the request may have been applied, which is true of a write and false
-//! of a read.
 
 use crate::{
     client::{Error, Written, completion::Promise},
@@ -28,19 +24,19 @@ pub(crate) type Reply = Promise<Output>;
 pub(crate) fn found(output: Result<Output, Error>) -> Result<Answer, Error> {
     match output? {
         Output::Read { zxid, result, .. } => Ok(Answer { zxid, outcome: result? }),
-        _ => Err(Error::unexpected_response(false)),
+        _ => Err(Error::unexpected_read_response()),
     }
 }
 
 /// Decodes the output of a transaction.
 pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
     let Output::Reply { zxid, result, .. } = output? else {
-        return Err(Error::unexpected_response(true));
+        return Err(Error::unexpected_write_response());
     };
     match result? {
         Some(outcome) => Ok(Written { zxid, outcome }),
         // A transaction always has an outcome. Only other commands lack one.
-        None => Err(Error::unexpected_response(true)),
+        None => Err(Error::unexpected_write_response()),
     }
 }
 
@@ -48,6 +44,6 @@ pub(crate) fn written(output: Result<Output, Error>) -> Result<Written, Error> {
 pub(crate) fn done(output: Result<Output, Error>) -> Result<(), Error> {
     match output? {
         Output::Reply { result, .. } => result.map(drop).map_err(Error::from),
-        _ => Err(Error::unexpected_response(true)),
+        _ => Err(Error::unexpected_write_response()),
     }
 }

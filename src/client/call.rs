@@ -256,8 +256,8 @@ impl Call {
 
     /// Fails the call without executing it.
     pub(crate) fn fail(self, failure: Failure<'_>) {
-        // `false`: the call was never submitted to the node, so it has had no effect.
-        let error = |failure: Failure<'_>| failure.into_error(false).0;
+        let was_submitted = false;
+        let error = |failure: Failure<'_>| failure.into_error(was_submitted).0;
         match self {
             Self::Submit { reply, .. }
             | Self::SessionTxn { reply, .. }

@@ -280,9 +280,8 @@ macro_rules! calls {
             pick: fn(Answer) -> Option<T>,
         ) -> Completion<T> {
             let read = Read { caller: self.caller(), op, consistency };
-            // `false`: the request is a read, so it cannot have changed anything.
             let decode =
-                move |output| pick(found(output)?).ok_or_else(|| Error::unexpected_response(false));
+                move |output| pick(found(output)?).ok_or_else(|| Error::unexpected_read_response());
             self.request(decode, |reply| Call::Read { read, reply })
         }
     };

@@ -236,6 +236,16 @@ impl NodeGone {
             Self::Replaced => RequestError::NoLeader.into(),
         }
     }
+
+    /// Returns the error for a request that changes nothing, or had not reached the node.
+    pub(crate) fn error_without_effect(&self) -> Error {
+        self.error(false)
+    }
+
+    /// Returns the error for a request that may have been applied.
+    pub(crate) fn error_with_unknown_outcome(&self) -> Error {
+        self.error(true)
+    }
 }
 
 impl From<crate::path::PathError> for Error {
@@ -379,8 +389,23 @@ impl Error {
         Self::Closed { why: "the node was stopped".into(), submitted }
     }
 
+    /// Returns the error of a call to a stopped host that leaves no write with an unknown outcome.
+    pub(crate) fn stopped_without_effect() -> Self {
+        Self::stopped(false)
+    }
+
+    /// Returns the error for a response of the wrong kind to a request that changes nothing.
+    pub(crate) fn unexpected_read_response() -> Self {
+        Self::unexpected_response(false)
+    }
+
+    /// Returns the error for a response of the wrong kind to a write, which may have been applied.
+    pub(crate) fn unexpected_write_response() -> Self {
+        Self::unexpected_response(true)
+    }
+
     /// Returns the error for a response of the wrong kind, which only a faulty member sends.
-    pub(crate) fn unexpected_response(submitted: bool) -> Self {
+    fn unexpected_response(submitted: bool) -> Self {
         Self::Closed { why: "a member sent an unexpected response".into(), submitted }
     }
 

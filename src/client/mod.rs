@@ -236,8 +236,8 @@ impl Client {
     /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min), 2 s to 1 h by
     /// default. [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
-        // `false`: this is a new session, and not the replacement of an unused one.
-        self.open_or_reopen_session(ttl, false)
+        let is_reopening = false;
+        self.open_or_reopen_session(ttl, is_reopening)
     }
 
     /// Opens a session. `is_reopening` is whether it replaces a session that a service has closed

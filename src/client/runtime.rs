@@ -117,8 +117,8 @@ impl Client {
         let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
         let mut closing = Vec::with_capacity(services.len());
         for service in &services {
-            // Later calls of the service get this error. `false` says that they have had no effect.
-            closing.push(Shutdown::shut_down(Arc::clone(service), Error::stopped(false)));
+            // Later calls of the service get this error.
+            closing.push(Shutdown::shut_down(Arc::clone(service), Error::stopped_without_effect()));
         }
         self.wait_for_jobs(&services, &mut closing);
 

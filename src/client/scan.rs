@@ -168,8 +168,7 @@ impl Scan {
         let Some(child) = page.take_child() else {
             self.page = None;
             self.next_page = NextPage::None;
-            // `false`: a read has no effect that could be unknown.
-            return Some(Err(Error::unexpected_response(false)));
+            return Some(Err(Error::unexpected_read_response()));
         };
         self.left = self.left.map(|left| left - 1);
         self.end_at_limit();
@@ -277,8 +276,7 @@ impl fmt::Debug for Scan {
 fn scanned(output: Result<Output, Error>) -> Result<(ScanPage, (Lineage, Zxid)), Error> {
     match found(output)?.outcome {
         ReadOutcome::Scanned { page, snapshot } => Ok((page, snapshot)),
-        // Only a faulty member sends another outcome. `false`: a read has no effect that could be
-        // unknown.
-        _ => Err(Error::unexpected_response(false)),
+        // Only a faulty member sends another outcome.
+        _ => Err(Error::unexpected_read_response()),
     }
 }

@@ -163,8 +163,7 @@ impl Shared {
         self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
         for cell in followed.into_values() {
-            // `false`: following a path writes nothing, so no outcome is unknown.
-            cell.end(gone.error(false));
+            cell.end(gone.error_without_effect());
         }
         self.writes.stop(&gone);
         self.timers.stop();

@@ -161,6 +161,11 @@ pub enum CommandError {
 }
 
 impl Entry {
+    /// Encodes an entry that does not advance the replicated clock, and so ages no lease.
+    pub(crate) fn encode_without_advance(wall_ms: u64, commands: &[Bytes]) -> Bytes {
+        Self::encode(0, wall_ms, commands)
+    }
+
     /// Encodes an entry from length-delimited commands, copying them once.
     pub(crate) fn encode(advance_us: u64, wall_ms: u64, commands: &[Bytes]) -> Bytes {
         let head = proto::EntryRecord {

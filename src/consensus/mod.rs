@@ -312,6 +312,11 @@ impl Consensus {
         self.call("report_snapshot", |raw| raw.report_snapshot(to.as_u64(), status));
     }
 
+    /// Reports that the transfer of a snapshot to `to` has failed.
+    pub(crate) fn report_failed_snapshot(&mut self, to: NodeId) {
+        self.report_snapshot(to, false);
+    }
+
     // Private helpers.
 
     /// Validates a message and passes it to raft, without counting a rejection.

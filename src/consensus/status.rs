@@ -157,8 +157,8 @@ impl Consensus {
 
     /// Returns the payloads of the command entries after `index`, committed or not.
     pub(crate) fn commands_after(&self, index: u64) -> Vec<bytes::Bytes> {
-        // `false` rules out an asynchronous fetch, which a log in memory never needs.
-        let context = raft::GetEntriesContext::empty(false);
+        let may_fetch_async = false;
+        let context = raft::GetEntriesContext::empty(may_fetch_async);
         let entries = self.raw.raft.raft_log.entries(index + 1, None, context).unwrap_or_default();
         let entries = entries.into_iter().map(super::convert::entry_from_raft);
         entries

@@ -266,8 +266,8 @@ impl Consensus {
             return None;
         }
         let log = &self.raw.raft.raft_log;
-        // `false` rules out an asynchronous fetch, which a log in memory never needs.
-        let context = GetEntriesContext::empty(false);
+        let may_fetch_async = false;
+        let context = GetEntriesContext::empty(may_fetch_async);
         // The entries are missing only during the installation of a snapshot.
         let unapplied = log.entries(self.applied_index() + 1, None, context).ok()?;
 

@@ -34,8 +34,9 @@ impl ConnectionId {
     /// session. All clients of a gateway count as one source for these requests, because each of
     /// them opens only one session and makes its other requests within that session.
     pub(crate) fn source(self) -> Source {
-        // `u64::MAX` is the number that all clients of a gateway share.
-        let number = if self.protocol == Protocol::Remote { self.number } else { u64::MAX };
+        const ALL_GATEWAY_CLIENTS: u64 = u64::MAX;
+        let number =
+            if self.protocol == Protocol::Remote { self.number } else { ALL_GATEWAY_CLIENTS };
         Source::Connection { queue: self.queue, number }
     }
 }

@@ -327,8 +327,7 @@ impl Routes {
                 }
                 WatchOwner::Handle(stream, _) => {
                     // A watch changes nothing, so its error must not report an unknown outcome.
-                    let was_submitted = false;
-                    stream.end(gone.error(was_submitted));
+                    stream.end(gone.error_without_effect());
                 }
                 WatchOwner::Arming(promise, _) => promise.fail(Failure::Gone(gone)),
                 // These owners are ended by their own modules, or by the server.

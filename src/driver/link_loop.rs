@@ -121,8 +121,7 @@ impl LinkLoop {
         let gone = NodeGone::Closed(why.to_owned());
         for call in mem::take(&mut self.admin_requests).into_values() {
             // The request may have reached a member, so its outcome is unknown.
-            let was_submitted = true;
-            call.refuse(gone.error(was_submitted));
+            call.refuse(gone.error_with_unknown_outcome());
         }
         self.dispatcher.end(&gone);
         self.shared.end(why);
@@ -285,25 +284,24 @@ impl LocalCall {
     fn complete(self, response: Result<Vec<Bytes>, Error>) {
         match (self, response) {
             (Self::Status(promise), Ok(chunks)) => {
-                promise.fill(Status::from_pieces(chunks).ok_or_else(unexpected_response));
+                promise
+                    .fill(Status::from_pieces(chunks).ok_or_else(Error::unexpected_read_response));
             }
             (Self::Image(promise), Ok(chunks)) => {
-                promise.fill(Image::from_pieces(chunks).ok_or_else(unexpected_response));
+                promise
+                    .fill(Image::from_pieces(chunks).ok_or_else(Error::unexpected_read_response));
             }
             (Self::Loads(promise), Ok(chunks)) => {
-                promise.fill(ClientLoads::decode(&chunks.concat()).ok_or_else(unexpected_response));
+                promise.fill(
+                    ClientLoads::decode(&chunks.concat())
+                        .ok_or_else(Error::unexpected_read_response),
+                );
             }
             (Self::TransferLeader(_, promise), Ok(_)) => promise.fill(Ok(())),
-            (call, Ok(_)) => call.refuse(unexpected_response()),
+            (call, Ok(_)) => call.refuse(Error::unexpected_read_response()),
             (call, Err(error)) => call.refuse(error),
         }
     }
-}
-
-/// Returns the error for a response that cannot be decoded. It does not report an unknown outcome
-/// (`false`), because the requests whose responses are decoded here change nothing.
-fn unexpected_response() -> Error {
-    Error::unexpected_response(false)
 }
 
 /// The tick interval while a recipe or a follower has put off work until the next tick.

@@ -93,8 +93,10 @@ impl PlaceholderEndpoint {
                     refusal: Some(self.why.lock().clone()),
                     ..MemberState::default()
                 };
-                // A message that answers no request has the number 0.
-                Some(ServerMessage { number: 0, what: ServerPayload::State(state) })
+                Some(ServerMessage {
+                    number: ServerMessage::UNSOLICITED,
+                    what: ServerPayload::State(state),
+                })
             }
             ConnectionEvent::Message(message) => {
                 let ClientMessage { number, what } = *message;

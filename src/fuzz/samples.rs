@@ -175,7 +175,7 @@ fn ranges(session: SessionId, path: Path) -> Bytes {
 /// Returns a state with a session, ephemeral and sequential znodes, and a history.
 pub(super) fn populated() -> Namespace {
     static STATE: OnceLock<Frozen> = OnceLock::new();
-    Namespace::thaw(STATE.get_or_init(|| populate().freeze()).clone())
+    Namespace::from_frozen(STATE.get_or_init(|| populate().freeze()).clone())
 }
 
 /// Builds that state by applying commands.

@@ -180,7 +180,7 @@ pub(super) fn report(
             if peer.founders.is_empty() || peer.founders == settings.founders {
                 Report::Empty
             } else {
-                Report::OtherFounders(list(&peer.founders))
+                Report::OtherFounders(Some(list(&peer.founders)))
             }
         }
     };

@@ -363,9 +363,7 @@ impl Tree {
             metered: None,
             hash: 0,
         };
-        // A change's part of the state digest covers the hashes of the znode and of the data that
-        // the change has replaced. This change replaces no data, so the second hash is 0.
-        Ok((Outcome::AclSet { stat }, change.with_hash(hash, [znode_hash, 0])))
+        Ok((Outcome::AclSet { stat }, change.with_hash(hash, [znode_hash, digest::NOT_REPLACED])))
     }
 
     /// Returns a znode's ACL, with password hashes masked unless `who` has the admin permission.
@@ -400,8 +398,10 @@ pub(super) fn special_of(
     };
     // Under the rules of 0.8, a start of 0 says that a container skips its grace period.
     let since_us = if new.is_transient { 0 } else { at.clock_us };
-    // The ACL of a new znode has had 0 changes.
-    let Some(special) = Special::new(acl, 0, new.lifetime, since_us) else { return Ok(None) };
+    let aversion = 0;
+    let Some(special) = Special::new(acl, aversion, new.lifetime, since_us) else {
+        return Ok(None);
+    };
     Ok(Some(shared(Special { is_transient: new.is_transient, ..special }, parent)))
 }
 

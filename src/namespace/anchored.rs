@@ -91,7 +91,7 @@ impl Namespace {
             // A schedule whose position exceeds the limits reports the downtime instead.
             let _ = self.change_initial_state(Op::Put { path, data: position.to_znode() });
         }
-        Ok(Self::thaw(self.state))
+        Ok(Self::from_frozen(self.state))
     }
 
     /// Deletes the records of the schedules that have an exact position, and returns whether there

@@ -502,3 +502,6 @@ fn word_of(chunk: &[u8]) -> u64 {
 
 /// 2^64 divided by the golden ratio. It is odd, so that the multiplication is reversible.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The previous hash of a znode, or of its data, in a change that has not replaced it.
+pub(super) const NOT_REPLACED: u64 = 0;

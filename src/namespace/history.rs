@@ -97,7 +97,7 @@ impl Change {
     }
 
     /// Sets the hash. `path` is the hash of the path. `before` has the previous hashes of the znode
-    /// and of its data, or 0 for a part that the change has not replaced.
+    /// and of its data, or [`digest::NOT_REPLACED`].
     pub(super) fn with_hash(self, path: u64, before: [u64; 2]) -> Self {
         Self { hash: digest::of_change(path, before, &self), ..self }
     }

@@ -145,7 +145,7 @@ pub(crate) struct Namespace {
 impl Namespace {
     /// Creates the initial state: only the root, no sessions, and zxid 0.
     pub(crate) fn new(parameters: Parameters) -> Self {
-        Self::thaw(Frozen {
+        Self::from_frozen(Frozen {
             parameters,
             widest: parameters,
             release: Release::FIRST,
@@ -161,8 +161,8 @@ impl Namespace {
         })
     }
 
-    /// Resumes from a frozen state.
-    pub(crate) fn thaw(state: Frozen) -> Self {
+    /// Creates a namespace that continues from an immutable copy of a state.
+    pub(crate) fn from_frozen(state: Frozen) -> Self {
         Self {
             acls_replaced: state.zxid,
             state,

@@ -73,10 +73,8 @@ impl Tree {
             metered: before.map(Box::new),
             hash: 0,
         };
-        // A change's part of the state digest covers the previous hashes of the znode and of its
-        // data. Setting a quota replaces neither the znode nor its data, so both hashes are 0.
         let hash = digest::of_path(path.as_str());
-        Ok(Some(change.with_hash(hash, [0, 0])))
+        Ok(Some(change.with_hash(hash, [digest::NOT_REPLACED; 2])))
     }
 
     /// Replaces the quota at `path`, and returns the previous one. It also updates `sum`, the

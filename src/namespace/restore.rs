@@ -110,7 +110,7 @@ impl Namespace {
         // The first entry of the new cluster begins its lineage.
         state.lineage = Lineage::NONE;
         // This wraps the state in a new `Namespace`, whose unreplicated fields start afresh.
-        Ok(Self::thaw(self.state))
+        Ok(Self::from_frozen(self.state))
     }
 
     /// Returns the origin of this cluster.

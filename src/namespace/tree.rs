@@ -187,9 +187,7 @@ impl Tree {
                 parent.restart_lifetime(at.clock_us);
             }
         });
-        // `with_hash` fills in the change's part of the digest. That covers the hashes of the znode
-        // and of the data that the change has replaced. There were none, so both are 0.
-        Ok((Outcome::Created { path, stat }, change.with_hash(hash, [0, 0])))
+        Ok((Outcome::Created { path, stat }, change.with_hash(hash, [digest::NOT_REPLACED; 2])))
     }
 
     /// Sets a znode's data.

@@ -215,6 +215,11 @@ pub(crate) enum Disposition {
 }
 
 impl SubmitError {
+    /// Returns the error for a request that names no epoch. No attachment has the epoch 0.
+    pub(crate) fn not_attached_in_any_epoch(session: SessionId) -> Self {
+        Self::NotAttached { session, epoch: 0 }
+    }
+
     /// Classifies the refusal. Every decision to retry, to fail over or to give up derives from
     /// this.
     pub(crate) fn disposition(&self) -> Disposition {

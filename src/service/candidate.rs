@@ -318,7 +318,7 @@ impl Drop for Campaign {
     /// A host that stops drops its tasks, and the handles must then not wait for ever. The `false`
     /// says that the error leaves no write with an unknown outcome.
     fn drop(&mut self) {
-        self.shared.end(Error::stopped(false));
+        self.shared.end(Error::stopped_without_effect());
         // The znode of a stopped host is deleted when its session ends.
         self.shared.released.set(Ok(()));
     }

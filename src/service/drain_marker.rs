@@ -23,7 +23,7 @@ use slog::{info, warn};
 
 use super::{
     Followed,
-    hidden::{CheckedZnode, REST_INTERVAL, check, is_denied, recheck},
+    hidden::{CheckedZnode, IDLE_CHECK_INTERVAL, check, is_denied, poll_hidden_changes},
     name,
     operating::{DrainScope, acl_in_force, drain_markers},
     registry::{Registered, Registry},
@@ -135,9 +135,11 @@ impl Markers {
                     drain may not move its jobs: give it the permission to read"; "why" => %error);
             }
         };
-        // `check` reads each znode once, and `recheck` repeats that after each `REST_INTERVAL`.
+        // `check` reads each znode once, and `poll_hidden_changes` repeats that after each
+        // `IDLE_CHECK_INTERVAL`.
         check(client, znodes_to_check(), &on_denied).await;
-        recheck(client, REST_INTERVAL, || async {}, znodes_to_check, on_denied).await
+        poll_hidden_changes(client, IDLE_CHECK_INTERVAL, || async {}, znodes_to_check, on_denied)
+            .await
     }
 
     /// Starts to follow all possible markers of `job` for the instance called `name`.

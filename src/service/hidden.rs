@@ -3,8 +3,8 @@
 //! No event reports that a znode has become unreadable, or that an unreadable znode was deleted.
 //! The member sends *reports* instead, after which the host loads the follower again. A follower
 //! has no reports while it has no watch, or if its member runs a release before 0.9. A recipe that
-//! depends on a [`Followed`] therefore runs [`recheck`] beside it, which reads the znode at such
-//! times.
+//! depends on a [`Followed`] therefore runs [`poll_hidden_changes`] beside it, which reads the
+//! znode at such times.
 //!
 //! A *follower* here is the local copy of znodes behind a `Followed`, and not a Raft follower. It
 //! *shows* the znodes that the copy contains.
@@ -22,7 +22,8 @@ use crate::{
     request::Consistency,
 };
 
-/// A znode that [`recheck`] looks at. [`Followed::checked_znode`] returns that of a follower.
+/// A znode that [`poll_hidden_changes`] looks at. [`Followed::checked_znode`] returns that of a
+/// follower.
 pub(super) struct CheckedZnode {
     pub(super) path: Path,
     /// The id of a follower that shows the znode, and must be loaded again if the znode is gone.
@@ -31,7 +32,7 @@ pub(super) struct CheckedZnode {
 
 /// Makes a [`check`] whenever `interval` has passed and the future from `is_needed` completes.
 /// Never completes itself. `T` lets the caller race it against a future with any output.
-pub(super) async fn recheck<T, F: Future<Output = ()>>(
+pub(super) async fn poll_hidden_changes<T, F: Future<Output = ()>>(
     client: &Client,
     interval: Duration,
     is_needed: impl Fn() -> F,
@@ -70,7 +71,7 @@ pub(super) async fn check(
 /// Waits until the znode of `followed` has been deleted. Never completes if the member stops first.
 ///
 /// This also works for a znode that was never readable. If the znode may become unreadable during
-/// the wait, [`recheck`] must run too.
+/// the wait, [`poll_hidden_changes`] must run too.
 pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.checked_znode().path;
     let (_, version) = followed.read();
@@ -90,7 +91,7 @@ pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>)
             };
             let retry = async {
                 let is_transient = error.as_ref().is_some_and(Error::is_transient);
-                client.sleep(if is_transient { RETRY_DELAY } else { WAITER_INTERVAL }).await;
+                client.sleep(if is_transient { RETRY_DELAY } else { WAITER_CHECK_INTERVAL }).await;
                 // The report of the hidden znode's deletion will reload the follower.
                 if error.as_ref().is_some_and(is_denied) {
                     followed.lacks_reports().await;
@@ -102,14 +103,14 @@ pub(super) async fn deleted(client: &Client, followed: &Followed<Option<Bytes>>)
     pending().await
 }
 
-/// Makes a local read at each [`REST_INTERVAL`] at which `followed` lacks reports, until one finds
-/// no znode at its path. Never completes if the member stops first.
+/// Makes a local read at each [`IDLE_CHECK_INTERVAL`] at which `followed` lacks reports, until one
+/// finds no znode at its path. Never completes if the member stops first.
 ///
 /// Unlike a reload, this also works while the member has no room for a watch.
 pub(super) async fn found_missing(client: &Client, followed: &Followed<Option<Bytes>>) {
     let path = followed.checked_znode().path;
     while !client.is_stopped() {
-        client.sleep(REST_INTERVAL).await;
+        client.sleep(IDLE_CHECK_INTERVAL).await;
         followed.lacks_reports().await;
         if client.exists(&path, Consistency::Local).await == Ok(None) {
             return;
@@ -125,6 +126,6 @@ pub(super) fn is_denied(error: &Error) -> bool {
 
 /// The interval of the checks while a job waits for a deletion. It is the longest delay that a
 /// hidden deletion adds.
-pub(super) const WAITER_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const WAITER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval of the checks that a recipe makes while no job waits for their result.
-pub(super) const REST_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -137,9 +137,8 @@ impl Inner {
             return Err(error);
         }
         self.client.sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
-        // The sleep of a stopped host ends at once, so the caller's loop would spin. The `false`
-        // says that no write has an unknown outcome.
-        if self.client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
+        // The sleep of a stopped host ends at once, so the caller's loop would spin.
+        if self.client.is_stopped() { Err(Error::stopped_without_effect()) } else { Ok(()) }
     }
 
     /// Counts a job as running. Fails if a shutdown has ended all terms.

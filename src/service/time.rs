@@ -18,8 +18,8 @@ impl Service {
         let sleep = client.sleep(duration);
         Operation::new(self.client(), async move {
             sleep.await;
-            // The sleep also ends when the host stops. `false` says that nothing was submitted.
-            if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
+            // The sleep also ends when the host stops.
+            if client.is_stopped() { Err(Error::stopped_without_effect()) } else { Ok(()) }
         })
     }
 

@@ -147,8 +147,10 @@ pub(super) fn read(
     consume: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
-    // From the start, with an empty checksum, to the end.
-    read_from(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, consume)
+    let mut offset = 0;
+    let mut crc = 0;
+    let to_the_end = u64::MAX;
+    read_from(&*file, &path, expected, (&mut offset, &mut crc), to_the_end, PIECE_BYTES, consume)
 }
 
 /// Verifies a whole finished snapshot, reading from the device rather than the page cache.

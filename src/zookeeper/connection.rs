@@ -623,8 +623,7 @@ impl Connection {
         // Advance only to the zxid before this transaction. A ping may be answered before its other
         // events, and a client that has seen the zxid would not ask for those after a reconnect.
         self.zxid = self.zxid.max(zxid.map_or(Zxid::ZERO, Zxid::before));
-        // On the wire, -1 stands for no zxid.
-        let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
+        let zxid = zxid.map_or(NO_ZXID, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;
         if self.outbox.len() > OUTPUT_ABORT_BYTES {
             // The client is not reading, and events would accumulate without limit.
@@ -671,3 +670,6 @@ const OUTPUT_ABORT_BYTES: usize = 64 << 20;
 const KEPT_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of pending view reads, each of which may have a large response.
 const VIEWS_MAX: usize = 16;
+
+/// The zxid of a reply that has none.
+const NO_ZXID: i64 = -1;

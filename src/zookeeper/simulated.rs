@@ -23,8 +23,10 @@ pub(crate) struct Administration {
 
 impl Administration {
     pub(crate) fn new(client: &Client, servers: &BTreeMap<NodeId, ServerAddress>) -> Self {
-        // `tick` polls the requests, so nothing needs to be woken. `true` enables `reconfig`.
-        let reconfigs = Reconfigs::new(client, Waker::noop().clone(), true);
+        // `tick` polls the requests, so nothing needs to be woken.
+        let waker = Waker::noop().clone();
+        let allows_reconfig = true;
+        let reconfigs = Reconfigs::new(client, waker, allows_reconfig);
         Self { znodes: SystemZnodes::new(client, servers), reconfigs, result: None }
     }
 

@@ -95,8 +95,7 @@ impl WriteQueues {
     pub(crate) fn insert(&self, id: u64, queue: Arc<dyn WriteQueue>) -> Result<(), Error> {
         let mut state = self.state.lock();
         if let Some(gone) = &state.gone {
-            // `false`: the queue's writes have not been submitted, so they have had no effect.
-            return Err(gone.error(false));
+            return Err(gone.error_without_effect());
         }
         let before = state.listed.insert(id, (queue, false));
         debug_assert!(before.is_none(), "a queue is listed once");

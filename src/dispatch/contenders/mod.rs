@@ -449,8 +449,7 @@ impl Runners {
         collections::sort_by_key(&mut runners, |runner| runner.id);
         for runner in runners {
             // A write of the runner may be in flight, so its outcome is unknown.
-            let was_submitted = true;
-            let error = gone.error(was_submitted);
+            let error = gone.error_with_unknown_outcome();
             match runner.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
                 Machine::Queue(..) | Machine::Orphan(..) => {}

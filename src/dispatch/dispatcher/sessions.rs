@@ -268,8 +268,7 @@ impl Dispatcher {
         endpoint: &dyn Endpoint,
     ) -> Result<Lease, Error> {
         let Outcome::Granted { lease, ttl } = written(Ok(response))?.outcome else {
-            let was_submitted = true;
-            return Err(Error::unexpected_response(was_submitted));
+            return Err(Error::unexpected_write_response());
         };
         // The lease may have started at any time after the request, so its earliest expiry counts
         // from the request.
@@ -303,9 +302,7 @@ impl Dispatcher {
         session: Session,
     ) -> Result<Lease, Error> {
         let ReadOutcome::Lease(stat) = found(Ok(response))?.outcome else {
-            // A read has no effect that could be unknown.
-            let was_submitted = false;
-            return Err(Error::unexpected_response(was_submitted));
+            return Err(Error::unexpected_read_response());
         };
         // The lease is not guaranteed until a keep-alive commits, so send one now.
         let until = Duration::ZERO;

@@ -227,9 +227,8 @@ impl Gateways {
             Output::Reply { zxid, result, .. } => {
                 let result = match result {
                     Ok(Some(outcome)) => Ok(outcome),
-                    // Only a membership change has no outcome, and gateways make none. `true` says
-                    // that the request was submitted, and so may have been applied.
-                    Ok(None) => Err(Error::unexpected_response(true)),
+                    // Only a membership change has no outcome, and gateways make none.
+                    Ok(None) => Err(Error::unexpected_write_response()),
                     Err(error) => Err(Error::from(error)),
                 };
                 GatewayAnswer::Reply { zxid, result }
@@ -492,9 +491,9 @@ impl Gateways {
         match submitted.map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
-                // The gateway matches responses with requests by their order, so the waiter's
-                // request number is unused, and 0.
-                routes.expect(ticket, write, Waiter::Connection(id, 0));
+                // The gateway matches responses with requests by their order.
+                let unused_number = 0;
+                routes.expect(ticket, write, Waiter::Connection(id, unused_number));
             }
             // `Over` says that the client has no session here. It is no response to the request, so
             // it is neither counted nor held back.

@@ -245,9 +245,8 @@ fn with_undone_hash(change: Change, past: &Tree) -> Change {
     let before = match past.get(change.path.as_str()) {
         Some(znode) if change.before.is_some() => {
             let znode_hash = digest::of_znode(hash, znode);
-            // The change of an ACL has not replaced the data, whose hash is left out as 0.
             let data_hash = if change.kind == Some(EventKind::AclChanged) {
-                0
+                digest::NOT_REPLACED
             } else {
                 digest::of_data(hash, znode.payload())
             };

@@ -97,7 +97,7 @@ impl Decoder {
         }
         match self.body {
             Some(body) if body.part == Part::End && self.pending.is_empty() => {
-                Ok((Namespace::thaw(body.state), body.members, body.removed))
+                Ok((Namespace::from_frozen(body.state), body.members, body.removed))
             }
             _ => Err(SnapshotError::Truncated { record: self.record }),
         }

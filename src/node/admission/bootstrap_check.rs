@@ -88,8 +88,8 @@ pub(crate) struct ProcessId(pub(crate) u128);
 pub(crate) enum Report {
     /// It has no data, and lists the same founders or none.
     Empty,
-    /// It has no data, and lists other founders. The text names them, if it is not empty.
-    OtherFounders(String),
+    /// It has no data, and lists other founders. The text names them, if they are known.
+    OtherFounders(Option<String>),
     /// It runs without data, but waits for an existing cluster.
     OnlyJoins,
     /// It addresses this process as a member of its cluster, but has not shown that it has data.
@@ -115,7 +115,7 @@ pub(crate) enum Wait {
     /// `never_found` is set.
     Forbidden,
     /// That process lists other founders. The text names them, if it is not empty.
-    OtherFounders(Name, String),
+    OtherFounders(Name, Option<String>),
     /// That process waits for an existing cluster.
     OnlyJoins(Name),
     /// A process that may belong to a cluster has recently made contact. The name identifies that
@@ -419,12 +419,12 @@ impl fmt::Display for Wait {
                  members that have data, check that the right volume is mounted, or restore a \
                  backup. For the first start of a cluster, unset the option",
             ),
-            Self::OtherFounders(name, founders) if founders.is_empty() => write!(
+            Self::OtherFounders(name, None) => write!(
                 f,
                 "{name} lists different founders than this instance: start all instances with the \
                  same list"
             ),
-            Self::OtherFounders(name, founders) => write!(
+            Self::OtherFounders(name, Some(founders)) => write!(
                 f,
                 "{name} lists different founders ({founders}) than this instance: start all \
                  instances with the same list"

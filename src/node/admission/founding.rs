@@ -208,8 +208,7 @@ impl Admission {
         let recorded_store = frame.body.hello().and_then(|hello| hello.receiver);
         let report = match recorded_store {
             Some(_) => Report::Data,
-            // The empty string stands for the sender's founders, which are not known here.
-            None if is_empty_founder => Report::OtherFounders(String::new()),
+            None if is_empty_founder => Report::OtherFounders(None),
             None => Report::Unknown,
         };
         self.report_to_check(cx, None, from, store, report);
@@ -261,7 +260,7 @@ impl Admission {
         } else {
             // The sender is an empty founder that this one does not list. A probe does not name
             // its founders.
-            Report::OtherFounders(String::new())
+            Report::OtherFounders(None)
         };
         self.report_to_check(cx, asked, from, store, report);
     }

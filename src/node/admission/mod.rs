@@ -157,9 +157,14 @@ impl Admission {
         self.identity.set_recovering(is_recovering);
     }
 
-    /// Records durably that the state has diverged at `index`. An index of 0 clears that flag.
+    /// Records durably that the state has diverged at `index`.
     pub(super) fn set_diverged_at(&mut self, index: u64) {
         self.identity.set_diverged_at(index);
+    }
+
+    /// Records durably that the state has not diverged.
+    pub(super) fn clear_divergence(&mut self) {
+        self.identity.set_diverged_at(0);
     }
 
     /// Reports that the oldest record from [`take_record`](Self::take_record) is durable.

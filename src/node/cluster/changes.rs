@@ -69,9 +69,14 @@ impl PendingChange {
 }
 
 impl Node {
+    /// Accepts a membership change that is not forced.
+    pub(in crate::node) fn submit_change(&mut self, ticket: Ticket, change: MembershipChange) {
+        self.submit_or_force_change(ticket, change, false);
+    }
+
     /// Accepts a membership change. On leaders and followers alike, every outcome is reported under
     /// `ticket`.
-    pub(in crate::node) fn submit_change(
+    pub(in crate::node) fn submit_or_force_change(
         &mut self,
         ticket: Ticket,
         change: MembershipChange,

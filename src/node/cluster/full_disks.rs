@@ -100,9 +100,10 @@ impl Node {
             );
         }
 
-        // Each greeting includes the state of the sender's disk. `false` asks for no reply.
+        // Each greeting includes the state of the sender's disk.
+        let wants_reply = false;
         for member in self.others() {
-            self.greet(member, false);
+            self.greet(member, wants_reply);
         }
         // This limits the attempts to transfer the leadership to one per election timeout.
         if is_repeat_due {

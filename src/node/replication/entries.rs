@@ -139,9 +139,11 @@ impl Node {
 
     /// Returns an image that has whole entries. A paused entry is completed on a copy of the state.
     pub(in crate::node) fn whole_image(&self) -> Image {
-        let mut source = self.freeze_state();
+        let mut source = self.snapshot_source();
         if let Some(remainder) = &self.unapplied.paused {
-            let mut namespace = Namespace::thaw(source.frozen);
+            // The rest of the entry must not be applied to the node itself, which would exceed the
+            // budget of the turn. The copy notifies no watch and answers no request.
+            let mut namespace = Namespace::from_frozen(source.frozen);
             let mut batch = Batch(remainder.batch.0.clone());
             let decoded = self.unapplied.commands.iter().cloned();
             let commands = decoded.chain(iter::from_fn(|| batch.next_command()));

@@ -153,7 +153,7 @@ impl Node {
             for (&to, outgoing) in &mut self.transfers.outgoing {
                 // Only a transfer for whose result Raft still waits is reported.
                 if std::mem::take(&mut outgoing.is_awaited_by_raft) {
-                    self.consensus.report_snapshot(to, false);
+                    self.consensus.report_failed_snapshot(to);
                 }
             }
             return self.log.tail.compact(bytes_max, u64::MAX);

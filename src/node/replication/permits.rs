@@ -239,10 +239,11 @@ impl Node {
         if !has_rules || self.check_no_write().is_err() {
             return;
         }
-        // The entry bypasses the leader's buffer of commands, which waits at the gate. The first
-        // argument is the time by which the entry ages the leases.
-        let entry =
-            Entry::encode(0, self.clock.now.wall_ms, &[Command::SetRecovery(wait).encode()]);
+        // The entry bypasses the leader's buffer of commands, which waits at the gate.
+        let entry = Entry::encode_without_advance(
+            self.clock.now.wall_ms,
+            &[Command::SetRecovery(wait).encode()],
+        );
         if self.consensus.propose(entry).is_err() {
             return;
         }

@@ -140,9 +140,11 @@ impl Node {
             }
         }
         if !commands.is_empty() && self.disk.has_room() {
-            // The 0 keeps the entry from advancing the replicated clock. If Raft refuses the entry,
+            // If Raft refuses the entry,
             // the next drain proposes it again.
-            let _ = self.consensus.propose(Entry::encode(0, self.clock.now.wall_ms, &commands));
+            let _ = self
+                .consensus
+                .propose(Entry::encode_without_advance(self.clock.now.wall_ms, &commands));
         }
     }
 

@@ -38,9 +38,9 @@ impl Node {
         // All reads share one view, which is created only if a read is ready.
         let mut view = None;
         loop {
-            // The zero is the work that has not been charged yet. This loop charges each read at
-            // once.
-            let has_budget = self.drain.budget.allows(Stage::Reads, Duration::ZERO);
+            // This loop charges each read at once.
+            let uncharged = Duration::ZERO;
+            let has_budget = self.drain.budget.allows(Stage::Reads, uncharged);
             let Some(mut pending) =
                 self.reads.next_ready(self.log.applied, zxid, has_budget, writer)
             else {

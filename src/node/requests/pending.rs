@@ -567,8 +567,7 @@ impl PendingCommands {
 
     /// Returns the queue of a session, or an error if it is not attached to this member.
     pub(crate) fn attached(&self, session: SessionId) -> Result<&SessionQueue, SubmitError> {
-        // The callers have named no epoch, and no attachment has epoch 0.
-        self.sessions.get(&session).ok_or(SubmitError::NotAttached { session, epoch: 0 })
+        self.sessions.get(&session).ok_or(SubmitError::not_attached_in_any_epoch(session))
     }
 
     pub(crate) fn len(&self) -> usize {

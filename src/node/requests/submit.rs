@@ -146,25 +146,23 @@ impl Node {
                 self.pending.keep_lease_alive(session, epoch, lease, ttl_us, now)?;
             }
             Request::AddLearner(id) => {
-                // The last argument tells whether the change is forced, which only `ForceRemove`
-                // is.
-                self.submit_change(ticket, MembershipChange::AddLearner(id), false);
+                self.submit_change(ticket, MembershipChange::AddLearner(id));
             }
             Request::Promote(id) => {
                 // This refuses a client's request if a `Member` owns the node, because a `Member`
                 // chooses the voters itself and would undo the change.
                 self.check_role_change(id)?;
-                self.submit_change(ticket, MembershipChange::Promote(id), false);
+                self.submit_change(ticket, MembershipChange::Promote(id));
             }
             Request::Demote(id) => {
                 self.check_release(DEMOTION_SINCE)?;
                 self.check_role_change(id)?;
-                self.submit_change(ticket, MembershipChange::Demote(id), false);
+                self.submit_change(ticket, MembershipChange::Demote(id));
             }
-            Request::Remove(id) => self.submit_change(ticket, MembershipChange::Remove(id), false),
+            Request::Remove(id) => self.submit_change(ticket, MembershipChange::Remove(id)),
             Request::ForceRemove(id) => {
                 let is_forced = true;
-                self.submit_change(ticket, MembershipChange::Remove(id), is_forced);
+                self.submit_or_force_change(ticket, MembershipChange::Remove(id), is_forced);
             }
             Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
             Request::FinishUpgrade => self.submit_finish_upgrade(ticket)?,

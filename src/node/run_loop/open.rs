@@ -428,8 +428,7 @@ fn accept_cut_tail(
     // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
     let state = restored.hard_state?;
     let term = state.term.saturating_add(TERMS_SKIPPED);
-    // The member has not voted in the new term, which 0 stands for.
-    restored.hard_state = Some(HardState::new(term, 0, state.commit));
+    restored.hard_state = Some(HardState::new(term, NO_VOTE, state.commit));
     restored.hard_state
 }
 
@@ -472,8 +471,8 @@ impl Founding {
             _ => 0,
         };
         snapshot.push(SnapshotWrite::Install { index, term, reset_log: true });
-        // There is no vote yet (0), and the snapshot counts as committed.
-        let hard_state = Some(HardState::new(term, 0, index));
+        // The snapshot counts as committed.
+        let hard_state = Some(HardState::new(term, NO_VOTE, index));
         let write = Write { snapshot, hard_state, ..Write::default() };
         Self { namespace, membership, write, crc }
     }
@@ -536,3 +535,6 @@ const FOUNDING_CHUNK_BYTES: usize = 1 << 20;
 const TERMS_SKIPPED: u64 = 1_000;
 /// The maximum size of the committed entries that Raft hands to the node in one batch.
 const COMMITTED_BYTES_MAX: usize = 4 << 20;
+
+/// The vote in the hard state of a member that has not voted in its term.
+const NO_VOTE: u64 = 0;

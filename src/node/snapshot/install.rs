@@ -45,9 +45,9 @@ impl Node {
         }
 
         // The snapshot on disk is now the leader's, so an earlier divergence of this member has
-        // left no trace in it. `set_diverged_at(0)` clears the durable record of that divergence.
+        // left no trace in it.
         self.integrity.quarantine = None;
-        self.admission.set_diverged_at(0);
+        self.admission.clear_divergence();
         self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
         // No staged snapshot is left for Raft to accept.
         self.consensus.expect_snapshot(None);

@@ -254,7 +254,7 @@ mod tests {
         let mut config = cluster.config(id(1));
         // Chunks this small give even an empty state several of them.
         config.limits.snapshot_chunk_bytes = 16;
-        let source = cluster.node(id(1)).freeze_state();
+        let source = cluster.node(id(1)).snapshot_source();
         let valid = || {
             let snapshot = SnapshotId { index: 1, term: 1 };
             let mut outgoing = Outgoing::new(snapshot, source.clone(), &config, 0);

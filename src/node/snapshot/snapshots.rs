@@ -43,9 +43,9 @@ impl Node {
             self.tick_outgoing();
         }
         self.tick_incoming();
-        // A transfer that has ended no longer needs the entries in memory. 0 is the number of
-        // entries that were just applied.
-        self.compact_tail(0);
+        // A transfer that has ended no longer needs the entries in memory.
+        let newly_applied = 0;
+        self.compact_tail(newly_applied);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
             // The faster the log grows, the faster the snapshot is written. The pace counts the
@@ -94,10 +94,10 @@ impl Node {
             if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
             } else if outgoing.is_awaited_by_raft && outgoing.has_stalled(tick, stall_ticks) {
-                // Raft is told that the transfer has failed (`false`). The transfer itself is kept,
+                // The transfer itself is kept,
                 // so that it can be resumed if the peer returns.
                 outgoing.is_awaited_by_raft = false;
-                self.consensus.report_snapshot(to, false);
+                self.consensus.report_failed_snapshot(to);
             } else if outgoing.is_unanswered(tick, election_ticks)
                 && progress.is_some_and(|progress| progress.replication == Replication::Snapshot)
             {
@@ -130,7 +130,7 @@ impl Node {
                 .is_some_and(|progress| progress.replication == Replication::Snapshot);
             if is_waiting && !outgoing.get(&to).is_some_and(|transfer| transfer.is_awaited_by_raft)
             {
-                consensus.report_snapshot(to, false);
+                consensus.report_failed_snapshot(to);
             }
         }
     }
@@ -165,7 +165,8 @@ impl Node {
         schedule.started(tick);
 
         let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-        let mut local = Local::new(SnapshotId { index, term }, &self.freeze_state(), chunk_bytes);
+        let mut local =
+            Local::new(SnapshotId { index, term }, &self.snapshot_source(), chunk_bytes);
         // At the normal rate, a member that restarts often would never finish a snapshot.
         let is_starting = tick < STARTUP_ELECTIONS * u64::from(self.config.election_ticks);
         let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
@@ -199,9 +200,9 @@ impl Node {
             self.disk.next.snapshot.push(SnapshotWrite::Install { index, term, reset_log: false });
             self.disk.next.compact_to = Some(index);
             // This snapshot replaces any diverged one on disk, so the durable flag of a divergence
-            // is cleared, which an index of 0 does. The snapshot reaches the disk before the
+            // is cleared. The snapshot reaches the disk before the
             // cleared flag does.
-            self.admission.set_diverged_at(0);
+            self.admission.clear_divergence();
             self.drain.garbage.add(self.transfers.local.take());
         }
     }
@@ -226,22 +227,22 @@ impl Node {
             }
             None if meta.index == self.log.applied && !is_within_entry => {
                 let id = SnapshotId { index: meta.index, term: meta.term };
-                let outgoing = Outgoing::new(id, self.freeze_state(), &self.config, tick);
+                let outgoing = Outgoing::new(id, self.snapshot_source(), &self.config, tick);
                 self.drain.garbage.add(self.transfers.outgoing.insert(to, outgoing));
                 id
             }
             None => {
                 // The current state does not match Raft's metadata. Raft will request a snapshot
                 // again.
-                self.consensus.report_snapshot(to, false);
+                self.consensus.report_failed_snapshot(to);
                 return;
             }
         };
         self.send(to, Body::SnapshotOffer { index, term });
     }
 
-    /// Freezes the state at the applied index.
-    pub(in crate::node) fn freeze_state(&self) -> Source {
+    /// Returns an immutable copy of the present state, which shares its memory with the original.
+    pub(in crate::node) fn snapshot_source(&self) -> Source {
         Source {
             frozen: self.namespace.freeze(),
             cluster: self.config.cluster,

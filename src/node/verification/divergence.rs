@@ -341,7 +341,7 @@ impl Node {
         let id = SnapshotId { index, term };
         // A repeated request keeps the transfer in progress, unless the state has advanced since.
         if self.transfers.to_quarantined.get(&to).is_none_or(|transfer| transfer.id != id) {
-            let outgoing = Outgoing::new(id, self.freeze_state(), &self.config, self.clock.tick);
+            let outgoing = Outgoing::new(id, self.snapshot_source(), &self.config, self.clock.tick);
             self.drain.garbage.add(self.transfers.to_quarantined.insert(to, outgoing));
         }
         self.send(to, Body::StateOffer { index, term });

@@ -97,9 +97,9 @@ impl Endpoint for Link {
     fn end_scan(&mut self, zxid: Zxid) {
         // A member keeps a snapshot of its tree for the later pages of a scan, and this message
         // releases it. An older member could not decode the message, and lets the snapshot expire
-        // instead. The number 0 marks a message without a response.
+        // instead.
         if self.is_up() && self.check_version(Release::V0_5).is_ok() {
-            self.outbox.push_back(ClientMessage { number: 0, what: ClientPayload::EndScan(zxid) });
+            self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::EndScan(zxid)));
         }
     }
 

@@ -268,7 +268,7 @@ impl Link {
         }
         let Some(ttl) = state.short_ttl else { return };
         let what = ClientPayload::Shorten { session, epoch: state.epoch, ttl };
-        self.outbox.push_back(ClientMessage { number: 0, what });
+        self.outbox.push_back(ClientMessage::unnumbered(what));
     }
 
     /// Handles the confirmation of a keep-alive, which names the TTL if that has been lowered.

@@ -314,8 +314,7 @@ impl Link {
         let can_decode = self.member_version >= NAME_VERSION;
         if self.is_up() && can_decode && self.announced_name.as_deref() != Some(name) {
             self.announced_name = Some(name.to_owned());
-            self.outbox
-                .push_back(ClientMessage { number: 0, what: ClientPayload::Name(name.into()) });
+            self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::Name(name.into())));
         }
     }
 

@@ -415,8 +415,8 @@ fn a_one_shot_watch_that_has_fired_is_not_resumed() {
     tell(&mut link, 0, ServerPayload::State(MemberState { zxid, ..member("orders", 1, &[]) }));
     let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
     let sent: Vec<ClientPayload> = sent.map(|message| message.what).collect();
-    // `WindowEnd` is the flow control that every connection starts with.
-    assert!(matches!(sent[..], [ClientPayload::WindowEnd(_)]), "{sent:?}");
+    // `ReceiveWindowEnd` is the flow control that every connection starts with.
+    assert!(matches!(sent[..], [ClientPayload::ReceiveWindowEnd(_)]), "{sent:?}");
     let ended = LinkEvent::Output(Output::WatchEnded { watch, cause: WatchEnd::Fired });
     assert_eq!(std::iter::from_fn(|| link.next_event()).last(), Some(ended));
 }

@@ -281,7 +281,7 @@ impl Link {
             // The time that it took to connect is a first estimate of the round trip. No bytes were
             // in flight then.
             self.receive_window.throughput.observe(self.liveness.dial_time(), 0);
-            // An end of zero counts as used up, so this sends the first `WindowEnd`.
+            // An end of zero counts as used up, so this sends the first `ReceiveWindowEnd`.
             self.receive_window.end = Some(0);
             self.note_received(0);
         }
@@ -298,8 +298,7 @@ impl Link {
         if end.saturating_sub(receive_window.received) < window / 4 * 3 {
             *end = receive_window.received + window;
             // This message gets no response, so it needs no request number.
-            self.outbox
-                .push_back(ClientMessage { number: 0, what: ClientPayload::WindowEnd(*end) });
+            self.outbox.push_back(ClientMessage::unnumbered(ClientPayload::ReceiveWindowEnd(*end)));
         }
     }
 

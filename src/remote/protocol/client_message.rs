@@ -34,8 +34,8 @@ use crate::{
 /// A request from a client, with a number that the client chose.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct ClientMessage {
-    /// The number that the response carries. It also identifies a watch or a keep-alive, and is 0
-    /// for a message that concerns the whole connection.
+    /// The number that the response carries. It also identifies a watch or a keep-alive, unless the
+    /// message is [unnumbered](Self::unnumbered).
     pub(crate) number: u64,
     pub(crate) what: ClientPayload,
 }
@@ -68,7 +68,7 @@ pub(crate) enum ClientPayload {
     Claim(Claim),
     /// Allows the member to send data until its frames on this connection have this many bytes in
     /// all. Has no response.
-    WindowEnd(u64),
+    ReceiveWindowEnd(u64),
     /// Makes the later keep-alives of a session ask for a TTL below the cluster's minimum. Has no
     /// response.
     Shorten {
@@ -99,6 +99,11 @@ pub(crate) enum ClientPayload {
 }
 
 impl ClientMessage {
+    /// Creates a message that concerns the whole connection, and has no response.
+    pub(crate) fn unnumbered(what: ClientPayload) -> Self {
+        Self { number: 0, what }
+    }
+
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
@@ -141,7 +146,7 @@ impl ClientPayload {
                 path: text_to_bytes(claim.path.as_str()),
                 as_of: claim.as_of.as_u64(),
             }),
-            Self::WindowEnd(bytes) => Record::WindowEnd(*bytes),
+            Self::ReceiveWindowEnd(bytes) => Record::WindowEnd(*bytes),
             // This reuses the record of a keep-alive, which has the same fields.
             Self::Shorten { session, epoch, ttl } => Record::Shorten(proto::KeepAlive {
                 session: session.as_u64(),
@@ -184,7 +189,7 @@ impl ClientPayload {
                 path: path_from_bytes(&record.path)?,
                 as_of: Zxid::new(record.as_of),
             }),
-            Record::WindowEnd(bytes) => Self::WindowEnd(bytes),
+            Record::WindowEnd(bytes) => Self::ReceiveWindowEnd(bytes),
             Record::Shorten(record) => Self::Shorten {
                 session: SessionId::new(record.session)?,
                 epoch: record.epoch,

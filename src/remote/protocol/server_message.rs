@@ -38,7 +38,7 @@ use crate::{
 /// A response or notification from a member.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct ServerMessage {
-    /// The number of the request, watch or keep-alive, or 0 for an unsolicited message.
+    /// The number of the request, watch or keep-alive, or [`UNSOLICITED`](Self::UNSOLICITED).
     pub(crate) number: u64,
     pub(crate) what: ServerPayload,
 }
@@ -133,6 +133,9 @@ pub(crate) struct MemberState {
 }
 
 impl ServerMessage {
+    /// The number of a message that answers no request.
+    pub(crate) const UNSOLICITED: u64 = 0;
+
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());

@@ -377,7 +377,7 @@ fn the_encoding_of_the_additions_of_version_4_is_unchanged() {
             takes_reports: false,
         },
         ClientPayload::EndScan(Zxid::new(7)),
-        ClientPayload::WindowEnd(9),
+        ClientPayload::ReceiveWindowEnd(9),
         ClientPayload::Shorten { session: session(), epoch: 1, ttl: Duration::from_millis(1) },
     ];
     let tells = vec![

@@ -55,7 +55,7 @@ impl ClientPayload {
             // sending a check, so a lease depends on this watch.
             Self::Watch { is_claim: true, .. } => Traffic::Urgent,
             Self::Claim(_) => Traffic::ClaimCheck,
-            Self::WindowEnd(_)
+            Self::ReceiveWindowEnd(_)
             | Self::Shorten { .. }
             | Self::EndScan(_)
             | Self::Credit(_)

@@ -123,7 +123,7 @@ impl Backlog {
                 self.forget(message.number);
                 None
             }
-            ClientPayload::WindowEnd(end) => {
+            ClientPayload::ReceiveWindowEnd(end) => {
                 // A client that moves its window is still reading, so it may be sent more edits.
                 self.edits.window_moved();
                 self.window_end = Some(*end);
@@ -235,7 +235,7 @@ impl Backlog {
     /// Returns whether the client's window allows more data to be sent.
     fn has_room(&self) -> bool {
         // The window is ignored while unanswered requests stop the reading. The client's next
-        // `WindowEnd` is not read then either, so their responses would wait for ever.
+        // `ReceiveWindowEnd` is not read then either, so their responses would wait for ever.
         self.window_end.is_none_or(|end| self.sent_bytes < end) || self.unanswered >= UNANSWERED_MAX
     }
 

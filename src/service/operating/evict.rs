@@ -53,8 +53,7 @@ pub fn ttl_to_await(client: &Client, lease: LeaseId) -> Completion<Option<Durati
                 let has_later_deadline = stat.remaining > stat.ttl.saturating_add(stat.ttl / 10);
                 return Ok(Some(if has_later_deadline { stat.remaining } else { stat.ttl }));
             }
-            // The `false` says that no write has an unknown outcome.
-            Ok(_) => return Err(Error::unexpected_response(false)),
+            Ok(_) => return Err(Error::unexpected_read_response()),
             Err(error) if is_no_lease(&error) => {}
             Err(error) => return Err(error),
         }

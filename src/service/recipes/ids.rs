@@ -140,8 +140,7 @@ impl Ids {
                     Err(()) => {
                         // A reservation that was applied only wastes its ids, so its outcome does
                         // not matter to the caller.
-                        let was_submitted = false;
-                        return Err(Error::stopped(was_submitted));
+                        return Err(Error::stopped_without_effect());
                     }
                 }
             }

@@ -79,8 +79,7 @@ impl Timeout {
         if client.is_stopped() {
             // A sleep also ends when the host stops. The call leaves no write whose outcome
             // matters.
-            let was_submitted = false;
-            Error::stopped(was_submitted)
+            Error::stopped_without_effect()
         } else if batch.is_ok() || self.is_blocked() {
             self.error(path)
         } else {

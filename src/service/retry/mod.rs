@@ -130,8 +130,7 @@ impl Retrier {
         // A shutdown ends the delay, and its error ends the call.
         delay.until(self.service.terms_ended.wait()).await?;
         // The sleep of a stopped host ends at once, so the caller's loop would spin.
-        // `false` says that no request of this wait has an unknown outcome.
-        if client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
+        if client.is_stopped() { Err(Error::stopped_without_effect()) } else { Ok(()) }
     }
 
     /// Handles the error of a check that is repeated anyway. Warns if the cause is permanent, but

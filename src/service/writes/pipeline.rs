@@ -374,8 +374,8 @@ impl Pipeline {
             if matches!(term.session().state(client), LeaseState::Held { .. }) {
                 return;
             }
-            // `None` says that no refusal by the tree has revealed the loss.
-            let error = term.lost(write.is_in_flight, None);
+            let refusal = None;
+            let error = term.lost(write.is_in_flight, refusal);
             self.resolve(position, Err(error), wakers);
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! A connection is identified by a [`ConnectionId`]: the id of its transport's queue, and its
 //! number there. The parameter `number` is the client's own number for a request, a watch or a
-//! keep-alive, and is 0 in a message that answers none. The *initial content* of a watch is the
+//! keep-alive. The *initial content* of a watch is the
 //! znodes that it covers, which a client needs to keep a copy of them.
 
 mod admin;
@@ -25,7 +25,7 @@ use foldhash::fast::FixedState;
 
 use self::{
     claims::{RemoteClaim, watched_claim},
-    state::{AddressList, Announcer},
+    state::{AddressList, StateAnnouncements},
 };
 use crate::{
     client::state::stream::Delivery,
@@ -56,7 +56,8 @@ pub(super) struct RemoteServer {
     /// The queue of each transport, by its id.
     remote_queues: SmallMap<u64, OpenQueue>,
     clients: HashMap<ConnectionId, RemoteClient, FixedState>,
-    announcer: Announcer,
+    /// The times and facts that decide when the clients are next told this member's state.
+    state_announcements: StateAnnouncements,
     /// The total load of the clients that have disconnected.
     pub(super) closed_load: Load,
     /// The unanswered requests for the report of the load: the latest request number of each
@@ -139,6 +140,15 @@ struct Renewal {
     until: Duration,
 }
 
+/// The reason why a client's request was not submitted.
+#[derive(Debug)]
+enum Rejection {
+    /// The request changes the cluster, which only a superuser may do.
+    NotSuperuser,
+    /// The member has refused the request, and nothing has happened.
+    Refused(SubmitError),
+}
+
 impl RemoteServer {
     /// Handles the connection events of a remote queue.
     pub(super) fn connection_events(
@@ -161,7 +171,7 @@ impl RemoteServer {
                     self.clients.insert(id, RemoteClient { identities, ..RemoteClient::default() });
                     // A client that is refused leaves before the next tick.
                     node.note_remote_client();
-                    self.greet(id, node);
+                    self.send_initial_state(id, node);
                 }
                 ConnectionEvent::Address(address) => {
                     if let Some(client) = self.clients.get_mut(&id) {
@@ -189,7 +199,11 @@ impl RemoteServer {
     /// Passes the outgoing messages to the transport.
     pub(super) fn hand_over(&mut self) {
         for queue in self.remote_queues.values_mut() {
-            queue.remote_queue.outgoing.deliver(&mut queue.outgoing);
+            let has_room = queue.remote_queue.outgoing.deliver(&mut queue.outgoing);
+            debug_assert!(
+                has_room,
+                "a remote queue is unbounded: the transport bounds each connection"
+            );
         }
     }
 
@@ -207,6 +221,10 @@ impl RemoteServer {
         if let Some(queue) = self.remote_queues.get_mut(&id.queue) {
             queue.outgoing.push((id.number, ServerMessage { number, what }));
         }
+    }
+
+    fn send_unsolicited(&mut self, id: ConnectionId, what: ServerPayload) {
+        self.send(id, ServerMessage::UNSOLICITED, what);
     }
 
     /// Passes an output on to its client.
@@ -233,7 +251,7 @@ impl RemoteServer {
                 });
             }
             Routed::LeaseEnded { session, lease } => {
-                self.send(id, 0, ServerPayload::LeaseEnded { session, lease });
+                self.send_unsolicited(id, ServerPayload::LeaseEnded { session, lease });
             }
             Routed::Detached { session, cause } => self.detached(id, session, cause),
             Routed::Changes(number, Delivery { zxid, events }) => {
@@ -264,7 +282,7 @@ impl RemoteServer {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => {
                 if let Some(client) = self.client(id) {
-                    client.record_page(&found);
+                    client.remember_scan(&found);
                 }
                 read_result_payload(zxid, found)
             }
@@ -336,7 +354,7 @@ impl RemoteServer {
     fn detached(&mut self, id: ConnectionId, session: SessionId, cause: Detach) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         if let Some(RemoteSession { epoch, .. }) = client.sessions.remove(&session) {
-            self.send(id, 0, ServerPayload::Detached { session, epoch, cause });
+            self.send_unsolicited(id, ServerPayload::Detached { session, epoch, cause });
         }
     }
 
@@ -370,11 +388,11 @@ impl RemoteServer {
         match what {
             ClientPayload::Request(request) => {
                 let submitted = client.request(number, request, node);
-                self.record_submission(id, number, submitted, node, routes);
+                self.route_or_refuse(id, number, submitted, node, routes);
             }
             ClientPayload::Read(read) => {
-                let submitted = client.read(read, node).map(Some);
-                self.record_submission(id, number, submitted, node, routes);
+                let submitted = client.read(read, node).map(Some).map_err(Rejection::Refused);
+                self.route_or_refuse(id, number, submitted, node, routes);
             }
             ClientPayload::Watch { watch, content, is_claim, takes_reports, .. } => {
                 match watched_claim(&watch) {
@@ -427,17 +445,18 @@ impl RemoteServer {
                 }
             }
             ClientPayload::Name(name) => client.name = Some(name),
-            // The transport handles these.
-            ClientPayload::Login { .. } | ClientPayload::WindowEnd(_) => {}
+            // The transport handles these. It checks credentials, and holds back the data that
+            // would exceed the client's receive window.
+            ClientPayload::Login { .. } | ClientPayload::ReceiveWindowEnd(_) => {}
         }
     }
 
     /// Routes the future response to a request that the node has accepted, or sends the refusal.
-    fn record_submission(
+    fn route_or_refuse(
         &mut self,
         id: ConnectionId,
         number: u64,
-        submitted: Result<Option<Ticket>, SubmitError>,
+        submitted: Result<Option<Ticket>, Rejection>,
         node: &Node,
         routes: &mut Routes,
     ) {
@@ -446,17 +465,16 @@ impl RemoteServer {
                 if let Some(client) = self.client(id) {
                     client.unanswered += 1;
                 }
-                // With `None`, the routes record no session and sequence number for the request.
-                routes.expect(ticket, None, Waiter::Connection(id, number));
+                let session_write = None;
+                routes.expect(ticket, session_write, Waiter::Connection(id, number));
             }
             // A keep-alive is answered by `renewed`.
             Ok(None) => {}
-            // `RemoteClient::request` returns this for a request that needs a superuser.
-            Err(SubmitError::Refused { .. }) => {
+            Err(Rejection::NotSuperuser) => {
                 let right = Rights::ADMIN;
                 self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, node);
             }
-            Err(error) => self.send(id, number, ServerPayload::Refused(error)),
+            Err(Rejection::Refused(error)) => self.send(id, number, ServerPayload::Refused(error)),
         }
     }
 
@@ -570,7 +588,7 @@ impl RemoteClient {
         number: u64,
         request: Request,
         node: &mut Node,
-    ) -> Result<Option<Ticket>, SubmitError> {
+    ) -> Result<Option<Ticket>, Rejection> {
         let identities = self.identities.clone();
         let request = match request {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
@@ -594,21 +612,26 @@ impl RemoteClient {
             Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
                 if !self.has_attached(seq.session, seq.epoch) =>
             {
-                return Err(not_attached(seq.session, seq.epoch));
+                return Err(not_attached(seq.session, seq.epoch).into());
             }
             Request::SessionTxn { .. } | Request::CloseSession { .. } => request,
             Request::KeepAlive { session, epoch, .. } => {
-                return self.keep_alive(number, (session, epoch), None, request, node);
+                return Ok(self.keep_alive(number, (session, epoch), None, request, node)?);
             }
             Request::KeepLeaseAlive { session, epoch, lease } => {
-                return self.keep_alive(number, (session, epoch), Some(lease), request, node);
+                return Ok(self.keep_alive(
+                    number,
+                    (session, epoch),
+                    Some(lease),
+                    request,
+                    node,
+                )?);
             }
-            // The remaining requests change the cluster, which only a superuser may do.
-            // `record_submission` turns the refusal into a permission error.
+            // The remaining requests change the cluster.
             request if self.identities.is_super() => request,
-            _ => return Err(SubmitError::Refused { why: String::new() }),
+            _ => return Err(Rejection::NotSuperuser),
         };
-        Endpoint::submit(node, request).map(Some)
+        Ok(Some(Endpoint::submit(node, request)?))
     }
 
     /// Submits a read with the client's identities, or in one of its sessions.
@@ -646,7 +669,7 @@ impl RemoteClient {
     }
 
     /// Remembers the snapshot of a scan that has further pages.
-    fn record_page(&mut self, found: &ReadOutcome) {
+    fn remember_scan(&mut self, found: &ReadOutcome) {
         let ReadOutcome::Scanned { page, snapshot: (_, zxid) } = found else { return };
         // The last page names no position at which to resume.
         if page.head.resume.is_none() {
@@ -669,8 +692,7 @@ impl RemoteClient {
         match caller {
             Caller::Plain(_) => Ok(Caller::Plain(self.identities.clone())),
             Caller::Session(session) if self.sessions.contains_key(session) => Ok(caller.clone()),
-            // A caller names no epoch, so the error has 0.
-            Caller::Session(session) => Err(not_attached(*session, 0)),
+            Caller::Session(session) => Err(SubmitError::not_attached_in_any_epoch(*session)),
         }
     }
 }
@@ -689,6 +711,12 @@ impl RemoteSession {
             }
             renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
         });
+    }
+}
+
+impl From<SubmitError> for Rejection {
+    fn from(error: SubmitError) -> Self {
+        Self::Refused(error)
     }
 }
 

@@ -15,9 +15,9 @@ use crate::{
     request::Endpoint as _,
 };
 
-/// The record of which states were sent to the clients, and when.
+/// The states that were sent to the clients, and their times.
 #[derive(Debug, Default)]
-pub(super) struct Announcer {
+pub(super) struct StateAnnouncements {
     /// The last time at which the member could serve clients, or told them that it cannot.
     served_or_announced_at: Duration,
     /// Whether the clients have been told that this member has lost its quorum.
@@ -51,23 +51,23 @@ impl RemoteServer {
     /// Tells the clients of changed addresses. Also tells them if this member has lost its quorum
     /// or has had no leader for a while, so that they try another.
     pub(in crate::driver::server) fn tick(&mut self, node: &Node, now: Duration) {
-        let announcer = &mut self.announcer;
+        let announcements = &mut self.state_announcements;
         let is_isolated = node.has_lost_quorum();
-        let was_isolated = mem::replace(&mut announcer.has_announced_isolation, is_isolated);
-        let is_overdue = now.saturating_sub(announcer.served_or_announced_at) >= LEADERLESS_MAX;
+        let was_isolated = mem::replace(&mut announcements.has_announced_isolation, is_isolated);
+        let is_overdue = now.saturating_sub(announcements.served_or_announced_at) >= LEADERLESS_MAX;
 
         if node.has_leader() && node.refusal().is_none() {
-            announcer.served_or_announced_at = now;
+            announcements.served_or_announced_at = now;
             // Addresses are announced only with a leader. A state without one makes clients leave.
-            if now >= announcer.next_refresh {
-                announcer.next_refresh = now.saturating_add(REFRESH_INTERVAL);
+            if now >= announcements.next_refresh {
+                announcements.next_refresh = now.saturating_add(REFRESH_INTERVAL);
                 self.announce(node, Announce::IfAddressesChanged);
             }
         } else if is_overdue || (is_isolated && !was_isolated) {
             // A usual election ends within `LEADERLESS_MAX`, so clients are told only after that
             // time. A leader that has stepped down for lack of a quorum (`is_isolated`) is probably
             // partitioned, so it tells them at once.
-            announcer.served_or_announced_at = now;
+            announcements.served_or_announced_at = now;
             self.announce(node, Announce::Always);
         }
     }
@@ -87,8 +87,8 @@ impl RemoteServer {
         // position of a quiet watch may be older than the history, so all watches report a new one
         // first. The node needs a turn for that, so the state that makes clients leave waits for
         // the next call.
-        if !self.announcer.has_requested_progress {
-            self.announcer.has_requested_progress = true;
+        if !self.state_announcements.has_requested_progress {
+            self.state_announcements.has_requested_progress = true;
             let watches = self.clients.values().flat_map(|client| client.watches.values());
             let watches = watches.copied().collect_set();
             for &watch in &watches {
@@ -100,20 +100,20 @@ impl RemoteServer {
         }
 
         // Once `stopping_since` is set, the state has a refusal, which makes the clients move.
-        let is_first = self.announcer.stopping_since.is_none();
-        let since = *self.announcer.stopping_since.get_or_insert(now);
+        let is_first = self.state_announcements.stopping_since.is_none();
+        let since = *self.state_announcements.stopping_since.get_or_insert(now);
         if is_first {
             self.announce(node, Announce::Always);
         }
         if is_first || self.clients.values().any(|client| client.unanswered > 0) {
-            self.announcer.busy_at = now;
+            self.state_announcements.busy_at = now;
         }
-        now.saturating_sub(self.announcer.busy_at) < DISMISSAL_QUIET
+        now.saturating_sub(self.state_announcements.busy_at) < DISMISSAL_QUIET
             && now.saturating_sub(since) < DISMISSAL_MAX
     }
 
     /// Sends the state to a client that has just connected.
-    pub(super) fn greet(&mut self, id: ConnectionId, node: &Node) {
+    pub(super) fn send_initial_state(&mut self, id: ConnectionId, node: &Node) {
         let Some(queue) = self.remote_queues.get_mut(&id.queue) else { return };
         let current = AddressList::new(&queue.remote_queue, node);
         // If this is the only client, all of them have the current list.
@@ -123,8 +123,7 @@ impl RemoteServer {
             // The clients now have different lists, so the next refresh goes to all of them.
             queue.announced = None;
         }
-        // A message that answers no request has the number 0.
-        self.send(id, 0, self.state(current, node));
+        self.send_unsolicited(id, self.state(current, node));
     }
 
     /// Sends the state to the clients. A queue links the node to one source of connections, such as
@@ -142,7 +141,7 @@ impl RemoteServer {
                 queue.announced = Some(current.clone());
                 let state = self.state(current, node);
                 for &id in clients {
-                    self.send(id, 0, state.clone());
+                    self.send_unsolicited(id, state.clone());
                 }
             }
         }
@@ -150,7 +149,7 @@ impl RemoteServer {
 
     /// Returns the message with the member's current state.
     fn state(&self, list: AddressList, node: &Node) -> ServerPayload {
-        let refusal = if self.announcer.stopping_since.is_some() {
+        let refusal = if self.state_announcements.stopping_since.is_some() {
             Some("it is stopping".to_owned())
         } else {
             node.refusal()

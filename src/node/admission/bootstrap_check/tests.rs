@@ -74,7 +74,10 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
         (Report::Data, Wait::HasMet(Some(other.clone()))),
         (Report::OnlyJoins, Wait::OnlyJoins(other.clone())),
         (Report::Unknown, Wait::Contacted(other.clone())),
-        (Report::OtherFounders("c".into()), Wait::OtherFounders(other.clone(), "c".into())),
+        (
+            Report::OtherFounders(Some("c".into())),
+            Wait::OtherFounders(other.clone(), Some("c".into())),
+        ),
     ] {
         for found_at_once in [false, true] {
             let mut check = check(CheckOptions { found_at_once, ..OPTIONS });
@@ -92,7 +95,7 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
 fn a_founder_that_objects_and_stops_has_not_answered() {
     let mut check = check(OPTIONS);
     decide(&mut check, 0).unwrap_err();
-    check.answered(&name("b"), ProcessId(2), Report::OtherFounders("c".into()), seconds(1));
+    check.answered(&name("b"), ProcessId(2), Report::OtherFounders(Some("c".into())), seconds(1));
     assert_eq!(check.decide(seconds(4)), Err(Wait::SilentFounders(vec![name("b")])));
 }
 

@@ -57,13 +57,13 @@ pub(super) fn member_at(zxid: u64) -> MemberState {
     MemberState { zxid: Zxid::new(zxid), ..member("orders", 1, &[]) }
 }
 
-/// Connects to a member, and returns the messages that it receives. The `WindowEnd` of flow
+/// Connects to a member, and returns the messages that it receives. The `ReceiveWindowEnd` of flow
 /// control, which every connection starts with, is left out.
 pub(super) fn connect_to(link: &mut Link, state: MemberState) -> Vec<ClientMessage> {
     link.connected();
     tell(link, 0, ServerPayload::State(state));
     let mut sent = all_sent(link);
-    sent.retain(|message| !matches!(message.what, ClientPayload::WindowEnd(_)));
+    sent.retain(|message| !matches!(message.what, ClientPayload::ReceiveWindowEnd(_)));
     sent
 }
 

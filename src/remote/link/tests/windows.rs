@@ -83,7 +83,8 @@ fn only_a_member_that_knows_windows_is_sent_their_ends() {
         link.connected();
         tell(&mut link, 0, ServerPayload::State(MemberState { version, ..member("a", 1, &[]) }));
         tell(&mut link, 9, ServerPayload::Chunk { data: vec![0; 100_000].into(), last: true });
-        let is_end = |message: &ClientMessage| matches!(message.what, ClientPayload::WindowEnd(_));
+        let is_end =
+            |message: &ClientMessage| matches!(message.what, ClientPayload::ReceiveWindowEnd(_));
         assert_eq!(all_sent(&mut link).into_iter().filter(is_end).count(), count);
     }
 }
@@ -103,7 +104,7 @@ fn a_short_ttl_shortens_the_window_from_the_member() {
             link.now += 10 * MS;
             link.note_received(100_000);
             for message in all_sent(&mut link) {
-                if let ClientPayload::WindowEnd(end) = message.what {
+                if let ClientPayload::ReceiveWindowEnd(end) = message.what {
                     window = end.saturating_sub(frames * 100_000);
                 }
             }
@@ -624,7 +625,7 @@ fn both_windows_cover_the_round_trip_to_a_distant_member() {
     assert_eq!(writes.count(), 2);
     // The end counts all bytes of the connection. It is the 400,000 bytes that have arrived, plus a
     // window that both chunks have widened by as much.
-    let is_wide = |what| matches!(what, ClientPayload::WindowEnd(end) if end > 800_000);
+    let is_wide = |what| matches!(what, ClientPayload::ReceiveWindowEnd(end) if end > 800_000);
     assert!(sent.into_iter().any(is_wide));
 }
 

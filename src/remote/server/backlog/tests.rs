@@ -46,7 +46,7 @@ fn backlog() -> Backlog {
             takes_reports: false,
         },
     );
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(u64::MAX));
     backlog
 }
 
@@ -138,7 +138,7 @@ fn only_a_renewal_overtakes_the_rest_of_a_transaction() {
 #[test]
 fn data_waits_for_the_window_and_confirmations_do_not() {
     let mut backlog = backlog();
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(1_500));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(1_500));
     for zxid in 1..=3 {
         backlog.push(deletion(zxid, 1, 1_000));
     }
@@ -147,7 +147,7 @@ fn data_waits_for_the_window_and_confirmations_do_not() {
     assert!(!backlog.has_sendable());
     backlog.push(renewal(9));
     assert_eq!(sent(&mut backlog), [9]);
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(3_000));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(3_000));
     assert_eq!(sent(&mut backlog), [1]);
 }
 
@@ -163,7 +163,7 @@ fn keep_alives_are_read_behind_any_number_of_events() {
 #[test]
 fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
     let mut backlog = backlog();
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(0));
     for number in 2..2_000 {
         answer(&mut backlog, number, 0, 1);
     }
@@ -200,7 +200,7 @@ fn a_confirmation_never_overtakes_the_deletion_of_a_claim() {
 #[test]
 fn the_removal_of_a_claim_passes_a_closed_window_ahead_of_the_next_confirmation() {
     let mut backlog = backlog();
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(0));
     backlog.push(deletion(1, 1, 1));
     backlog.push(ServerMessage { number: 2, what: ServerPayload::ClaimRemoved });
     backlog.push(renewal(9));
@@ -210,7 +210,7 @@ fn the_removal_of_a_claim_passes_a_closed_window_ahead_of_the_next_confirmation(
 #[test]
 fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
     let mut backlog = backlog();
-    receive(&mut backlog, 0, ClientPayload::WindowEnd(0));
+    receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(0));
     backlog.push(deletion(1, 1, 1));
     let session = SessionId::new(7).unwrap();
     let claim = Claim { session, path: Path::root(), as_of: Zxid::ZERO };
@@ -408,7 +408,7 @@ fn edits_go_on_while_the_client_moves_its_window_and_cancels_its_old_followers()
         follow(&mut backlog, number, true, &data);
         assert!(is_edited(&mut backlog, number, &data), "follower {number}");
         receive(&mut backlog, number, ClientPayload::Unwatch);
-        receive(&mut backlog, 0, ClientPayload::WindowEnd(u64::MAX));
+        receive(&mut backlog, 0, ClientPayload::ReceiveWindowEnd(u64::MAX));
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     service::{
         FailureCause, Followed,
         failure::{Failure, Payload, Streak, Subject, panic_cause},
-        hidden::{WAITER_INTERVAL, deleted, recheck},
+        hidden::{WAITER_CHECK_INTERVAL, deleted, poll_hidden_changes},
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
@@ -87,13 +87,15 @@ impl Owner {
 
             // Waiting for another owner may take any time, and causes no warning.
             attempt.set_blocked(true);
-            // Without reports, an ACL can hide the deletion from the follower, so `recheck` then
-            // reads the znode periodically. The empty closure ignores reads that the ACL denies:
-            // they show that the znode still exists, and a read after its deletion is not denied.
+            // Without reports, an ACL can hide the deletion from the follower, so
+            // `poll_hidden_changes` then reads the znode periodically. The empty closure ignores
+            // reads that the ACL denies: they show that the znode still exists, and a read after
+            // its deletion is not denied.
             let is_needed = || followed.lacks_reports();
             let subjects = || vec![followed.checked_znode()];
-            let rechecks = recheck(client, WAITER_INTERVAL, is_needed, subjects, |_| {});
-            or(or(deleted(client, &followed), replaced(followed.clone())), rechecks).await;
+            let hidden_changes =
+                poll_hidden_changes(client, WAITER_CHECK_INTERVAL, is_needed, subjects, |_| {});
+            or(or(deleted(client, &followed), replaced(followed.clone())), hidden_changes).await;
             attempt.set_blocked(false);
         }
     }

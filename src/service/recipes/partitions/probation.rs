@@ -173,7 +173,7 @@ pub(super) async fn end_probations(
             roster.iter().find(is_twin).is_some_and(|twin| twin.name == own_znode.name());
 
         // The time after which to look again, even if the members do not change.
-        let mut recheck_after = Duration::MAX;
+        let mut recheck_after = UNTIL_MEMBERS_CHANGE;
         let mut writes = Vec::new();
         for member in roster.iter().filter(is_twin).filter(|member| !member.is_proven()) {
             let Some((path, probation)) = member.probation else { continue };
@@ -200,8 +200,7 @@ pub(super) async fn end_probations(
             recheck_after = RECHECK_DELAY;
         }
 
-        // `MAX` means that only a change of the members can bring more work.
-        if recheck_after == Duration::MAX {
+        if recheck_after == UNTIL_MEMBERS_CHANGE {
             members.changed().await?;
         } else if let Ok(changed) =
             members.changed().until(service.client().sleep(recheck_after)).await
@@ -292,6 +291,9 @@ const PRESENCE_TTL: Duration = Duration::from_secs(600);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(180);
 /// The time after a write that ends a probation, after which its effect is checked.
 const RECHECK_DELAY: Duration = Duration::from_millis(100);
+
+/// The delay of the next check if only a change of the members can bring more work.
+const UNTIL_MEMBERS_CHANGE: Duration = Duration::MAX;
 
 #[cfg(test)]
 mod tests {

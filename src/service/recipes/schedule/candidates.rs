@@ -116,8 +116,7 @@ impl Candidates {
     /// Writes this instance's time and next due time to its znode at `path`.
     fn write_answer(&self, path: &Path, question: &str, schedule: &Schedule) {
         let time = unix_ms(self.service.system_time());
-        // 0 stands for a schedule whose times have ended.
-        let next_due = schedule.peek(time).unwrap_or(0);
+        let next_due = schedule.peek(time).unwrap_or(NO_DUE_TIME);
         let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
         let set = Op::Set { path: path.clone(), data, version: None };
         // If this write fails, the leader goes on without the answer.
@@ -253,6 +252,9 @@ const LIGHT: char = '=';
 /// The most candidates that are asked. Four still give two answers that agree if one candidate has
 /// a wrong clock and another has crashed.
 const WITNESSES_MAX: usize = 4;
+
+/// The next due time in the answer of a candidate whose schedule has no further one.
+pub(super) const NO_DUE_TIME: u64 = 0;
 
 #[cfg(test)]
 mod tests {

@@ -36,7 +36,7 @@ use crate::{
     request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
-        hidden::WAITER_INTERVAL,
+        hidden::WAITER_CHECK_INTERVAL,
         inner::{Inner, Latch},
         recipes::definition::{Size, foreign},
         registry::Registered,
@@ -274,10 +274,11 @@ impl Task {
 
             // Apply events until the znodes must be listed again. An ACL can hide a deletion, which
             // only a listing reveals, so that also happens when no event has arrived for
-            // `WAITER_INTERVAL`, and at the latest after `COPY_AGE_MAX`.
+            // `WAITER_CHECK_INTERVAL`, and at the latest after `COPY_AGE_MAX`.
             let reload_at = self.client.now() + COPY_AGE_MAX;
             while self.client.now() < reload_at && listing_request.get().is_none() {
-                let interrupt = or(self.client.sleep(WAITER_INTERVAL), listing_request.wait());
+                let interrupt =
+                    or(self.client.sleep(WAITER_CHECK_INTERVAL), listing_request.wait());
                 let Ok(events) = next_events(&mut watchers).until(interrupt).await else { break };
                 let Some(events) = events? else { return Ok(Restart::AfterWatchEnded) };
                 if !self.apply(&events, &mut cursor) {

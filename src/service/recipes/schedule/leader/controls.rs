@@ -26,7 +26,7 @@ use crate::{
     path::Path,
     service::{
         Followed, Term,
-        hidden::{REST_INTERVAL, recheck},
+        hidden::{IDLE_CHECK_INTERVAL, poll_hidden_changes},
     },
 };
 
@@ -72,19 +72,22 @@ impl Controls {
     }
 
     /// Reads the znode of a pause periodically while it is unreadable, or while its end could go
-    /// unreported. Never completes. A schedule that is not paused costs no read.
-    pub(in crate::service::recipes::schedule) async fn recheck<T>(
+    /// unreported, because no event shows the deletion of a znode that an ACL hides. Never
+    /// completes. A schedule that is not paused costs no read.
+    pub(in crate::service::recipes::schedule) async fn poll_hidden_resumption<T>(
         &self,
         scheduler: &Scheduler,
     ) -> T {
         let Scheduler { service, retrier, .. } = scheduler;
-        let subjects = || match self.paused.latest() {
+        let znodes = || match self.paused.latest() {
             Some(_) => vec![self.paused.checked_znode()],
             None => Vec::new(),
         };
         let is_needed = || self.paused.needs_check();
-        recheck(service.client(), REST_INTERVAL, is_needed, subjects, |error| retrier.report(error))
-            .await
+        poll_hidden_changes(service.client(), IDLE_CHECK_INTERVAL, is_needed, znodes, |error| {
+            retrier.report(error)
+        })
+        .await
     }
 
     /// Waits for a change of any command.
@@ -122,7 +125,7 @@ impl Leader<'_> {
         if command.mzxid != stat.mzxid {
             return false;
         }
-        if self.scheduler.service.now() < command.checked_at + REST_INTERVAL {
+        if self.scheduler.service.now() < command.checked_at + PERMISSION_CHECK_INTERVAL {
             return true;
         }
 
@@ -227,5 +230,7 @@ impl Leader<'_> {
     }
 }
 
+/// The interval at which a leader asks again whether it may delete a request.
+const PERMISSION_CHECK_INTERVAL: Duration = IDLE_CHECK_INTERVAL;
 /// A requested time may be this far ahead of the leader's clock, because the clocks differ.
 const REQUEST_AHEAD_MAX_MS: u64 = 60_000;

@@ -11,7 +11,12 @@
 use std::time::Duration;
 
 use super::{ANSWER_MAX, Leader, Scheduler, as_millis, clock};
-use crate::{client::Error, op::Txn, service::RETRY_DELAY, task::Until};
+use crate::{
+    client::Error,
+    op::Txn,
+    service::{RETRY_DELAY, recipes::schedule::candidates::NO_DUE_TIME},
+    task::Until,
+};
 
 impl Leader<'_> {
     /// Returns whether this leader should resign, so that another instance makes the next run.
@@ -92,8 +97,7 @@ impl Leader<'_> {
                 // `successor.time` is the reading of the candidate's wall clock. Wall clocks are
                 // compared by their offsets from the monotonic clock of this machine.
                 let offset = clock::offset_of(service, successor.time);
-                // A candidate whose schedule has no further due time answers 0.
-                let next_due = schedule.peek(successor.time).unwrap_or(0);
+                let next_due = schedule.peek(successor.time).unwrap_or(NO_DUE_TIME);
                 // The *verdict* is the time that this leader has chosen to go by.
                 let own_offset = self.clock.verdict().offset;
                 // `agree` allows a difference of 10 s in either direction.
