@@ -28,7 +28,7 @@ use crate::{
     id::{LeaseId, Secret, Zxid},
     op::{Identities, Txn},
     path::Path,
-    recipes::{Layout, Leadership, contender::OwnZnode, layout::Role},
+    recipes::{Layout, Leadership, contender::OwnZnode, layout::ContenderRole},
     remote::{ConnectionEvent, RemoteQueue},
     request::{Read, Request, Watch, WatchId},
 };
@@ -166,7 +166,7 @@ pub(crate) enum Call {
 pub(crate) enum Start {
     /// It joins the queue at `path`. `layout` and `role` determine the name of its znode: Curator's
     /// or kazoo's form, and that of a lock, a candidate, a reader or a writer.
-    Join { layout: Layout, role: Role, path: Path, data: Bytes },
+    Join { layout: Layout, role: ContenderRole, path: Path, data: Bytes },
     /// It takes over a znode that its session has already created, such as a permit of a semaphore.
     /// It waits in no queue, and only tracks and releases that znode.
     Adopt(OwnZnode),

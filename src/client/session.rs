@@ -30,7 +30,7 @@ use crate::{
     namespace::{Past, View},
     op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    recipes::{Layout, layout::Role},
+    recipes::{Layout, layout::ContenderRole},
     request::{Caller, Consistency, Detach, Output, Read, ReadOp, Watch},
     task::Subscription,
 };
@@ -144,7 +144,7 @@ impl Session {
     ) -> Acquire<LockGuard> {
         let path = path.clone();
         let data = data.into();
-        self.contend(Start::Join { layout, role: Role::Lock, path, data }, LockGuard::new)
+        self.contend(Start::Join { layout, role: ContenderRole::Lock, path, data }, LockGuard::new)
     }
 
     /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
@@ -166,7 +166,10 @@ impl Session {
     ) -> Acquire<LeaderGuard> {
         let path = path.clone();
         let data = proposal.into();
-        self.contend(Start::Join { layout, role: Role::Candidate, path, data }, LeaderGuard::new)
+        self.contend(
+            Start::Join { layout, role: ContenderRole::Candidate, path, data },
+            LeaderGuard::new,
+        )
     }
 
     /// Closes the session after all earlier writes and reads, and deletes its ephemeral znodes.

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     id::Zxid,
-    op::{Acl, Body, Check, Guard, Lifetime, Op, Step, Txn},
+    op::{Acl, Check, Guard, Lifetime, Op, Step, Txn, TxnBody},
     path::{Path, PathPrefix},
 };
 
@@ -38,7 +38,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         [Guard { path, check: Check::Czxid(czxid) }] => Some((path.as_str(), czxid.as_u64())),
         _ => return None,
     };
-    let Body::One(step) = txn.body() else {
+    let TxnBody::One(step) = txn.body() else {
         return None;
     };
     // Each operation's record has a path, perhaps data, and then up to two varint fields, which are
@@ -202,7 +202,7 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
         Some(guards) => Some(fence(guards, &step.op)?),
         None => None,
     };
-    let mut txn = Txn::with_body(Body::One(step)).with_parents(creates_parents);
+    let mut txn = Txn::with_body(TxnBody::One(step)).with_parents(creates_parents);
     if let Some(fence) = fence {
         txn = txn.guard(fence);
     }
@@ -434,7 +434,7 @@ mod tests {
         let txns = ops.into_iter().flat_map(|op| {
             let null =
                 matches!(&op, Op::Set { data, .. } | Op::Create { data, .. } if data.is_empty());
-            let null = null.then(|| Body::One(Step { op: op.clone(), null: true }));
+            let null = null.then(|| TxnBody::One(Step { op: op.clone(), null: true }));
             let plain = [Txn::new(op)].into_iter().chain(null.map(Txn::with_body));
             let fenced = |txn: &Txn, path: &str, czxid| {
                 let check = Check::Czxid(Zxid::new(czxid));

@@ -49,12 +49,12 @@ pub(crate) struct Entry {
     /// The leader's wall clock.
     pub(crate) wall_ms: u64,
     /// Length-delimited commands.
-    pub(crate) commands: Batch,
+    pub(crate) commands: CommandBatch,
 }
 
 /// Length-delimited commands, read one at a time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Batch(pub(crate) Bytes);
+pub(crate) struct CommandBatch(pub(crate) Bytes);
 
 /// One command of the replicated state machine.
 #[derive(Clone, PartialEq, Debug)]
@@ -207,12 +207,12 @@ impl Entry {
         Ok(Self {
             advance_us: record.advance_us,
             wall_ms: record.wall_ms,
-            commands: Batch(record.commands),
+            commands: CommandBatch(record.commands),
         })
     }
 }
 
-impl Batch {
+impl CommandBatch {
     /// Removes and decodes the next command.
     pub(crate) fn next_command(&mut self) -> Option<Result<Command, CommandError>> {
         if !self.0.has_remaining() {
@@ -236,7 +236,7 @@ impl Batch {
 }
 
 impl Command {
-    /// Encodes this command with its length prefix, as it is stored in a [`Batch`].
+    /// Encodes this command with its length prefix, as it is stored in a [`CommandBatch`].
     pub(crate) fn encode(&self) -> Bytes {
         self.encode_in(&mut BytesMut::new())
     }

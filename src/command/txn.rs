@@ -23,8 +23,8 @@ use crate::{
     config::TXN_OPS_MAX,
     id::{LeaseId, Zxid},
     op::{
-        Acl, Body, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List,
-        NameRange, Op, Relation, Step, Txn,
+        Acl, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List, NameRange, Op,
+        Relation, Step, Txn, TxnBody,
     },
     path::{Path, PathPrefix},
     proto::{self, op_record, txn_record},
@@ -38,7 +38,7 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
         put_delimited(&mut guards, &guard_to_record(guard));
     }
     let op = match txn.body() {
-        Body::One(step) => match step_to_record(step) {
+        TxnBody::One(step) => match step_to_record(step) {
             // The usual operations have their own fields, which saves a level of nesting.
             op_record::Kind::Create(op) => txn_record::Op::Create(op),
             op_record::Kind::Set(op) => txn_record::Op::Set(op),
@@ -47,7 +47,7 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
             op_record::Kind::DeleteIfPresent(op) => txn_record::Op::DeleteIfPresent(op),
             other => txn_record::Op::Other(proto::OpRecord { kind: Some(other) }),
         },
-        Body::Many { then, otherwise } => txn_record::Op::Branches(proto::BranchesRecord {
+        TxnBody::Many { then, otherwise } => txn_record::Op::Branches(proto::BranchesRecord {
             then: steps_to_bytes(then),
             otherwise: otherwise.as_deref().map(steps_to_bytes),
         }),
@@ -61,12 +61,12 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
     use txn_record::Op as Record;
     let record = record.ok_or(CommandError::Field("txn"))?;
     let body = match record.op.ok_or(CommandError::UnknownKind)? {
-        Record::Create(op) => Body::One(create(op)?),
-        Record::Set(op) => Body::One(set(op)?),
-        Record::Delete(op) => Body::One(step_from_record(op_record::Kind::Delete(op))?),
-        Record::Put(op) => Body::One(step_from_record(op_record::Kind::Put(op))?),
+        Record::Create(op) => TxnBody::One(create(op)?),
+        Record::Set(op) => TxnBody::One(set(op)?),
+        Record::Delete(op) => TxnBody::One(step_from_record(op_record::Kind::Delete(op))?),
+        Record::Put(op) => TxnBody::One(step_from_record(op_record::Kind::Put(op))?),
         Record::DeleteIfPresent(op) => {
-            Body::One(step_from_record(op_record::Kind::DeleteIfPresent(op))?)
+            TxnBody::One(step_from_record(op_record::Kind::DeleteIfPresent(op))?)
         }
         Record::Other(other) => match other.kind.ok_or(CommandError::UnknownKind)? {
             // These have a dedicated record, and each transaction must have only one encoding.
@@ -77,13 +77,13 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
             | op_record::Kind::DeleteIfPresent(_) => {
                 return Err(CommandError::Field("op"));
             }
-            other => Body::One(step_from_record(other)?),
+            other => TxnBody::One(step_from_record(other)?),
         },
         Record::Branches(record) => {
             // `then` runs if all guards hold, and `otherwise` if one fails.
             let then = steps_from_bytes(record.then, 0)?;
             let otherwise = record.otherwise.map(|bytes| steps_from_bytes(bytes, then.len()));
-            Body::Many { then, otherwise: otherwise.transpose()? }
+            TxnBody::Many { then, otherwise: otherwise.transpose()? }
         }
     };
     let mut txn = Txn::with_body(body).with_parents(record.creates_parents);

@@ -7,7 +7,7 @@
 /// The additional time that a node without a leader waits in a term. The node replaces this with a
 /// new value whenever it knows a leader.
 #[derive(Debug)]
-pub(super) struct Backoff {
+pub(super) struct ElectionBackoff {
     /// The configured election timeout. raft waits for between one and two of these.
     election_ticks: u64,
     /// The number of elections since the last known leader in which a vote arrived too late.
@@ -20,7 +20,7 @@ pub(super) struct Backoff {
     ticks_left: u64,
 }
 
-impl Backoff {
+impl ElectionBackoff {
     pub(super) fn new(election_ticks: u32) -> Self {
         let election_ticks = election_ticks.into();
         Self { election_ticks, failures: 0, failed_term: 0, term: 0, ticks_left: 0 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     /// Returns the number of ticks that are skipped in `term`. No backoff lasts for 1,000 ticks.
-    fn skipped(backoff: &mut Backoff, term: u64) -> usize {
+    fn skipped(backoff: &mut ElectionBackoff, term: u64) -> usize {
         let mut skipped = 0;
         for _ in 0..1_000 {
             skipped += usize::from(backoff.skips_tick(term));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn each_election_with_late_votes_lengthens_the_next_up_to_a_limit() {
-        let mut backoff = Backoff::new(10);
+        let mut backoff = ElectionBackoff::new(10);
         // With an election timeout of 10 ticks, the failures add 2, 6, 14 and at most 30 timeouts.
         for (term, expected) in (1..).zip([0, 20, 60, 140, 300, 300]) {
             assert_eq!(skipped(&mut backoff, term), expected);
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_long_delay_lengthens_its_own_election_up_to_a_limit() {
-        let mut backoff = Backoff::new(10);
+        let mut backoff = ElectionBackoff::new(10);
         // Each pair has the missed ticks and the skipped ticks. With an election timeout of 10
         // ticks, a delay of up to 5 adds nothing, and a longer one adds its own length, up to 60.
         for (term, (ticks, expected)) in (1..).zip([(24, 24), (1, 0), (1_000, 60), (5, 0)]) {

@@ -23,8 +23,8 @@ use crate::{
 };
 
 use super::{
-    AppliedChange, Consensus, Ended, MembershipChange, Role, codec, confirmation::MembershipEntry,
-    convert, membership::Refused,
+    AppliedChange, Consensus, ConsensusFault, MembershipChange, RaftRole, codec,
+    confirmation::MembershipEntry, convert, membership::Refused,
 };
 
 /// The reason why a proposal was rejected.
@@ -275,7 +275,7 @@ impl Consensus {
         if self.is_blocked() {
             return Err(ReadError::BarrierInFlight);
         }
-        if self.role() != Role::Leader {
+        if self.role() != RaftRole::Leader {
             return Err(ReadError::NotLeader { leader: self.leader() });
         }
         if !self.committed_in_term() {
@@ -309,7 +309,7 @@ impl Consensus {
         if self.is_blocked() {
             return Err(TransferError::BarrierInFlight);
         }
-        if self.role() != Role::Leader {
+        if self.role() != RaftRole::Leader {
             return Err(TransferError::NotLeader { leader: self.leader() });
         }
         if to == self.id || !self.raw.raft.prs().conf().voters().contains(to.as_u64()) {
@@ -342,7 +342,7 @@ impl Consensus {
         if self.has_unpersisted() {
             return Err(CampaignError::NotDurable);
         }
-        if self.role() == Role::Leader {
+        if self.role() == RaftRole::Leader {
             return Err(CampaignError::Leads);
         }
         // Excluded are a node that may have lost acknowledged entries, a learner, and a sole voter
@@ -384,7 +384,7 @@ impl Consensus {
         }
         let Some(decoded) = MembershipEntry::decode(entry.data.clone()) else {
             let what = format!("cannot decode the committed membership change at index {index}");
-            self.ended = Some(Ended::Corrupt { what });
+            self.ended = Some(ConsensusFault::Corrupt { what });
             return Err(ApplyError::Ended);
         };
         let MembershipEntry { change, confirmation, context } = decoded;
@@ -447,7 +447,8 @@ impl Consensus {
         term: u64,
     ) -> Option<RaftMessage> {
         let store = self.raw.store();
-        let is_leader = self.role() == Role::Leader && !self.is_blocked() && self.ended.is_none();
+        let is_leader =
+            self.role() == RaftRole::Leader && !self.is_blocked() && self.ended.is_none();
         // No message may be sent in a term that is not durable yet.
         let is_term_durable = (self.durable.term, self.durable.vote) == (self.term(), self.vote());
         let log_continues =
@@ -474,7 +475,7 @@ impl Consensus {
         if self.is_blocked() {
             return Err(ProposeError::BarrierInFlight);
         }
-        if self.role() != Role::Leader {
+        if self.role() != RaftRole::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
         if self.is_transferring() {

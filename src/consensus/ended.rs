@@ -7,7 +7,7 @@ use crate::id::NodeId;
 /// A fatal fault in the local state. The node stops voting, acknowledging, proposing and reading.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub(crate) enum Ended {
+pub(crate) enum ConsensusFault {
     /// The node has lost entries that it had acknowledged to the leader.
     LogLost {
         /// The leader.
@@ -18,7 +18,7 @@ pub(crate) enum Ended {
         last_index: u64,
     },
     /// This node and a peer disagree about the leader of a term or a committed entry.
-    Divergence(Divergence),
+    Divergence(SafetyViolation),
     /// Durable or committed data is invalid.
     Corrupt {
         /// A description of the problem and its location.
@@ -36,7 +36,7 @@ pub(crate) enum Ended {
 /// A violation of Raft's safety properties.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub(crate) enum Divergence {
+pub(crate) enum SafetyViolation {
     /// Two nodes claim leadership in the same term.
     TwoLeaders {
         /// The term.
@@ -59,7 +59,7 @@ pub(crate) enum Divergence {
     },
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for ConsensusFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LogLost { leader, commit, last_index } => write!(
@@ -78,7 +78,7 @@ impl fmt::Display for Ended {
     }
 }
 
-impl fmt::Display for Divergence {
+impl fmt::Display for SafetyViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TwoLeaders { term, known, other } => {

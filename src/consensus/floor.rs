@@ -8,7 +8,7 @@
 
 use raft::eraftpb::MessageType;
 
-use super::{Consensus, Role};
+use super::{Consensus, RaftRole};
 use crate::wire::RaftMessage;
 
 /// The position of a committed entry, ordered as Raft compares logs.
@@ -63,7 +63,7 @@ impl Consensus {
 
     /// Ends the leadership of a member that has turned out to lack a committed entry.
     pub(super) fn step_down_below_floor(&mut self) {
-        if self.role() == Role::Leader && self.is_below_floor() {
+        if self.role() == RaftRole::Leader && self.is_below_floor() {
             self.step_down();
         }
     }

@@ -8,20 +8,20 @@
 
 use crate::id::NodeId;
 
-use super::{Consensus, Role};
+use super::{Consensus, RaftRole};
 
 /// The ticks for which raft's election timer stays at zero.
 pub(super) struct Grace {
     /// The term to which the ticks belong.
     term: u64,
     /// The role to which the ticks belong.
-    role: Role,
+    role: RaftRole,
     ticks_left: u32,
 }
 
 impl Default for Grace {
     fn default() -> Self {
-        Self { term: 0, role: Role::Follower, ticks_left: 0 }
+        Self { term: 0, role: RaftRole::Follower, ticks_left: 0 }
     }
 }
 
@@ -69,8 +69,8 @@ impl Consensus {
             // A candidate waits for votes, and a new leader for acknowledgements. Both need a write
             // to the peers' disks, whereas a pre-vote needs none. The period is only half a
             // timeout, because a longer one would delay the retry of a failed election.
-            Role::Candidate | Role::Leader => self.options.election_ticks / 2,
-            Role::Follower | Role::PreCandidate => 0,
+            RaftRole::Candidate | RaftRole::Leader => self.options.election_ticks / 2,
+            RaftRole::Follower | RaftRole::PreCandidate => 0,
         };
         self.grace = Grace { term, role, ticks_left };
     }

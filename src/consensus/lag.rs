@@ -56,7 +56,7 @@ impl Consensus {
 
     /// Returns the ticks after which a member that lacks an entry no longer keeps up.
     pub(crate) fn lag_ticks_max(&self) -> u32 {
-        self.options.election_ticks.saturating_mul(LAG_ELECTIONS)
+        self.options.election_ticks.saturating_mul(KEEP_UP_ELECTIONS)
     }
 
     /// Returns the age in ticks of the oldest entry that `peer` has not acknowledged, or `None` if
@@ -82,4 +82,4 @@ impl Consensus {
 /// An acknowledgement takes a round trip and up to two commits, because the write may queue behind
 /// another. With 300 ms for each, as on the slowest supported network and disk, that is less than
 /// two default election timeouts. The third is a margin.
-const LAG_ELECTIONS: u32 = 3;
+const KEEP_UP_ELECTIONS: u32 = 3;

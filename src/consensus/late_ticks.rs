@@ -4,7 +4,7 @@
 //! makes up for missed ticks by sending its heartbeats at once. A follower adds them to its
 //! election timer, but only once it is sure that the leader was silent during that time.
 
-use super::{Consensus, Role};
+use super::{Consensus, RaftRole};
 use crate::mutant::Mutant;
 
 /// The missed ticks that have not been made up for yet.
@@ -28,7 +28,7 @@ impl Consensus {
     /// suspended. Such ticks are not made up for, because the other members may have been paused as
     /// well.
     pub(crate) fn missed_ticks(&mut self, ticks: u64, is_pause: bool) {
-        if self.role() == Role::Candidate {
+        if self.role() == RaftRole::Candidate {
             // A candidate usually misses ticks while it writes its own vote. The voters' disks may
             // be as slow, so it waits that much longer for their votes.
             self.backoff.own_delay(self.term(), ticks);
@@ -57,7 +57,7 @@ impl Consensus {
         // `since_heartbeat` is 0 if the tick above has just sent the heartbeats. Otherwise raft's
         // `ping` sends them, if they would be due with the missed ticks.
         let since_heartbeat = self.raw.raft.heartbeat_elapsed();
-        let has_missed_heartbeat = self.role() == Role::Leader
+        let has_missed_heartbeat = self.role() == RaftRole::Leader
             && since_heartbeat > 0
             && since_heartbeat + missed >= self.options.heartbeat_ticks as usize;
         if has_missed_heartbeat && !Mutant::SkipsLateHeartbeat.active() {
@@ -70,6 +70,6 @@ impl Consensus {
     }
 
     fn follows_leader(&self) -> bool {
-        self.role() == Role::Follower && self.leader().is_some()
+        self.role() == RaftRole::Follower && self.leader().is_some()
     }
 }

@@ -74,7 +74,7 @@ use crate::{
 };
 
 use self::{
-    backoff::Backoff,
+    backoff::ElectionBackoff,
     grace::Grace,
     lag::LogEnds,
     output::{InFlightWrite, Released},
@@ -91,12 +91,12 @@ pub(crate) use self::{
     command::ChangeError,
     confirmation::{OfferId, Process},
     convert::is_append,
-    ended::Ended,
+    ended::ConsensusFault,
     floor::Commit,
     membership::{AppliedChange, MembershipChange},
     open::{OpenError, Options, RestoredLog},
     output::RaftWrite,
-    status::{Replication, Role},
+    status::{RaftRole, Replication},
     tie_break::Partner,
     validate::Rejected,
     validate::{asks_for_vote, is_transfer},
@@ -126,7 +126,7 @@ pub(crate) struct Consensus {
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
     /// The additional election time while votes arrive late.
-    backoff: Backoff,
+    backoff: ElectionBackoff,
     /// The ticks that a slow loop has missed.
     late_ticks: late_ticks::LateTicks,
     /// The additional time of a new candidate, a new leader or a leadership transfer.
@@ -173,7 +173,7 @@ pub(crate) struct Consensus {
     /// The recently used read contexts. Reuse is rejected, because raft matches the responses to
     /// its heartbeats with a read only by the context (H2).
     read_contexts: VecDeque<[u8; 16]>,
-    ended: Option<Ended>,
+    ended: Option<ConsensusFault>,
     /// The number of rejected messages, by reason.
     rejected: SmallMap<Rejected, u64>,
 }
@@ -204,7 +204,7 @@ impl Consensus {
             .map_err(|error| OpenError::Raft(error.to_string()))?;
         let mut consensus = Self {
             id: options.id,
-            backoff: Backoff::new(options.election_ticks),
+            backoff: ElectionBackoff::new(options.election_ticks),
             late_ticks: late_ticks::LateTicks::default(),
             options,
             raw,
@@ -252,7 +252,7 @@ impl Consensus {
             self.leave_opening_term();
         }
         // A tick may start a campaign, which requires all entries to be durable (C4).
-        if self.is_blocked() || (self.has_unpersisted() && self.role() != Role::Leader) {
+        if self.is_blocked() || (self.has_unpersisted() && self.role() != RaftRole::Leader) {
             return;
         }
 
@@ -396,7 +396,7 @@ impl Consensus {
 
     fn validate_message(&self, from: NodeId, message: &RaftMessage) -> Verdict {
         let raft = &self.raw.raft;
-        let view = validate::View {
+        let view = validate::LocalState {
             id: self.id,
             term: raft.term,
             is_leader: raft.state == StateRole::Leader,
@@ -440,7 +440,7 @@ impl Consensus {
         // A vote that arrives after the candidate has given up shows that the election timeout is
         // too short for this cluster. That does not matter if the term has found a leader anyway.
         let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
-        let is_awaited = self.role() == Role::Candidate && message.term == self.term();
+        let is_awaited = self.role() == RaftRole::Candidate && message.term == self.term();
         let is_undecided = self.term_leader.is_none_or(|(term, _)| term < message.term);
         let is_for_own_candidacy = is_vote && message.term <= self.term();
         if is_for_own_candidacy && !is_awaited && is_undecided {
@@ -495,7 +495,7 @@ impl Consensus {
         let removed_self = change == MembershipChange::Remove(self.id);
         // A member can win an election between the proposal of its demotion and the commit.
         let demoted_self =
-            change == MembershipChange::Demote(self.id) && self.role() != Role::Follower;
+            change == MembershipChange::Demote(self.id) && self.role() != RaftRole::Follower;
         let result = self.call("apply_conf_change", |raw| {
             // Step down first: raft panics if the leader is not a member (C5).
             if removed_self || demoted_self {
@@ -506,7 +506,7 @@ impl Consensus {
         });
         if let Some(Err(error)) = result {
             let what = format!("cannot apply membership change {change:?} at {index}: {error}");
-            self.ended = Some(Ended::Corrupt { what });
+            self.ended = Some(ConsensusFault::Corrupt { what });
         }
     }
 
@@ -529,7 +529,7 @@ impl Consensus {
             }
             Err(panic) => {
                 let message = panic_message(&*panic);
-                self.ended = Some(Ended::Panicked { during, message });
+                self.ended = Some(ConsensusFault::Panicked { during, message });
                 None
             }
         }
@@ -549,7 +549,7 @@ impl Consensus {
         if let Some(leader) = NodeId::new(raft.leader_id) {
             self.term_leader = Some((term, leader));
             // An election has succeeded, so the next one starts without a backoff.
-            self.backoff = Backoff::new(election_ticks);
+            self.backoff = ElectionBackoff::new(election_ticks);
         }
         if term == self.opening_term && self.opening_leader.is_none() {
             self.opening_leader = NodeId::new(raft.leader_id);

@@ -20,7 +20,7 @@ use crate::{
 use super::{
     convert,
     membership::Members,
-    storage::{Position, TailStore},
+    storage::{EntryPosition, TailStore},
     validate::NUMBER_END,
 };
 
@@ -193,7 +193,7 @@ impl RestoredLog {
         if term >= NUMBER_END || vote >= NUMBER_END {
             return Err(OpenError::HardState(self.hard_state));
         }
-        let snapshot = Position { index: self.snapshot.index, term: self.snapshot.term };
+        let snapshot = EntryPosition { index: self.snapshot.index, term: self.snapshot.term };
         let members = self.members()?;
         let (base, entries) = tail(snapshot, self.entries)?;
         let last = entries.last().map_or(base, position);
@@ -240,9 +240,9 @@ impl RestoredLog {
 /// a lagging peer can still get them. An append must name the term of the preceding entry, so the
 /// first of them is then removed and becomes the position before the tail.
 fn tail(
-    snapshot: Position,
+    snapshot: EntryPosition,
     mut entries: Vec<LogEntry>,
-) -> Result<(Position, Vec<LogEntry>), OpenError> {
+) -> Result<(EntryPosition, Vec<LogEntry>), OpenError> {
     check_entries(snapshot, &entries)?;
     if entries.last().is_none_or(|last| last.index < snapshot.index) {
         return Ok((snapshot, Vec::new()));
@@ -256,7 +256,7 @@ fn tail(
 
 /// Checks that the entries are consecutive, that their terms do not decrease, and that they agree
 /// with the snapshot and leave no gap after it.
-fn check_entries(snapshot: Position, entries: &[LogEntry]) -> Result<(), OpenError> {
+fn check_entries(snapshot: EntryPosition, entries: &[LogEntry]) -> Result<(), OpenError> {
     let Some(first) = entries.first() else {
         return Ok(());
     };
@@ -264,7 +264,7 @@ fn check_entries(snapshot: Position, entries: &[LogEntry]) -> Result<(), OpenErr
         snapshot
     } else {
         // The predecessor of the first entry is unknown, so it gets the lowest valid term.
-        Position { index: first.index.wrapping_sub(1), term: 1 }
+        EntryPosition { index: first.index.wrapping_sub(1), term: 1 }
     };
     for entry in entries {
         let follows =
@@ -284,8 +284,8 @@ fn check_entries(snapshot: Position, entries: &[LogEntry]) -> Result<(), OpenErr
     Ok(())
 }
 
-fn position(entry: &LogEntry) -> Position {
-    Position { index: entry.index, term: entry.term }
+fn position(entry: &LogEntry) -> EntryPosition {
+    EntryPosition { index: entry.index, term: entry.term }
 }
 
 /// Returns the index of the last membership entry but one, or 0.
@@ -305,8 +305,8 @@ fn last_but_one_membership_index(entries: &[LogEntry]) -> u64 {
 /// can lag because a crash can interrupt a write between its entries and its hard state.
 fn repair_hard_state(
     mut hard_state: HardState,
-    snapshot: Position,
-    last: Position,
+    snapshot: EntryPosition,
+    last: EntryPosition,
 ) -> Result<HardState, OpenError> {
     hard_state.commit = hard_state.commit.max(snapshot.index);
     if hard_state.commit > last.index {

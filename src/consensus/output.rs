@@ -1,9 +1,9 @@
 //! The output of consensus: messages, writes and committed entries, in an order that is safe across
 //! a crash (docs/design/run-loop.md, "The contract").
 //!
-//! Each of raft's `Ready`s becomes a [`Batch`]. Messages that depend on the batch's write are held
-//! back, and [`Consensus::persisted`] returns them once that write is durable. A write of a term, a
-//! vote or a snapshot is a barrier: raft gets no input until it is durable.
+//! Each of raft's `Ready`s becomes a [`RaftBatch`]. Messages that depend on the batch's write are
+//! held back, and [`Consensus::persisted`] returns them once that write is durable. A write of a
+//! term, a vote or a snapshot is a barrier: raft gets no input until it is durable.
 //!
 //! Consensus is *blocked* while a barrier is in flight. `Consensus::call` runs a closure on raft's
 //! state machine, and returns `None` if consensus has *ended*, that is, stopped for good after a
@@ -27,7 +27,7 @@ use super::{Consensus, convert, is_append, membership::Members};
 
 /// The output of one call to `drain`.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct RaftBatch {
     /// Messages that can be sent immediately.
     pub(crate) messages: Vec<(NodeId, RaftMessage)>,
     /// The peers that need a snapshot, each with a position from which the log can continue. No
@@ -86,7 +86,7 @@ pub(super) struct Released {
 
 impl Consensus {
     /// Returns the next batch of output, or `None` if there is none or a barrier is in flight.
-    pub(crate) fn drain(&mut self) -> Option<Batch> {
+    pub(crate) fn drain(&mut self) -> Option<RaftBatch> {
         if self.is_blocked() {
             return None;
         }
@@ -95,7 +95,7 @@ impl Consensus {
         // either. They run first, so that their output is part of this batch.
         self.act_on_suspicion();
         self.demote_overruled_partner();
-        let mut batch = Batch::default();
+        let mut batch = RaftBatch::default();
         // A `Ready` may contain nothing for the caller, for example if only the role has changed.
         while batch.is_empty() {
             let released = mem::take(&mut self.released);
@@ -158,7 +158,7 @@ impl Consensus {
     }
 
     /// Distributes a `Ready` between the batch and, if it has anything to persist, a new write.
-    fn process_ready(&mut self, batch: &mut Batch, released: Released, mut ready: Ready) {
+    fn process_ready(&mut self, batch: &mut RaftBatch, released: Released, mut ready: Ready) {
         let raft = &self.raw.raft;
         let vote = if Mutant::VoteForgotten.active() { 0 } else { raft.vote };
         let hard_state = HardState::new(raft.term, vote, raft.raft_log.committed);
@@ -208,7 +208,7 @@ impl Consensus {
     /// for a write. `released` are messages from before `ready`.
     fn take_messages(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut RaftBatch,
         released: Vec<Message>,
         ready: &mut Ready,
         changes_term_or_vote: bool,
@@ -248,7 +248,7 @@ impl Consensus {
     /// the next write.
     fn advance_without_write(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut RaftBatch,
         ready: Ready,
         held: Vec<(NodeId, RaftMessage)>,
     ) {
@@ -313,7 +313,7 @@ impl Consensus {
     }
 }
 
-impl Batch {
+impl RaftBatch {
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }

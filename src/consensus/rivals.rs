@@ -10,7 +10,7 @@ use raft::eraftpb::MessageType;
 
 use crate::{id::NodeId, mutant::Mutant};
 
-use super::{Consensus, Role};
+use super::{Consensus, RaftRole};
 
 /// The voters to which this node has given way since it last knew a leader or changed its term.
 ///
@@ -38,7 +38,7 @@ impl Consensus {
         // Only a node that has yet to request votes can postpone its campaign, and only a voter can
         // win the election in its place.
         if !is_granted
-            || !matches!(role, Role::Follower | Role::PreCandidate)
+            || !matches!(role, RaftRole::Follower | RaftRole::PreCandidate)
             || !self.raw.store().members().is_voter(from)
             || Mutant::SplitsVotes.active()
         {
@@ -52,7 +52,7 @@ impl Consensus {
         // If two requests cross, both sides must pick the same winner: the longer log, and then the
         // lower id. The pre-vote was granted, so the rival's log is not the shorter one.
         let rival_wins = log_end > (self.last_term(), self.last_index()) || from < self.id;
-        if role == Role::Follower || rival_wins {
+        if role == RaftRole::Follower || rival_wins {
             // A suspicion that the leader has died would start this node's own campaign early.
             self.suspicion = None;
             self.call("give_way", |raw| {

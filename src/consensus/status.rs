@@ -11,14 +11,14 @@ use raft::{ProgressState, StateRole, eraftpb::MessageType};
 use crate::{
     collections::SmallMap,
     id::NodeId,
-    wire::{Promise, RaftMessage},
+    wire::{DurablePromise, RaftMessage},
 };
 
-use super::{Consensus, Ended, Rejected, convert::has_kind, output::InFlightWrite};
+use super::{Consensus, ConsensusFault, Rejected, convert::has_kind, output::InFlightWrite};
 
 /// The Raft role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Role {
+pub(crate) enum RaftRole {
     /// Following a leader, or waiting for one.
     Follower,
     /// Running a pre-vote to find out whether it could win an election.
@@ -54,12 +54,12 @@ pub(crate) enum Replication {
 }
 
 impl Consensus {
-    pub(crate) fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> RaftRole {
         match self.raw.raft.state {
-            StateRole::Follower => Role::Follower,
-            StateRole::PreCandidate => Role::PreCandidate,
-            StateRole::Candidate => Role::Candidate,
-            StateRole::Leader => Role::Leader,
+            StateRole::Follower => RaftRole::Follower,
+            StateRole::PreCandidate => RaftRole::PreCandidate,
+            StateRole::Candidate => RaftRole::Candidate,
+            StateRole::Leader => RaftRole::Leader,
         }
     }
 
@@ -85,9 +85,9 @@ impl Consensus {
         let raft = &self.raw.raft;
         let elapsed = match self.role() {
             // The tick that sends the heartbeat is not idle.
-            Role::Leader => raft.heartbeat_elapsed() + 1,
+            RaftRole::Leader => raft.heartbeat_elapsed() + 1,
             // This timer counts the ticks since the leader's last message.
-            Role::Follower if self.may_vote && self.leader().is_some() => raft.election_elapsed,
+            RaftRole::Follower if self.may_vote && self.leader().is_some() => raft.election_elapsed,
             _ => return 0,
         };
         self.options.heartbeat_ticks.saturating_sub(u32::try_from(elapsed).unwrap_or(u32::MAX))
@@ -104,7 +104,7 @@ impl Consensus {
 
     /// Returns the term, vote and log index that `message` shows to be durable on `from`, if any.
     /// A store that later lacks them has been rolled back.
-    pub(crate) fn promise(&self, from: NodeId, message: &RaftMessage) -> Option<Promise> {
+    pub(crate) fn promise(&self, from: NodeId, message: &RaftMessage) -> Option<DurablePromise> {
         // Pre-vote messages carry a future term that the sender has not entered.
         if has_kind(message, MessageType::MsgRequestPreVote)
             || has_kind(message, MessageType::MsgRequestPreVoteResponse)
@@ -127,7 +127,7 @@ impl Consensus {
         } else {
             0
         };
-        Some(Promise { term: message.term, vote, index })
+        Some(DurablePromise { term: message.term, vote, index })
     }
 
     /// Returns the index up to which the log is durable.
@@ -185,7 +185,7 @@ impl Consensus {
     /// Returns `true` if this node is the leader and has committed an entry in its term, so that it
     /// knows all earlier commits.
     pub(crate) fn committed_in_term(&self) -> bool {
-        self.role() == Role::Leader && self.raw.raft.commit_to_current_term()
+        self.role() == RaftRole::Leader && self.raw.raft.commit_to_current_term()
     }
 
     /// Returns the voters as of the last applied entry, in ascending order.
@@ -248,7 +248,7 @@ impl Consensus {
     }
 
     /// Returns the reason why consensus has stopped, if it has.
-    pub(crate) fn ended(&self) -> Option<&Ended> {
+    pub(crate) fn ended(&self) -> Option<&ConsensusFault> {
         self.ended.as_ref()
     }
 

@@ -21,7 +21,7 @@ use super::{
 
 /// The index and term of a log entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Position {
+pub(super) struct EntryPosition {
     pub(super) index: u64,
     pub(super) term: u64,
 }
@@ -30,7 +30,7 @@ pub(super) struct Position {
 #[derive(Debug)]
 pub(super) struct TailStore {
     /// The position just before the first entry. All zeros in an empty store.
-    base: Position,
+    base: EntryPosition,
     /// Invariant: contiguous from `base.index + 1`.
     entries: VecDeque<Entry>,
     /// The index of the last applied entry. Invariant: `base.index <= applied <= last_index`.
@@ -43,7 +43,11 @@ pub(super) struct TailStore {
 }
 
 impl TailStore {
-    pub(super) fn new(base: Position, members: Members, initial_hard_state: HardState) -> Self {
+    pub(super) fn new(
+        base: EntryPosition,
+        members: Members,
+        initial_hard_state: HardState,
+    ) -> Self {
         Self {
             base,
             entries: VecDeque::new(),
@@ -70,7 +74,7 @@ impl TailStore {
     /// Resets the store to a snapshot that has become durable.
     pub(super) fn install(&mut self, meta: &SnapshotMeta, members: Members) {
         self.entries = VecDeque::new();
-        self.base = Position { index: meta.index, term: meta.term };
+        self.base = EntryPosition { index: meta.index, term: meta.term };
         self.applied = meta.index;
         self.memberships = VecDeque::from([(meta.index, members)]);
     }
@@ -103,7 +107,7 @@ impl TailStore {
             let Some(entry) = self.entries.pop_front() else {
                 return;
             };
-            self.base = Position { index: entry.index, term: entry.term };
+            self.base = EntryPosition { index: entry.index, term: entry.term };
         }
 
         // Return the memory that a burst of entries has left allocated. Room for twice the present
@@ -282,7 +286,7 @@ mod tests {
         let members =
             |learners: &[u64]| Members { voters: vec![1, 2], learners: learners.to_vec() };
         let mut store =
-            TailStore::new(Position { index: 1, term: 1 }, members(&[]), HardState::default());
+            TailStore::new(EntryPosition { index: 1, term: 1 }, members(&[]), HardState::default());
         let entry = |index| {
             let data = vec![0; 36].into();
             convert::entry_to_raft(LogEntry::new(index, 2, EntryKind::Normal, data))

@@ -10,7 +10,7 @@ use raft::eraftpb::MessageType;
 
 use crate::{id::NodeId, wire::RaftMessage};
 
-use super::{Consensus, Role, command::CampaignError};
+use super::{Consensus, RaftRole, command::CampaignError};
 
 /// The state of a follower that has forgotten its leader. It ends when the term changes, when a
 /// leader is known again, or after two election timeouts.
@@ -29,7 +29,7 @@ impl Consensus {
     /// pre-votes, and campaigns in its turn. Unlike other input, this is allowed while a term, a
     /// vote or a snapshot is being written.
     pub(crate) fn suspect(&mut self, peer: NodeId) {
-        if self.role() != Role::Follower || self.leader() != Some(peer) {
+        if self.role() != RaftRole::Follower || self.leader() != Some(peer) {
             return;
         }
         // raft ignores requests for votes while it knows a leader.
@@ -68,7 +68,7 @@ impl Consensus {
         if kind != MessageType::MsgRequestPreVote {
             return;
         }
-        if self.role() == Role::Follower && self.leader().is_some() {
+        if self.role() == RaftRole::Follower && self.leader().is_some() {
             // raft ignores the request, but the sender may just have seen the leader's connection
             // close before this node.
             self.ignored_pre_vote = Some((from, message.clone()));

@@ -28,7 +28,7 @@ use raft::{
 };
 
 use super::{
-    Consensus, Ended, MembershipChange, Role,
+    Consensus, ConsensusFault, MembershipChange, RaftRole,
     confirmation::{Confirmation, MembershipEntry, OfferId, Process},
     convert::{self, has_kind},
 };
@@ -134,7 +134,7 @@ impl Consensus {
             return None;
         }
 
-        if self.role() != Role::Follower {
+        if self.role() != RaftRole::Follower {
             // The election below needs all writes to be durable, but a leader that kept proposing
             // would always have one in flight.
             self.step_down();
@@ -194,7 +194,7 @@ impl Consensus {
     /// without regard to that change. Runs after each call into raft.
     pub(super) fn settle_tie_break(&mut self) {
         let Some(Overruled { partner, term }) = self.tie_break.overruled else { return };
-        if self.role() != Role::Leader || self.term() != term {
+        if self.role() != RaftRole::Leader || self.term() != term {
             self.tie_break.overruled = None;
             self.set_raft_role(partner, ConfChangeType::AddNode);
         }
@@ -250,7 +250,7 @@ impl Consensus {
         };
         let Some(progress) = self.raw.raft.prs().get(member.as_u64()) else { return false };
         // `committed_index` is the commit index that the partner has reported in its responses.
-        self.role() == Role::Leader && progress.committed_index >= self.tie_break.proposed_index
+        self.role() == RaftRole::Leader && progress.committed_index >= self.tie_break.proposed_index
     }
 
     /// Returns the offer with which this process could go on alone now. This reads all entries that
@@ -355,7 +355,7 @@ impl Consensus {
         if let Some(Err(error)) = self.call("set role", |raw| raw.apply_conf_change(&change)) {
             let what =
                 format!("cannot change the role of member {partner} in a tie-break: {error}");
-            self.ended = Some(Ended::Corrupt { what });
+            self.ended = Some(ConsensusFault::Corrupt { what });
         }
     }
 }

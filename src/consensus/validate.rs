@@ -19,12 +19,12 @@ use crate::{
 
 use super::{
     confirmation::MembershipEntry,
-    ended::{Divergence, Ended},
+    ended::{ConsensusFault, SafetyViolation},
     membership::Members,
 };
 
 /// The local state that a message is validated against.
-pub(super) struct View<'a> {
+pub(super) struct LocalState<'a> {
     pub(super) id: NodeId,
     pub(super) term: u64,
     /// Whether this node is the leader in `term`.
@@ -57,7 +57,7 @@ pub(super) enum Verdict {
     Accept(MessageType),
     Reject(Rejected),
     /// The message reveals a fault in the local state.
-    End(Ended),
+    End(ConsensusFault),
 }
 
 /// The reason why a message was rejected.
@@ -157,14 +157,18 @@ pub(crate) enum Misbehaving {
 }
 
 /// Validates a message from a peer.
-pub(super) fn validate(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Verdict {
+pub(super) fn validate(view: &LocalState<'_>, from: NodeId, message: &RaftMessage) -> Verdict {
     match check(view, from, message) {
         Ok(kind) => Verdict::Accept(kind),
         Err(verdict) => verdict,
     }
 }
 
-fn check(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<MessageType, Verdict> {
+fn check(
+    view: &LocalState<'_>,
+    from: NodeId,
+    message: &RaftMessage,
+) -> Result<MessageType, Verdict> {
     let kind = allowed_kind(message.kind)?;
     check_common(view, from, message)?;
     check_fields(kind, message)?;
@@ -207,7 +211,7 @@ fn allowed_kind(kind: u32) -> Result<MessageType, Verdict> {
 }
 
 /// Checks the ranges of the fields that all message types have.
-fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_common(view: &LocalState<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     require(from != view.id, Misbehaving::FromSelf)?;
     // raft treats term 0 as a local message, which would reset a candidate to term 0 (H1).
     let term = message.term;
@@ -252,7 +256,7 @@ fn check_fields(kind: MessageType, message: &RaftMessage) -> Result<(), Verdict>
     require(is_context_valid, Misbehaving::Context)
 }
 
-fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_append(view: &LocalState<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
     // Every log starts after a snapshot with index and term of at least 1 (H12), so an append never
     // follows index 0. raft would treat log term 0 as matching any index beyond the log (H3).
@@ -271,7 +275,11 @@ fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     Ok(())
 }
 
-fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_heartbeat(
+    view: &LocalState<'_>,
+    from: NodeId,
+    message: &RaftMessage,
+) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
     let commit = message.commit;
     let last_index = view.last_index;
@@ -280,12 +288,16 @@ fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Resu
     // truncated tail knows of its loss, and catches up.
     if commit > last_index && view.may_vote {
         let leader = from;
-        return Err(Verdict::End(Ended::LogLost { leader, commit, last_index }));
+        return Err(Verdict::End(ConsensusFault::LogLost { leader, commit, last_index }));
     }
     Ok(())
 }
 
-fn check_snapshot(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_snapshot(
+    view: &LocalState<'_>,
+    from: NodeId,
+    message: &RaftMessage,
+) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
     let Some(meta) = &message.snapshot else {
         return Err(misbehaving(Misbehaving::Snapshot));
@@ -309,7 +321,7 @@ fn check_snapshot(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Resul
 }
 
 /// Checks that a follower acknowledges only entries that this leader has.
-fn check_append_response(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_append_response(view: &LocalState<'_>, message: &RaftMessage) -> Result<(), Verdict> {
     let of_this_term = view.is_leader && message.term == view.term;
     let known = message.index <= view.last_index && message.commit <= view.last_index;
     require(!of_this_term || known, Misbehaving::Acknowledgement)
@@ -317,7 +329,11 @@ fn check_append_response(view: &View<'_>, message: &RaftMessage) -> Result<(), V
 
 /// Checks a request to campaign at once, which is the last step of a leadership transfer. raft
 /// would obey it from any peer (L5).
-fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_timeout_now(
+    view: &LocalState<'_>,
+    from: NodeId,
+    message: &RaftMessage,
+) -> Result<(), Verdict> {
     if message.term != view.term || view.leader != Some(from) || view.is_leader {
         return Err(ignored(Ignored::NotTheLeader));
     }
@@ -331,7 +347,11 @@ fn check_timeout_now(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Re
     Ok(())
 }
 
-fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_vote_request(
+    view: &LocalState<'_>,
+    from: NodeId,
+    message: &RaftMessage,
+) -> Result<(), Verdict> {
     // Every log has at least the bootstrap snapshot, and a candidate's term is new, so no entry has
     // that term yet.
     let has_valid_log_end =
@@ -343,7 +363,7 @@ fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> R
     Ok(())
 }
 
-fn check_pre_vote_response(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
+fn check_pre_vote_response(view: &LocalState<'_>, message: &RaftMessage) -> Result<(), Verdict> {
     // A granted pre-vote names the term that the candidate would enter. raft counts it regardless
     // of that term, even one from an earlier campaign.
     if !message.reject && message.term != view.term + 1 {
@@ -353,11 +373,11 @@ fn check_pre_vote_response(view: &View<'_>, message: &RaftMessage) -> Result<(),
 }
 
 /// Checks that a term has only one leader (H6).
-fn check_leader(view: &View<'_>, from: NodeId, term: u64) -> Result<(), Verdict> {
+fn check_leader(view: &LocalState<'_>, from: NodeId, term: u64) -> Result<(), Verdict> {
     match view.term_leader {
         Some((known_term, known)) if known_term == term && known != from => {
-            let divergence = Divergence::TwoLeaders { term, known, other: from };
-            Err(Verdict::End(Ended::Divergence(divergence)))
+            let divergence = SafetyViolation::TwoLeaders { term, known, other: from };
+            Err(Verdict::End(ConsensusFault::Divergence(divergence)))
         }
         _ => Ok(()),
     }
@@ -365,7 +385,7 @@ fn check_leader(view: &View<'_>, from: NodeId, term: u64) -> Result<(), Verdict>
 
 /// Checks that the leader's log does not conflict with a locally committed entry.
 fn check_committed(
-    view: &View<'_>,
+    view: &LocalState<'_>,
     leader: NodeId,
     index: u64,
     leader_term: u64,
@@ -375,8 +395,8 @@ fn check_committed(
     }
     match (view.term_at)(index) {
         Some(local_term) if local_term != leader_term => {
-            let divergence = Divergence::Committed { index, local_term, leader_term, leader };
-            Err(Verdict::End(Ended::Divergence(divergence)))
+            let divergence = SafetyViolation::Committed { index, local_term, leader_term, leader };
+            Err(Verdict::End(ConsensusFault::Divergence(divergence)))
         }
         _ => Ok(()),
     }

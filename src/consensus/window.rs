@@ -7,18 +7,18 @@
 
 use std::collections::BTreeSet;
 
-use super::{Consensus, Replication, Role, status::Progress};
+use super::{Consensus, RaftRole, Replication, status::Progress};
 use crate::{
     collections::{SmallMap, SmallMapExt},
     id::NodeId,
 };
 
 /// The reduced windows. All other peers have the configured one.
-pub(super) type Windows = SmallMap<NodeId, Window>;
+pub(super) type Windows = SmallMap<NodeId, AppendWindow>;
 
 /// The reduced window of one peer.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct AppendWindow {
     /// The number of appends that may be in flight.
     messages: usize,
     /// The size up to which the window doubles with each round trip. Above it, the window grows
@@ -48,7 +48,7 @@ impl Consensus {
             // On a congested link, even two messages can overflow a short queue. Other losses, as
             // in most reconnects, say little about the link, so the window stays larger.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
-            self.windows.insert(peer, Window::after_loss(messages, min));
+            self.windows.insert(peer, AppendWindow::after_loss(messages, min));
         }
 
         let Some(window) = self.windows.get_mut(&peer) else { return };
@@ -71,7 +71,7 @@ impl Consensus {
             let has_recovered =
                 window.ticks_since_loss > self.lag_ticks_max() && self.keeps_up(peer);
             // This member no longer leads, or the peer has been removed.
-            let is_obsolete = self.role() != Role::Leader || self.progress(peer).is_none();
+            let is_obsolete = self.role() != RaftRole::Leader || self.progress(peer).is_none();
             if has_recovered || is_obsolete {
                 restored.push(peer);
             }
@@ -87,7 +87,7 @@ impl Consensus {
     }
 }
 
-impl Window {
+impl AppendWindow {
     /// Returns the window that follows one of `messages`. It starts small, grows quickly to half of
     /// the earlier size, and is never below `min`.
     fn after_loss(messages: usize, min: usize) -> Self {

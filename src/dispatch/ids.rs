@@ -5,7 +5,7 @@ use crate::{flow::Source, request::WatchId};
 /// A client in another process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct ConnectionId {
-    pub(crate) protocol: Protocol,
+    pub(crate) protocol: ClientProtocol,
     /// The id of the event queue through which the client's gateway or transport reaches the host.
     pub(crate) queue: u64,
     /// The number of the client among those of that gateway or transport.
@@ -14,7 +14,7 @@ pub(crate) struct ConnectionId {
 
 /// The way in which a client in another process reaches this member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(crate) enum Protocol {
+pub(crate) enum ClientProtocol {
     /// Through a gateway, such as the listener for ZooKeeper's protocol.
     Gateway,
     /// As a remote client, with quorate's own protocol.
@@ -23,11 +23,11 @@ pub(crate) enum Protocol {
 
 impl ConnectionId {
     pub(crate) fn gateway(queue: u64, number: u64) -> Self {
-        Self { protocol: Protocol::Gateway, queue, number }
+        Self { protocol: ClientProtocol::Gateway, queue, number }
     }
 
     pub(crate) fn remote(queue: u64, number: u64) -> Self {
-        Self { protocol: Protocol::Remote, queue, number }
+        Self { protocol: ClientProtocol::Remote, queue, number }
     }
 
     /// Returns the source to which flow control attributes this client's requests outside a
@@ -36,7 +36,7 @@ impl ConnectionId {
     pub(crate) fn source(self) -> Source {
         const ALL_GATEWAY_CLIENTS: u64 = u64::MAX;
         let number =
-            if self.protocol == Protocol::Remote { self.number } else { ALL_GATEWAY_CLIENTS };
+            if self.protocol == ClientProtocol::Remote { self.number } else { ALL_GATEWAY_CLIENTS };
         Source::Connection { queue: self.queue, number }
     }
 }

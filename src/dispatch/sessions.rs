@@ -62,12 +62,12 @@ struct AttachedSession {
     timed_out_writes: u8,
     /// The due time of its entry in `Sessions::keep_alives`, if it has one.
     keep_alive_at: Option<Duration>,
-    owner: Owner,
+    owner: SessionOwner,
 }
 
 /// The owner of an attached session.
 #[derive(Debug)]
-pub(super) enum Owner {
+pub(super) enum SessionOwner {
     Handle(HandleSession),
     /// A client in another process, which requests its own keep-alives.
     Connection(ConnectionId),
@@ -110,8 +110,10 @@ pub(crate) struct SessionWrite {
 impl Sessions {
     /// Returns up to `max` of the sessions that handles own, oldest first.
     pub(crate) fn of_handles(&self, max: usize) -> Vec<SessionId> {
-        let owned =
-            self.attached.values().filter(|session| matches!(session.owner, Owner::Handle(_)));
+        let owned = self
+            .attached
+            .values()
+            .filter(|session| matches!(session.owner, SessionOwner::Handle(_)));
         let ids = owned.map(|session| session.id).collect_set();
         ids.into_iter().take(max).collect()
     }
@@ -121,17 +123,21 @@ impl Sessions {
         &mut self,
         cell: Arc<SessionCell>,
         attachment: &Attachment,
-    ) -> Option<Owner> {
+    ) -> Option<SessionOwner> {
         let keep_alive_at = first_keep_alive(attachment.until, cell.ttl());
         let leases = BTreeMap::new();
         let handle = HandleSession { cell, has_unreported_gap: false, leases, shortening: None };
-        let previous_owner = self.attach(attachment, Owner::Handle(handle));
+        let previous_owner = self.attach(attachment, SessionOwner::Handle(handle));
         self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
         previous_owner
     }
 
     /// Registers an attached session. Returns the previous local owner.
-    pub(super) fn attach(&mut self, attachment: &Attachment, owner: Owner) -> Option<Owner> {
+    pub(super) fn attach(
+        &mut self,
+        attachment: &Attachment,
+        owner: SessionOwner,
+    ) -> Option<SessionOwner> {
         let &Attachment { session: id, epoch, ttl, last_seq, .. } = attachment;
         let previous_owner = self.remove(id);
         let session = AttachedSession {
@@ -150,20 +156,20 @@ impl Sessions {
     }
 
     /// Removes a session, and returns its owner.
-    pub(super) fn remove(&mut self, id: SessionId) -> Option<Owner> {
+    pub(super) fn remove(&mut self, id: SessionId) -> Option<SessionOwner> {
         let session = self.attached.remove(&id)?;
         session.forget_keep_alives(&mut self.keep_alives);
         Some(session.owner)
     }
 
     /// Removes a session if it is attached with `epoch`, and returns its owner.
-    pub(super) fn remove_attachment(&mut self, id: SessionId, epoch: u64) -> Option<Owner> {
+    pub(super) fn remove_attachment(&mut self, id: SessionId, epoch: u64) -> Option<SessionOwner> {
         self.owner(id, epoch)?;
         self.remove(id)
     }
 
     /// Returns the owner of a session if it is attached with `epoch`.
-    pub(super) fn owner(&self, id: SessionId, epoch: u64) -> Option<&Owner> {
+    pub(super) fn owner(&self, id: SessionId, epoch: u64) -> Option<&SessionOwner> {
         let session = self.attached.get(&id).filter(|session| session.epoch == epoch)?;
         Some(&session.owner)
     }
@@ -172,7 +178,7 @@ impl Sessions {
     /// The session stays open.
     pub(crate) fn release(&mut self, id: SessionId, client: ConnectionId) {
         let owner = self.attached.get(&id).map(|session| &session.owner);
-        if matches!(owner, Some(Owner::Connection(owner)) if *owner == client) {
+        if matches!(owner, Some(SessionOwner::Connection(owner)) if *owner == client) {
             self.remove(id);
         }
     }
@@ -338,7 +344,7 @@ impl Sessions {
         logger: impl FnOnce() -> Logger,
     ) {
         let Some(session) = self.attached.get_mut(&id) else { return };
-        let Owner::Handle(handle) = &mut session.owner else { return };
+        let SessionOwner::Handle(handle) = &mut session.owner else { return };
         let Some(shortening) = &mut handle.shortening else { return };
         if let Some(ttl) = endpoint.session_ttl(id).filter(|ttl| *ttl < session.ttl) {
             session.ttl = ttl;
@@ -441,7 +447,7 @@ impl Sessions {
         }
 
         for (_, session) in sessions {
-            let Owner::Handle(handle) = session.owner else { continue };
+            let SessionOwner::Handle(handle) = session.owner else { continue };
             handle.cell.end(Detach::NodeEnded);
             for lease in handle.leases.values().filter_map(|kept| kept.cell.upgrade()) {
                 lease.end();
@@ -453,15 +459,15 @@ impl Sessions {
 impl AttachedSession {
     fn handle(&self) -> Option<&HandleSession> {
         match &self.owner {
-            Owner::Handle(handle) => Some(handle),
-            Owner::Connection(_) => None,
+            SessionOwner::Handle(handle) => Some(handle),
+            SessionOwner::Connection(_) => None,
         }
     }
 
     fn handle_mut(&mut self) -> Option<&mut HandleSession> {
         match &mut self.owner {
-            Owner::Handle(handle) => Some(handle),
-            Owner::Connection(_) => None,
+            SessionOwner::Handle(handle) => Some(handle),
+            SessionOwner::Connection(_) => None,
         }
     }
 

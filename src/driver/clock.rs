@@ -106,7 +106,7 @@ pub(super) struct TurnClock {
     reported_lag: Duration,
     /// The earliest time of the next warning about the lag.
     next_report: Duration,
-    pace: Pace,
+    pace: FastClockDetector,
 }
 
 impl TurnClock {
@@ -116,7 +116,7 @@ impl TurnClock {
             logger,
             reported_lag: Duration::ZERO,
             next_report: Duration::ZERO,
-            pace: Pace::new(monotonic()),
+            pace: FastClockDetector::new(monotonic()),
         }
     }
 
@@ -198,7 +198,7 @@ impl TurnClock {
 /// A correct clock also gains, whenever a reading is fresher than all earlier ones. In total, that
 /// is at most the age of any one of those readings at its turn.
 #[derive(Debug)]
-struct Pace {
+struct FastClockDetector {
     /// The machine's time at the creation of the host.
     created_at: Duration,
     /// The machine's time at the last turn.
@@ -214,7 +214,7 @@ struct Pace {
     is_fast: bool,
 }
 
-impl Pace {
+impl FastClockDetector {
     fn new(created_at: Duration) -> Self {
         Self {
             created_at,
@@ -337,7 +337,7 @@ mod tests {
     /// Returns the time of the first report, for a host that is created at 100 s. Each of the
     /// `turns` has the machine's time and the caller's reading. All are in milliseconds.
     fn first_report(turns: impl IntoIterator<Item = (u64, u64)>) -> Option<u64> {
-        let mut pace = Pace::new(Duration::from_secs(100));
+        let mut pace = FastClockDetector::new(Duration::from_secs(100));
         let mut last: Option<(u64, u64)> = None;
         for (at, reading) in turns {
             let expected = last.map_or(reading, |(last_at, last)| last + at - last_at);

@@ -16,7 +16,7 @@ pub(crate) use self::budget::TURN_WORK_MAX;
 pub(crate) use self::{
     budget::{Budget, Stage},
     link::LinkSpeed,
-    queue::{Admission, FairQueue},
+    queue::{FairQueue, FlowAdmission},
     queue_time::QueueTime,
     throughput::{Throughput, WINDOW_BYTES_MIN},
 };

@@ -23,7 +23,7 @@ pub(crate) struct FairQueue<T> {
     /// in `backlogs`.
     arrivals: VecDeque<(Flow, Item<T>)>,
     /// The items that have had to wait, by flow.
-    backlogs: BTreeMap<Flow, Backlog<T>>,
+    backlogs: BTreeMap<Flow, FlowBacklog<T>>,
     /// The flows of `backlogs` that are not parked, in the order in which they are served.
     schedule: BTreeMap<Tag, Flow>,
     /// The flows that are left out of `schedule` until [`unpark`](Self::unpark).
@@ -37,7 +37,7 @@ pub(crate) struct FairQueue<T> {
 
 /// The decision about the next item of a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Admission {
+pub(crate) enum FlowAdmission {
     /// The item is removed and returned.
     Take,
     /// The item is obsolete, and is dropped.
@@ -56,7 +56,7 @@ struct Item<T> {
 
 /// The waiting items of one flow. There is at least one.
 #[derive(Debug)]
-struct Backlog<T> {
+struct FlowBacklog<T> {
     items: VecDeque<Item<T>>,
     /// The tag of the first item.
     tag: Tag,
@@ -96,14 +96,14 @@ impl<T> FairQueue<T> {
 
     /// Offers items to `decide` in the order of service, and removes and returns the first that it
     /// takes.
-    pub(crate) fn pop(&mut self, mut decide: impl FnMut(Flow, &T) -> Admission) -> Option<T> {
+    pub(crate) fn pop(&mut self, mut decide: impl FnMut(Flow, &T) -> FlowAdmission) -> Option<T> {
         // While no item has had to wait, serve the items in the order of arrival.
         while self.backlogs.is_empty() {
             let (flow, item) = self.arrivals.front()?;
             match decide(*flow, &item.value) {
-                Admission::Take => return self.pop_arrival(),
-                Admission::Discard => drop(self.pop_arrival()),
-                Admission::Park | Admission::Stop => break,
+                FlowAdmission::Take => return self.pop_arrival(),
+                FlowAdmission::Discard => drop(self.pop_arrival()),
+                FlowAdmission::Park | FlowAdmission::Stop => break,
             }
         }
 
@@ -111,18 +111,18 @@ impl<T> FairQueue<T> {
         loop {
             let (&tag, &flow) = self.schedule.first_key_value()?;
             match decide(flow, &self.backlogs[&flow].items[0].value) {
-                Admission::Take => {
+                FlowAdmission::Take => {
                     // A flow that was parked has kept its old tag, which must not set the time
                     // back.
                     self.virtual_time = self.virtual_time.max(tag.finish);
                     return self.pop_of(flow);
                 }
-                Admission::Discard => drop(self.pop_of(flow)),
-                Admission::Park => {
+                FlowAdmission::Discard => drop(self.pop_of(flow)),
+                FlowAdmission::Park => {
                     self.schedule.remove(&tag);
                     self.parked.push(flow);
                 }
-                Admission::Stop => return None,
+                FlowAdmission::Stop => return None,
             }
         }
     }
@@ -231,7 +231,7 @@ impl<T> FairQueue<T> {
             number: self.last_tag_number,
         };
         self.schedule.insert(tag, flow);
-        self.backlogs.insert(flow, Backlog { items, tag });
+        self.backlogs.insert(flow, FlowBacklog { items, tag });
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
     }
 
     fn take_all(queue: &mut FairQueue<&'static str>) -> Vec<&'static str> {
-        std::iter::from_fn(|| queue.pop(|_, _| Admission::Take)).collect()
+        std::iter::from_fn(|| queue.pop(|_, _| FlowAdmission::Take)).collect()
     }
 
     /// Three items of flow 1, named `a`, and then three of flow 2, named `b`.
@@ -284,7 +284,7 @@ mod tests {
     fn flows_that_wait_get_equal_shares_and_keep_their_own_order() {
         let mut queue = queue(&MIXED);
         // The refusal makes all items wait.
-        assert_eq!(queue.pop(|_, _| Admission::Stop), None);
+        assert_eq!(queue.pop(|_, _| FlowAdmission::Stop), None);
         assert_eq!((queue.len(), queue.len_of(flow(1))), (6, 3));
         // The items finish at the sums of their flow's costs: `a` at 10, 11 and 21, and `b` at 4, 8
         // and 12.
@@ -295,7 +295,8 @@ mod tests {
     #[test]
     fn a_parked_flow_is_passed_and_then_goes_first() {
         let mut queue = queue(&[(1, 1, "a1"), (2, 4, "b1"), (2, 4, "b2")]);
-        let parks = |own, _: &_| if own == flow(1) { Admission::Park } else { Admission::Take };
+        let parks =
+            |own, _: &_| if own == flow(1) { FlowAdmission::Park } else { FlowAdmission::Take };
         assert_eq!(queue.pop(parks), Some("b1"));
         queue.unpark();
         assert_eq!(take_all(&mut queue), ["a1", "b2"]);

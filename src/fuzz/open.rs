@@ -18,7 +18,7 @@ use super::{
     records,
 };
 use crate::{
-    consensus::{Consensus, Ended, MembershipChange, Options, RestoredLog},
+    consensus::{Consensus, ConsensusFault, MembershipChange, Options, RestoredLog},
     node::Node,
     time::Now,
     wire::{EntryKind, HardState, LogEntry, SnapshotMeta},
@@ -142,7 +142,7 @@ fn drive(mut consensus: Consensus, input: &mut Input) {
             consensus.persisted();
         }
         consensus.persisted();
-        let panicked = matches!(consensus.ended(), Some(Ended::Panicked { .. }));
+        let panicked = matches!(consensus.ended(), Some(ConsensusFault::Panicked { .. }));
         assert!(!panicked, "{:?}", consensus.ended());
         assert!(consensus.term() >= before.0 && consensus.commit() >= before.1, "it goes back");
         if input.is_spent() {

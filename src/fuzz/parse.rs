@@ -12,7 +12,7 @@ use super::samples::{
     real_snapshot, sealed, snapshot_of,
 };
 use crate::{
-    command::{Batch, Entry},
+    command::{CommandBatch, Entry},
     namespace::{Decoder, Namespace},
     path::Path,
     wire::{FRAME_BYTES_MAX, Frame},
@@ -47,11 +47,11 @@ pub(super) fn entry(data: &[u8]) {
             namespace.begin_entry(entry.advance_us, entry.wall_ms);
             entry.commands
         }
-        Err(_) => Batch(Bytes::copy_from_slice(data)),
+        Err(_) => CommandBatch(Bytes::copy_from_slice(data)),
     };
     while let Some(command) = batch.next_command() {
         if let Ok(command) = command {
-            let mut again = Batch(command.encode());
+            let mut again = CommandBatch(command.encode());
             assert_eq!(again.next_command(), Some(Ok(command.clone())), "must round-trip");
             namespace.apply(command);
             namespace.drain_changes();

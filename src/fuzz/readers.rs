@@ -16,7 +16,7 @@ use super::samples::{
     open, populated, real_snapshot, real_store, sealed, snapshot_of, stored,
 };
 use crate::{
-    command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
+    command::{Command, CommandBatch, Entry, KEEP_ALIVES_MAX, KeepAlive},
     config::TXN_OPS_MAX,
     id::{Origin, Secret, SessionId},
     namespace::{Decoder, Namespace},
@@ -190,7 +190,7 @@ fn entry(data: &[u8]) -> Reading {
     Reading::new(bytes.len(), move || {
         let mut batch = match Entry::decode(bytes.clone()) {
             Ok(entry) => entry.commands,
-            Err(_) => Batch(bytes),
+            Err(_) => CommandBatch(bytes),
         };
         while batch.next_command().is_some() {}
     })

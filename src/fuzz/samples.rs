@@ -22,8 +22,8 @@ use crate::{
     release::Release,
     wal::{Fs, MemoryFs, Wal, WalError, WalOptions},
     wire::{
-        Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, EntryKind, Forward, Frame, HardState,
-        Hello, LogEntry, Opening, Pin, Promise, RaftMessage, Refusal,
+        Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, DurablePromise, EntryKind, Forward,
+        Frame, HardState, Hello, LogEntry, Opening, Pin, RaftMessage, Refusal,
     },
 };
 
@@ -67,7 +67,7 @@ pub(super) fn bodies() -> [Body; 20] {
     let entry = LogEntry::new(9, 2, EntryKind::Normal, bytes.clone());
     // The kind 3 is raft's append.
     let message = RaftMessage { kind: 3, term: 2, entries: vec![entry], ..RaftMessage::default() };
-    let promise = Promise::default();
+    let promise = DurablePromise::default();
     let change = MembershipChange::AddLearner(NODE).encode(Bytes::from_static(&[3; 16]));
     let silent = [NODE].into();
     let why = ChangeRefusal { reason: 10, node: 1, number: 5, silent };

@@ -12,7 +12,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use super::{
-    anchor::StoreFacts,
+    anchor::UnstartedStore,
     directory::Directory,
     peers::{Peers, Responder},
     rescue::Rescue,
@@ -23,7 +23,7 @@ use crate::{mutant::Mutant, node::bootstrap_check::listening_period, remote::STA
 /// The check of a store whose node has not started yet.
 #[derive(Debug)]
 pub(super) struct CopyCheck {
-    pub(super) store: StoreFacts,
+    pub(super) store: UnstartedStore,
     /// The addresses at which the original would run.
     pub(super) addresses: BTreeSet<String>,
     /// The time after which an address counts as silent, even if its lookup hangs.
@@ -48,7 +48,7 @@ impl CopyCheck {
     /// With an anchor, the node must also wait until the anchor's record shows that its cluster
     /// still exists.
     pub(super) fn new(
-        store: StoreFacts,
+        store: UnstartedStore,
         settings: &Settings,
         directory: &Directory,
         now: Duration,

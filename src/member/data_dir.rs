@@ -34,14 +34,14 @@ pub(crate) struct DataDir {
 
 /// An open store.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(super) struct InstanceStore {
     pub(super) id: NodeId,
     pub(super) log: Log,
     /// The state that was read from the files.
     pub(super) restored: Restored,
 }
 
-impl Store {
+impl InstanceStore {
     /// Returns whether the store was created by a founder to bootstrap a cluster, and not to join
     /// one. Returns `None` if no node has used it.
     pub(super) fn is_of_founder(&self) -> Option<bool> {
@@ -67,7 +67,7 @@ impl DataDir {
     }
 
     /// Opens the store, or returns `None` if there is none.
-    pub(super) fn open_store(&mut self) -> Result<Option<Store>, WalError> {
+    pub(super) fn open_store(&mut self) -> Result<Option<InstanceStore>, WalError> {
         if let Some(id) = self.owner()? {
             return self.open_or_create(id).map(Some);
         }
@@ -79,7 +79,7 @@ impl DataDir {
     }
 
     /// Creates an empty store. An existing one, which must be closed, is set aside first.
-    pub(super) fn create_store(&mut self, id: NodeId) -> Result<Store, WalError> {
+    pub(super) fn create_store(&mut self, id: NodeId) -> Result<InstanceStore, WalError> {
         if !self.store_files()?.is_empty() {
             self.set_aside()?;
         }
@@ -259,14 +259,14 @@ impl DataDir {
         Ok(self.read_text(MOVING)?.and_then(|text| text.parse().ok()))
     }
 
-    fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
+    fn open_or_create(&mut self, id: NodeId) -> Result<InstanceStore, WalError> {
         // The log takes its random bytes from here, so that a simulation is repeatable. Its entries
         // are streamed, so that a long log need not be in memory all at once.
         let entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
         let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
         let fs = Arc::clone(&self.fs);
         let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
-        Ok(Store { id, log: Log::Wal(Box::new(wal)), restored })
+        Ok(InstanceStore { id, log: Log::Wal(Box::new(wal)), restored })
     }
 
     fn random_bytes(&mut self) -> Result<[u8; 16], WalError> {

@@ -8,15 +8,15 @@
 //! exchanges *introductions*: descriptions of the two processes. A *lineage* identifies one history
 //! of the cluster, and each bootstrap, restore or rescue starts a new one.
 //!
-//! A peer's `Stage` says whether it is empty, is bootstrapping, only joins, or is a member with
-//! data. Its `succeeded` lists the clusters that its own has replaced in a rescue, and
+//! A peer's `InstanceStage` says whether it is empty, is bootstrapping, only joins, or is a member
+//! with data. Its `succeeded` lists the clusters that its own has replaced in a rescue, and
 //! `descends_from` also covers a restore. The *listening period* is the time for which empty
 //! founders look for an existing cluster before they bootstrap.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 
 use super::{
-    introduction::{Introduction, Stage},
+    introduction::{InstanceStage, Introduction},
     peers::{Peers, Responder},
     settings::Settings,
 };
@@ -24,7 +24,8 @@ use crate::{
     collections::CollectOrdered,
     id::{Lineage, NodeId},
     node::bootstrap_check::{
-        BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait, listening_period,
+        BootstrapApproval, BootstrapCheck, BootstrapWait, CheckOptions, Name, ProcessId,
+        ReportedState, listening_period,
     },
     tcp::ProbeError,
 };
@@ -34,9 +35,9 @@ use crate::{
 pub(super) enum Decision {
     /// Wait, for this reason.
     Wait(String),
-    /// Bootstrap the cluster as the founder with this id. The `Permit` is the bootstrap check's
-    /// permission to do so, and is unrelated to a leader's permit to serve.
-    Bootstrap(NodeId, Permit),
+    /// Bootstrap the cluster as the founder with this id. The `BootstrapApproval` is the bootstrap
+    /// check's permission to do so, and is unrelated to a leader's permit to serve.
+    Bootstrap(NodeId, BootstrapApproval),
     Join(Cluster),
 }
 
@@ -71,7 +72,7 @@ pub(super) fn find_cluster(
     peers: &Peers,
     now: Duration,
 ) -> Result<Option<Cluster>, Ambiguity> {
-    let all: Vec<&Introduction> = peers.recent(Stage::Member, now).collect();
+    let all: Vec<&Introduction> = peers.recent(InstanceStage::Member, now).collect();
     let mut members = Vec::new();
     for &peer in &all {
         if !peer.lineage.is_some_and(|lineage| is_obsolete(lineage, &all, settings, peers)) {
@@ -127,9 +128,9 @@ fn has_lost_majority(settings: &Settings, peers: &Peers, lineage: Lineage) -> bo
     let mut lost = 0;
     for address in &settings.founders {
         // A founder whose lineage is unknown may have the data, so `may_share` accepts it.
-        let lacks_data = peers
-            .responder(address)
-            .is_some_and(|peer| peer.stage != Stage::Member || !peer.may_share(Some(lineage)));
+        let lacks_data = peers.responder(address).is_some_and(|peer| {
+            peer.stage != InstanceStage::Member || !peer.may_share(Some(lineage))
+        });
         if lacks_data || peers.is_itself(address) {
             lost += 1;
         }
@@ -171,16 +172,16 @@ pub(super) fn report(
     let is_own = peer.nonce == settings.nonce;
     let report = match peer.stage {
         // An instance that reaches itself at a founder address is one of the empty founders.
-        _ if is_own => Report::Empty,
-        Stage::Member => Report::Data,
+        _ if is_own => ReportedState::Empty,
+        InstanceStage::Member => ReportedState::Data,
         // Such a peer waits for an existing cluster, which is a reason not to bootstrap one.
-        Stage::Joining => Report::OnlyJoins,
-        Stage::Empty | Stage::Bootstrapping => {
+        InstanceStage::Joining => ReportedState::OnlyJoins,
+        InstanceStage::Empty | InstanceStage::Bootstrapping => {
             // An instance that has only seeds lists no founders, which is no disagreement.
             if peer.founders.is_empty() || peer.founders == settings.founders {
-                Report::Empty
+                ReportedState::Empty
             } else {
-                Report::OtherFounders(Some(list(&peer.founders)))
+                ReportedState::OtherFounders(Some(list(&peer.founders)))
             }
         }
     };
@@ -188,7 +189,7 @@ pub(super) fn report(
     // The check must know which process claims each founder address. A process claims the address
     // at which its own probes reach itself. The claim of a member is ignored, because after a
     // restart it may still claim the address that it has lost.
-    if peer.stage != Stage::Member {
+    if peer.stage != InstanceStage::Member {
         if let Some(claim) = &peer.location.founder {
             check.claimed(&name(claim), process(peer.nonce), now);
         }
@@ -292,7 +293,7 @@ impl Discovery<'_> {
     }
 
     /// Describes the bootstrap check's reason to wait, with the results of the probes.
-    pub(super) fn explain(&self, wait: &Wait) -> String {
+    pub(super) fn explain(&self, wait: &BootstrapWait) -> String {
         let Settings { founders, seeds, .. } = self.settings;
         match wait {
             _ if founders.is_empty() => format!(
@@ -302,16 +303,16 @@ impl Discovery<'_> {
             ),
             // A standalone member only waits for the answer to its own first probe, and its user
             // knows of no founders.
-            Wait::SilentFounders(_) if founders.iter().eq([STANDALONE_ADDRESS]) => {
+            BootstrapWait::SilentFounders(_) if founders.iter().eq([STANDALONE_ADDRESS]) => {
                 super::controller::STARTING.to_owned()
             }
-            Wait::SilentFounders(names) => {
+            BootstrapWait::SilentFounders(names) => {
                 // The check's message is reused, with the results of the probes in place of the
                 // bare names.
                 let silent = founders.iter().filter(|address| names.contains(&name(address)));
-                Wait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
+                BootstrapWait::SilentFounders(vec![name(&self.describe(silent))]).to_string()
             }
-            Wait::Shared(founder) => {
+            BootstrapWait::Shared(founder) => {
                 // Several processes answer at one founder address. With only one socket address,
                 // that is a load balancer.
                 let sockets = self.peers.answering_sockets(&founder.to_string());
@@ -319,15 +320,18 @@ impl Discovery<'_> {
                 let found = if found.len() > 1 { found.join(", ") } else { "them in turn".into() };
                 format!("{wait}. Probes have reached {found}")
             }
-            Wait::Pending(pending) => {
+            BootstrapWait::Pending(pending) => {
                 match self.peers.running_process_error(&pending.to_string()) {
                     Some(error) => {
-                        Wait::Pending(name(&format!("{pending} ({})", error.why))).to_string()
+                        BootstrapWait::Pending(name(&format!("{pending} ({})", error.why)))
+                            .to_string()
                     }
                     None => wait.to_string(),
                 }
             }
-            Wait::OtherFounders(..) => format!("{wait}. This one lists {}", list(founders)),
+            BootstrapWait::OtherFounders(..) => {
+                format!("{wait}. This one lists {}", list(founders))
+            }
             _ => wait.to_string(),
         }
     }

@@ -29,7 +29,7 @@ use crate::{
 
 /// The part of an instance's lifecycle that its peers see. The numbers are those on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Stage {
+pub(super) enum InstanceStage {
     /// The instance has no data, and may bootstrap a cluster.
     #[default]
     Empty = 1,
@@ -46,7 +46,7 @@ pub(super) enum Stage {
 pub(super) struct Introduction {
     /// Identifies the process, so that an instance recognizes a probe of itself.
     pub(super) nonce: u64,
-    pub(super) stage: Stage,
+    pub(super) stage: InstanceStage,
     /// The sender's member id, or `None` while it runs no node.
     pub(super) id: Option<NodeId>,
     /// The sender's addresses. `address` is empty until the sender knows whether it is a founder,
@@ -220,10 +220,10 @@ impl Introduction {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let record = proto::IntroductionRecord::decode(bytes).ok()?;
         let stage = match record.stage {
-            1 => Stage::Empty,
-            2 => Stage::Bootstrapping,
-            3 => Stage::Joining,
-            4 => Stage::Member,
+            1 => InstanceStage::Empty,
+            2 => InstanceStage::Bootstrapping,
+            3 => InstanceStage::Joining,
+            4 => InstanceStage::Member,
             _ => return None,
         };
 
@@ -385,7 +385,7 @@ mod tests {
         };
         let introduction = Introduction {
             nonce: 9,
-            stage: Stage::Joining,
+            stage: InstanceStage::Joining,
             id: Some(id),
             location: location(":7001"),
             founders: ["a:1", "b:1"].map(str::to_owned).into(),

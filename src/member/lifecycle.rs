@@ -51,7 +51,7 @@ pub(super) enum Lifecycle {
 
 /// An occurrence that can change the state of an instance.
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum LifecycleEvent {
     /// The directory has no store, or its store was set aside. Discovery begins at this time.
     StoreAbsent(Duration),
     /// The store has a member's data. That member's recorded addresses must be probed first,
@@ -84,52 +84,52 @@ pub(super) enum Event {
 
 impl Lifecycle {
     /// Moves to the next state. An event that does not apply to the current state is ignored.
-    pub(super) fn apply(&mut self, event: Event) {
+    pub(super) fn apply(&mut self, event: LifecycleEvent) {
         // The old state is moved out, so that its contents can pass to the new one. `Starting` only
         // fills the gap.
         *self = match (mem::replace(self, Self::Starting), event) {
-            (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
-            (Self::Starting, Event::StoreFound(check)) => Self::Verifying(check),
+            (Self::Starting | Self::Discovering(_), LifecycleEvent::BootstrapStarted) => Self::Bootstrapping,
+            (Self::Starting, LifecycleEvent::StoreFound(check)) => Self::Verifying(check),
             // A rescue that was requested during the check has waited for its end.
-            (Self::Verifying(check), Event::Admitted) => match check.rescue {
+            (Self::Verifying(check), LifecycleEvent::Admitted) => match check.rescue {
                 Some(rescue) => Self::Rescuing(rescue),
                 None => Self::Active,
             },
-            (Self::Discovering(_), Event::JoinStarted(lineage))
-            | (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
-            (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
+            (Self::Discovering(_), LifecycleEvent::JoinStarted(lineage))
+            | (Self::Joining(_), LifecycleEvent::ClusterFound(lineage)) => Self::Joining(lineage),
+            (Self::Starting | Self::Bootstrapping | Self::Joining(_), LifecycleEvent::Admitted)
             // A rescue that a crash has interrupted is completed right at the start.
-            | (Self::Starting, Event::RescueCompleted) => Self::Active,
-            (Self::Bootstrapping | Self::Joining(_) | Self::Active, Event::Superseded) => {
+            | (Self::Starting, LifecycleEvent::RescueCompleted) => Self::Active,
+            (Self::Bootstrapping | Self::Joining(_) | Self::Active, LifecycleEvent::Superseded) => {
                 Self::Retiring
             }
 
-            (Self::Active, Event::RescueRequested(rescue)) => Self::Rescuing(rescue),
-            (mut state, Event::RescueRequested(rescue)) => {
+            (Self::Active, LifecycleEvent::RescueRequested(rescue)) => Self::Rescuing(rescue),
+            (mut state, LifecycleEvent::RescueRequested(rescue)) => {
                 state.queue_or_refuse_rescue(rescue);
                 state
             }
-            (Self::Rescuing(rescue), Event::RescueRefused(error)) => {
+            (Self::Rescuing(rescue), LifecycleEvent::RescueRefused(error)) => {
                 rescue.request.finish(&Err(error));
                 Self::Active
             }
-            (Self::Rescuing(rescue), Event::RescueApproved) => Self::Replacing(rescue),
-            (Self::Replacing(rescue), Event::RescueCompleted) => {
+            (Self::Rescuing(rescue), LifecycleEvent::RescueApproved) => Self::Replacing(rescue),
+            (Self::Replacing(rescue), LifecycleEvent::RescueCompleted) => {
                 rescue.request.finish(&Ok(()));
                 Self::Active
             }
 
             // The remaining events apply in every state but the final one.
             (stopped @ Self::Stopped { .. }, _) => stopped,
-            (state, Event::StoreAbsent(since)) => {
+            (state, LifecycleEvent::StoreAbsent(since)) => {
                 state.abort_rescue(RescueError::NoState);
                 Self::Discovering(since)
             }
-            (state, Event::DamageFound(repair)) => {
+            (state, LifecycleEvent::DamageFound(repair)) => {
                 state.abort_rescue(RescueError::NoState);
                 Self::Damaged(repair)
             }
-            (state, Event::Stopped { reason, has_left }) => {
+            (state, LifecycleEvent::Stopped { reason, has_left }) => {
                 state.abort_rescue(RescueError::Ended { why: reason.clone() });
                 Self::Stopped { reason, has_left }
             }

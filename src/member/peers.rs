@@ -11,7 +11,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::introduction::{Introduction, Stage};
+use super::introduction::{InstanceStage, Introduction};
 use crate::{
     collections::{self, CollectOrdered, SmallMap, SmallMapExt},
     id::NodeId,
@@ -350,7 +350,7 @@ impl Peers {
     /// (`RECENT`).
     pub(super) fn recent(
         &self,
-        stage: Stage,
+        stage: InstanceStage,
         now: Duration,
     ) -> impl Iterator<Item = &Introduction> {
         self.heard_since(now.saturating_sub(RECENT)).filter(move |peer| peer.stage == stage)

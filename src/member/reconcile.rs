@@ -18,7 +18,7 @@ use crate::{config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
 
 /// One change of the membership or of the leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Change {
+pub(crate) enum ClusterChange {
     /// Adds this instance as a learner.
     Add(NodeId),
     Promote(NodeId),
@@ -28,7 +28,7 @@ pub(crate) enum Change {
     HandOver(NodeId),
 }
 
-impl Change {
+impl ClusterChange {
     /// Returns the member that the change concerns.
     pub(super) fn member(self) -> NodeId {
         let (Self::Add(id)
@@ -42,9 +42,9 @@ impl Change {
 
 /// The leader's view of its cluster.
 #[derive(Debug)]
-pub(super) struct Membership<'a> {
+pub(super) struct ObservedMembership<'a> {
     pub(super) leader: NodeId,
-    pub(super) members: Vec<MemberState<'a>>,
+    pub(super) members: Vec<ObservedMember<'a>>,
     /// The instances that ask to be added, and are not members yet.
     pub(super) applicants: Vec<NodeId>,
     /// The desired number of voters, or 0 if the leader knows no founders.
@@ -61,7 +61,7 @@ pub(super) struct Membership<'a> {
 
 /// The leader's view of one member.
 #[derive(Clone, Debug)]
-pub(super) struct MemberState<'a> {
+pub(super) struct ObservedMember<'a> {
     pub(super) id: NodeId,
     pub(super) is_voter: bool,
     /// Whether the member is responsive and has caught up.
@@ -78,7 +78,7 @@ pub(super) struct MemberState<'a> {
     pub(super) verified_for: Duration,
 }
 
-impl MemberState<'_> {
+impl ObservedMember<'_> {
     /// Returns whether the member is synced, and stays in the cluster.
     fn is_available(&self) -> bool {
         self.is_synced && !self.leaves
@@ -92,19 +92,19 @@ impl MemberState<'_> {
     }
 }
 
-impl<'a> Membership<'a> {
+impl<'a> ObservedMembership<'a> {
     /// Returns the changes that the cluster needs now, the most urgent first.
-    pub(super) fn changes(&self) -> Vec<Change> {
+    pub(super) fn changes(&self) -> Vec<ClusterChange> {
         let mut changes = Vec::new();
         changes.extend(self.fill_vacancy().or_else(|| self.replace_stand_in()));
         changes.extend(self.replace_dead_voter());
         changes.extend(self.release_leaving_voter());
         for learner in self.learners() {
             if self.must_remove_learner(learner) {
-                changes.push(Change::Remove(learner.id));
+                changes.push(ClusterChange::Remove(learner.id));
             }
         }
-        changes.extend(self.applicants.iter().map(|id| Change::Add(*id)));
+        changes.extend(self.applicants.iter().map(|id| ClusterChange::Add(*id)));
         changes.extend(self.demote_surplus_voter());
         changes.extend(self.return_vote_to_founder());
         changes
@@ -118,11 +118,11 @@ impl<'a> Membership<'a> {
             match self.changes().first().copied() {
                 // The state of an applicant is unknown, so no prediction is possible beyond its
                 // arrival.
-                None | Some(Change::Add(_)) => break,
-                Some(Change::Promote(id)) if id == learner => return true,
-                Some(Change::HandOver(id)) => self.leader = id,
-                Some(Change::Remove(id)) => self.members.retain(|member| member.id != id),
-                Some(Change::Promote(id) | Change::Demote(id)) => {
+                None | Some(ClusterChange::Add(_)) => break,
+                Some(ClusterChange::Promote(id)) if id == learner => return true,
+                Some(ClusterChange::HandOver(id)) => self.leader = id,
+                Some(ClusterChange::Remove(id)) => self.members.retain(|member| member.id != id),
+                Some(ClusterChange::Promote(id) | ClusterChange::Demote(id)) => {
                     for member in &mut self.members {
                         if member.id == id {
                             member.is_voter = !member.is_voter;
@@ -134,33 +134,33 @@ impl<'a> Membership<'a> {
         false
     }
 
-    fn voters(&self) -> impl Iterator<Item = &MemberState<'a>> {
+    fn voters(&self) -> impl Iterator<Item = &ObservedMember<'a>> {
         self.members.iter().filter(|member| member.is_voter)
     }
 
-    fn learners(&self) -> impl Iterator<Item = &MemberState<'a>> {
+    fn learners(&self) -> impl Iterator<Item = &ObservedMember<'a>> {
         self.members.iter().filter(|member| !member.is_voter)
     }
 
     /// Returns the learners that hold a founder address and are ready to vote.
-    fn candidates(&self) -> impl Iterator<Item = &MemberState<'a>> {
+    fn candidates(&self) -> impl Iterator<Item = &ObservedMember<'a>> {
         self.learners()
             .filter(|learner| learner.is_available() && learner.verified_for >= VERIFIED_MIN)
     }
 
     /// Returns whether promoting `learner` could give one machine two votes. A synced voter that is
     /// leaving does not count, because it is removed right after the promotion.
-    fn duplicates_voter(&self, learner: &MemberState<'a>) -> bool {
+    fn duplicates_voter(&self, learner: &ObservedMember<'a>) -> bool {
         self.voters().any(|voter| voter.overlaps(learner) && !(voter.leaves && voter.is_synced))
     }
 
     /// Returns whether `learner` shares no address with a voter, apart from the voter `removed`.
-    fn has_own_address(&self, learner: &MemberState<'a>, removed: Option<NodeId>) -> bool {
+    fn has_own_address(&self, learner: &ObservedMember<'a>, removed: Option<NodeId>) -> bool {
         self.voters().all(|voter| Some(voter.id) == removed || !voter.overlaps(learner))
     }
 
     /// Promotes a founder while there are too few voters.
-    fn fill_vacancy(&self) -> Option<Change> {
+    fn fill_vacancy(&self) -> Option<ClusterChange> {
         let voters = self.voters().count();
         if voters >= self.founder_count {
             return None;
@@ -176,19 +176,19 @@ impl<'a> Membership<'a> {
             || candidates.next().is_some()
             || voters + 1 == self.founder_count
             || self.awaits_restored_voters;
-        if is_useful { Some(Change::Promote(first.id)) } else { None }
+        if is_useful { Some(ClusterChange::Promote(first.id)) } else { None }
     }
 
     /// Gives the vacant vote of a stand-in to any healthy learner.
-    fn replace_stand_in(&self) -> Option<Change> {
+    fn replace_stand_in(&self) -> Option<ClusterChange> {
         if !self.lacks_stand_in || self.voters().count() >= self.founder_count {
             return None;
         }
-        self.next_stand_in(None).map(|learner| Change::Promote(learner.id))
+        self.next_stand_in(None).map(|learner| ClusterChange::Promote(learner.id))
     }
 
     /// Returns a healthy learner that could vote once the voter `dead` has been removed.
-    fn next_stand_in(&self, dead: Option<NodeId>) -> Option<&MemberState<'a>> {
+    fn next_stand_in(&self, dead: Option<NodeId>) -> Option<&ObservedMember<'a>> {
         // Only founders may end the wait after a restore. Two restores of one backup could each
         // find other learners, but only one can have a majority of the founders.
         if self.awaits_restored_voters {
@@ -202,7 +202,7 @@ impl<'a> Membership<'a> {
     ///
     /// In the opposite order, the failure of the replacement would leave only two of four voters
     /// up, which are no quorum.
-    fn replace_dead_voter(&self) -> Option<Change> {
+    fn replace_dead_voter(&self) -> Option<ClusterChange> {
         // Without founders, the leader does not know how many voters the cluster should keep.
         if self.founder_count == 0 {
             return None;
@@ -210,7 +210,7 @@ impl<'a> Membership<'a> {
         let dead = self.voters().find(|voter| self.is_gone(voter))?;
         // A surplus voter needs no replacement.
         if self.voters().count() > self.founder_count {
-            return Some(Change::Remove(dead.id));
+            return Some(ClusterChange::Remove(dead.id));
         }
 
         // The voter is removed only once a replacement is ready.
@@ -226,14 +226,14 @@ impl<'a> Membership<'a> {
             None => return None,
         };
         if Mutant::PromotesFirst.active() {
-            return Some(Change::Promote(replacement.id));
+            return Some(ClusterChange::Promote(replacement.id));
         }
-        Some(Change::Remove(dead.id))
+        Some(ClusterChange::Remove(dead.id))
     }
 
     /// Returns whether `voter` is silent and is not expected back, because it is a stand-in or
     /// another member has taken over its address.
-    fn is_gone(&self, voter: &MemberState<'a>) -> bool {
+    fn is_gone(&self, voter: &ObservedMember<'a>) -> bool {
         if voter.claim.is_none() && voter.silent_for >= STAND_IN_SILENCE_MAX {
             return true;
         }
@@ -248,14 +248,14 @@ impl<'a> Membership<'a> {
     }
 
     /// Gives the vote of a leaving voter to a learner, and then removes it.
-    fn release_leaving_voter(&self) -> Option<Change> {
+    fn release_leaving_voter(&self) -> Option<ClusterChange> {
         // With a surplus voter, the successor has been promoted already. Without founders, one
         // voter must remain.
         if self.voters().count() > self.founder_count.max(1) {
             // A voter that is not synced goes first, because the quorum does not depend on it.
             let voter =
                 self.voters().filter(|voter| voter.leaves).min_by_key(|voter| voter.is_synced)?;
-            return self.unless_leader(voter, Change::Remove(voter.id));
+            return self.unless_leader(voter, ClusterChange::Remove(voter.id));
         }
 
         // Only founders may end the wait after a restore (see `next_stand_in`).
@@ -271,11 +271,11 @@ impl<'a> Membership<'a> {
             .learners()
             .filter(|learner| learner.is_available() && !self.duplicates_voter(learner))
             .min_by_key(|learner| learner.claim.is_none())?;
-        Some(Change::Promote(successor.id))
+        Some(ClusterChange::Promote(successor.id))
     }
 
     /// Returns whether `learner` leaves, has been replaced, or has been silent for a long time.
-    fn must_remove_learner(&self, learner: &MemberState<'a>) -> bool {
+    fn must_remove_learner(&self, learner: &ObservedMember<'a>) -> bool {
         let is_replaced = learner.silent_for >= REPLACED_SILENCE_MAX
             && self
                 .members
@@ -288,18 +288,18 @@ impl<'a> Membership<'a> {
     }
 
     /// Demotes a voter that is not a founder, if enough healthy voters remain.
-    fn demote_surplus_voter(&self) -> Option<Change> {
+    fn demote_surplus_voter(&self) -> Option<ClusterChange> {
         let available = self.voters().filter(|voter| voter.is_available()).count();
         if available <= self.founder_count {
             return None;
         }
         let voter = self.demotable_stand_in()?;
-        self.unless_leader(voter, Change::Demote(voter.id))
+        self.unless_leader(voter, ClusterChange::Demote(voter.id))
     }
 
     /// Promotes a founder in place of a healthy voter that is not one, which is demoted next.
-    fn return_vote_to_founder(&self) -> Option<Change> {
-        let is_stable = self.voters().all(MemberState::is_available);
+    fn return_vote_to_founder(&self) -> Option<ClusterChange> {
+        let is_stable = self.voters().all(ObservedMember::is_available);
         let is_complete = self.voters().count() == self.founder_count;
         if !is_stable || !is_complete || self.demotable_stand_in().is_none() {
             return None;
@@ -307,11 +307,11 @@ impl<'a> Membership<'a> {
         let founder = self.candidates().find(|candidate| {
             !self.duplicates_voter(candidate) && candidate.verified_for >= STABLE_CLAIM_MIN
         })?;
-        Some(Change::Promote(founder.id))
+        Some(ClusterChange::Promote(founder.id))
     }
 
     /// Returns a healthy stand-in that may be demoted, preferably not the leader.
-    fn demotable_stand_in(&self) -> Option<&MemberState<'a>> {
+    fn demotable_stand_in(&self) -> Option<&ObservedMember<'a>> {
         if !self.may_demote || self.founder_count == 0 {
             return None;
         }
@@ -321,14 +321,18 @@ impl<'a> Membership<'a> {
     }
 
     /// Returns `change`, or a leadership transfer if it would affect the leader.
-    fn unless_leader(&self, voter: &MemberState<'a>, change: Change) -> Option<Change> {
+    fn unless_leader(
+        &self,
+        voter: &ObservedMember<'a>,
+        change: ClusterChange,
+    ) -> Option<ClusterChange> {
         if voter.id != self.leader {
             return Some(change);
         }
         let others = self.voters().filter(|other| other.id != voter.id && other.is_available());
         // A founder is preferred, because a stand-in may be the next to lose its vote.
         let next_leader = others.min_by_key(|other| other.claim.is_none())?;
-        Some(Change::HandOver(next_leader.id))
+        Some(ClusterChange::HandOver(next_leader.id))
     }
 }
 
@@ -349,16 +353,16 @@ const LEARNER_SILENCE_MAX: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
-    use super::{Change::*, *};
+    use super::{ClusterChange::*, *};
 
     fn id(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")
     }
 
     /// A healthy learner at `address`. The founder addresses are `a`, `b` and `c`.
-    fn learner(number: u64, address: &'static str) -> MemberState<'static> {
+    fn learner(number: u64, address: &'static str) -> ObservedMember<'static> {
         let claim = Some(address).filter(|it| ["a", "b", "c"].contains(it));
-        MemberState {
+        ObservedMember {
             id: id(number),
             is_voter: false,
             is_synced: true,
@@ -370,18 +374,18 @@ mod tests {
         }
     }
 
-    fn voter(number: u64, address: &'static str) -> MemberState<'static> {
-        MemberState { is_voter: true, ..learner(number, address) }
+    fn voter(number: u64, address: &'static str) -> ObservedMember<'static> {
+        ObservedMember { is_voter: true, ..learner(number, address) }
     }
 
     /// Returns `member` after it has been unresponsive for `silent_for`.
-    fn silent(member: MemberState<'static>, silent_for: Duration) -> MemberState<'static> {
-        MemberState { is_synced: false, silent_for, verified_for: Duration::ZERO, ..member }
+    fn silent(member: ObservedMember<'static>, silent_for: Duration) -> ObservedMember<'static> {
+        ObservedMember { is_synced: false, silent_for, verified_for: Duration::ZERO, ..member }
     }
 
     /// A cluster in which members 1 and 2 are healthy voters at `a` and `b`, and 1 leads.
-    fn cluster(others: &[MemberState<'static>]) -> Membership<'static> {
-        Membership {
+    fn cluster(others: &[ObservedMember<'static>]) -> ObservedMembership<'static> {
+        ObservedMembership {
             leader: id(1),
             members: [&[voter(1, "a"), voter(2, "b")], others].concat(),
             applicants: Vec::new(),
@@ -393,7 +397,7 @@ mod tests {
     }
 
     /// Returns the changes that the leader chooses in the `cluster` with these further members.
-    fn changes(others: &[MemberState<'static>]) -> Vec<Change> {
+    fn changes(others: &[ObservedMember<'static>]) -> Vec<ClusterChange> {
         cluster(others).changes()
     }
 
@@ -405,7 +409,7 @@ mod tests {
 
         // The voter stays while the learner lags, while the learner is no founder, and while the
         // voter's silence is too short.
-        let catching_up = MemberState { is_synced: false, ..learner(4, "c") };
+        let catching_up = ObservedMember { is_synced: false, ..learner(4, "c") };
         assert_eq!(changes(&[dead.clone(), catching_up]), []);
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
         assert_eq!(
@@ -416,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_learner_knows_whether_it_will_be_promoted() {
-        let will_vote = |others: &[MemberState<'static>]| cluster(others).will_promote(id(4));
+        let will_vote = |others: &[ObservedMember<'static>]| cluster(others).will_promote(id(4));
         assert!(
             will_vote(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), learner(4, "c")]),
             "after a removal"
@@ -425,7 +429,7 @@ mod tests {
         assert!(will_vote(&[voter(3, "x"), learner(4, "c")]), "in place of a stand-in");
         assert!(!will_vote(&[voter(3, "c"), learner(4, "c")]), "the voter is alive");
         assert!(!will_vote(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), learner(4, "x")]));
-        let alone = |members| Membership { members, ..cluster(&[]) }.will_promote(id(4));
+        let alone = |members| ObservedMembership { members, ..cluster(&[]) }.will_promote(id(4));
         assert!(!alone(vec![voter(1, "a"), learner(4, "c")]), "new voters come in pairs");
         assert!(alone(vec![voter(1, "a"), learner(2, "b"), learner(4, "c")]));
         assert!(!will_vote(&[learner(3, "c"), learner(4, "x")]), "another learner is promoted");
@@ -434,7 +438,7 @@ mod tests {
     #[test]
     fn a_wrong_dns_answer_takes_no_vote_away() {
         assert_eq!(changes(&[voter(3, "c"), learner(4, "c")]), [], "the voter is healthy");
-        let unverified = MemberState { verified_for: Duration::ZERO, ..learner(4, "c") };
+        let unverified = ObservedMember { verified_for: Duration::ZERO, ..learner(4, "c") };
         assert_eq!(changes(&[silent(voter(3, "c"), STAND_IN_SILENCE_MAX), unverified]), []);
         assert_eq!(
             changes(&[silent(voter(3, "b"), STAND_IN_SILENCE_MAX)]),
@@ -453,17 +457,18 @@ mod tests {
         assert_eq!(changes(&[voter(3, "x"), silent(voter(4, "c"), REPLACED_SILENCE_MAX)]), []);
 
         let led_by_stand_in =
-            Membership { leader: id(3), ..cluster(&[voter(3, "x"), voter(4, "c")]) };
+            ObservedMembership { leader: id(3), ..cluster(&[voter(3, "x"), voter(4, "c")]) };
         assert_eq!(led_by_stand_in.changes(), [HandOver(id(1))]);
         for founder in [learner(4, "c"), voter(4, "c")] {
-            let disputed = Membership { may_demote: false, ..cluster(&[voter(3, "x"), founder]) };
+            let disputed =
+                ObservedMembership { may_demote: false, ..cluster(&[voter(3, "x"), founder]) };
             assert_eq!(disputed.changes(), []);
         }
     }
 
     #[test]
     fn a_leaving_voter_gives_its_vote_to_a_founder_if_there_is_one() {
-        let leaving = MemberState { leaves: true, ..voter(5, "old") };
+        let leaving = ObservedMember { leaves: true, ..voter(5, "old") };
         let both = [learner(3, "x"), learner(4, "c"), leaving.clone()];
         assert_eq!(changes(&both), [Promote(id(4))]);
         assert_eq!(changes(&[learner(3, "x"), leaving.clone()]), [Promote(id(3))]);
@@ -473,10 +478,10 @@ mod tests {
 
     #[test]
     fn only_founders_complete_a_restored_cluster() {
-        let leaving = MemberState { leaves: true, ..voter(1, "a") };
+        let leaving = ObservedMember { leaves: true, ..voter(1, "a") };
         let with = |other| {
             let members = vec![leaving.clone(), other];
-            Membership { members, awaits_restored_voters: true, ..cluster(&[]) }.changes()
+            ObservedMembership { members, awaits_restored_voters: true, ..cluster(&[]) }.changes()
         };
         assert_eq!(with(learner(2, "x")), []);
         assert_eq!(with(learner(2, "b")), [Promote(id(2))]);
@@ -484,7 +489,7 @@ mod tests {
 
     #[test]
     fn dead_learners_make_room_in_a_full_cluster() {
-        let dead = |number| MemberState {
+        let dead = |number| ObservedMember {
             address: None,
             ..silent(learner(number, "x"), STAND_IN_SILENCE_MAX)
         };
@@ -520,9 +525,11 @@ mod tests {
         assert_eq!(changes(&dead("x", REPLACED_SILENCE_MAX)), []);
         assert_eq!(changes(&dead("c", STAND_IN_SILENCE_MAX)), []);
 
-        // The third vote is vacant. The arguments are the two flags of `Membership`, and a learner.
+        // The third vote is vacant. The arguments are the two flags of `ObservedMembership`, and a
+        // learner.
         let vacant = |lacks_stand_in, awaits_restored_voters, other| {
-            Membership { lacks_stand_in, awaits_restored_voters, ..cluster(&[other]) }.changes()
+            ObservedMembership { lacks_stand_in, awaits_restored_voters, ..cluster(&[other]) }
+                .changes()
         };
         assert_eq!(vacant(true, false, learner(4, "x")), [Promote(id(4))]);
         // A vacancy that no stand-in has left is kept for a founder.
@@ -539,15 +546,15 @@ mod tests {
         assert_eq!(changes(&[voter(3, "c"), dead, learner(5, "x")]), [Remove(id(4))]);
     }
 
-    fn leaving(member: MemberState<'static>) -> MemberState<'static> {
-        MemberState { leaves: true, ..member }
+    fn leaving(member: ObservedMember<'static>) -> ObservedMember<'static> {
+        ObservedMember { leaves: true, ..member }
     }
 
     #[test]
     fn members_are_the_same_machine_only_if_they_share_a_known_address_or_claim() {
         let dead = silent(learner(4, "x"), REPLACED_SILENCE_MAX);
         assert_eq!(changes(&[voter(3, "c"), dead.clone(), learner(5, "y")]), []);
-        let unlocated = |member| MemberState { address: None, ..member };
+        let unlocated = |member| ObservedMember { address: None, ..member };
         assert_eq!(
             changes(&[voter(3, "c"), unlocated(dead.clone()), unlocated(learner(5, "y"))]),
             []
@@ -555,14 +562,14 @@ mod tests {
         let also_dead = silent(learner(5, "x"), REPLACED_SILENCE_MAX);
         assert_eq!(changes(&[voter(3, "c"), dead, also_dead]), []);
 
-        let moved = MemberState { address: Some("10.0.0.4"), ..learner(4, "c") };
+        let moved = ObservedMember { address: Some("10.0.0.4"), ..learner(4, "c") };
         assert_eq!(changes(&[silent(voter(3, "c"), REPLACED_SILENCE_MAX), moved]), [Remove(id(3))]);
     }
 
     #[test]
     fn only_a_healthy_learner_on_another_machine_than_the_voters_is_promoted() {
         // Learner 4 is not promoted if it lags or leaves, or if it is at `b`, where voter 2 runs.
-        let lagging = |member| MemberState { is_synced: false, ..member };
+        let lagging = |member| ObservedMember { is_synced: false, ..member };
         assert_eq!(changes(&[lagging(learner(4, "c"))]), []);
         assert_eq!(changes(&[leaving(learner(4, "c"))]), [Remove(id(4))]);
         assert_eq!(changes(&[leaving(voter(3, "x")), lagging(learner(4, "y"))]), []);
@@ -572,45 +579,46 @@ mod tests {
         // A leaving voter may share its machine with its successor only if it is sure to go next.
         assert_eq!(changes(&[leaving(voter(3, "x")), learner(4, "x")]), [Promote(id(4))]);
         let members = vec![voter(1, "a"), lagging(leaving(voter(2, "b"))), learner(4, "b")];
-        assert_eq!(Membership { members, ..cluster(&[]) }.changes(), []);
+        assert_eq!(ObservedMembership { members, ..cluster(&[]) }.changes(), []);
     }
 
     #[test]
     fn a_vacancy_is_filled_if_that_adds_tolerance_or_completes_the_founders() {
         // The cluster has two voters. A third adds tolerance, unless only two founders exist.
-        let with =
-            |founder_count, other| Membership { founder_count, ..cluster(&[other]) }.changes();
+        let with = |founder_count, other| {
+            ObservedMembership { founder_count, ..cluster(&[other]) }.changes()
+        };
         assert_eq!(with(5, learner(4, "c")), [Promote(id(4))]);
         assert_eq!(with(2, learner(4, "c")), []);
         // A second voter adds no tolerance, but it is the last founder.
         let members = vec![voter(1, "a"), learner(2, "b")];
         assert_eq!(
-            Membership { members, founder_count: 2, ..cluster(&[]) }.changes(),
+            ObservedMembership { members, founder_count: 2, ..cluster(&[]) }.changes(),
             [Promote(id(2))]
         );
 
         let complete = cluster(&[voter(3, "c"), learner(4, "x")]);
-        assert_eq!(Membership { lacks_stand_in: true, ..complete }.changes(), []);
+        assert_eq!(ObservedMembership { lacks_stand_in: true, ..complete }.changes(), []);
     }
 
     #[test]
     fn a_leader_that_knows_no_founders_takes_no_vote_away() {
         for third in [voter(3, "x"), silent(voter(3, "x"), STAND_IN_SILENCE_MAX)] {
-            assert_eq!(Membership { founder_count: 0, ..cluster(&[third]) }.changes(), []);
+            assert_eq!(ObservedMembership { founder_count: 0, ..cluster(&[third]) }.changes(), []);
         }
     }
 
     #[test]
     fn a_surplus_voter_is_removed_only_if_it_is_gone() {
         // With only two founders, voter 3 is a surplus voter.
-        let with = |others: &[MemberState<'static>]| {
-            Membership { founder_count: 2, ..cluster(others) }.changes()
+        let with = |others: &[ObservedMember<'static>]| {
+            ObservedMembership { founder_count: 2, ..cluster(others) }.changes()
         };
         let dead = |address| silent(voter(3, address), STAND_IN_SILENCE_MAX);
         assert_eq!(with(&[dead("c")]), [], "a founder may return");
         assert_eq!(with(&[dead("c"), learner(4, "c")]), [Remove(id(3))]);
-        assert_eq!(with(&[dead("c"), MemberState { is_synced: false, ..learner(4, "c") }]), []);
-        let unverified = MemberState { verified_for: Duration::ZERO, ..learner(4, "c") };
+        assert_eq!(with(&[dead("c"), ObservedMember { is_synced: false, ..learner(4, "c") }]), []);
+        let unverified = ObservedMember { verified_for: Duration::ZERO, ..learner(4, "c") };
         assert_eq!(with(&[dead("c"), unverified]), []);
         let replaced = silent(voter(3, "x"), REPLACED_SILENCE_MAX);
         assert_eq!(with(&[replaced, learner(4, "x")]), [Remove(id(3))]);
@@ -620,14 +628,14 @@ mod tests {
     fn a_founder_whose_address_a_stranger_has_taken_keeps_its_vote() {
         // Founder 3 still claims `c`. Learner 4 has its network address `x`, but no claim.
         let dead =
-            MemberState { address: Some("x"), ..silent(voter(3, "c"), STAND_IN_SILENCE_MAX) };
+            ObservedMember { address: Some("x"), ..silent(voter(3, "c"), STAND_IN_SILENCE_MAX) };
         assert_eq!(changes(&[dead, learner(4, "x")]), []);
     }
 
     #[test]
     fn a_vote_moves_to_a_founder_only_in_a_stable_cluster() {
         // The founder's claim is younger than `STABLE_CLAIM_MIN`.
-        let recent = MemberState { verified_for: VERIFIED_MIN, ..learner(4, "c") };
+        let recent = ObservedMember { verified_for: VERIFIED_MIN, ..learner(4, "c") };
         assert_eq!(changes(&[voter(3, "x"), recent]), []);
 
         let mut degraded = cluster(&[voter(3, "x"), learner(4, "c")]);
@@ -640,7 +648,7 @@ mod tests {
 
     #[test]
     fn only_healthy_voters_are_demoted_or_get_the_leadership() {
-        let lagging = MemberState { is_synced: false, ..voter(3, "x") };
+        let lagging = ObservedMember { is_synced: false, ..voter(3, "x") };
         assert_eq!(changes(&[lagging, voter(4, "y"), voter(5, "c")]), [Demote(id(4))]);
 
         let mut cluster = cluster(&[voter(3, "c"), voter(4, "x")]);

@@ -68,10 +68,10 @@ impl Repair {
 
 /// The challenges that a member has received from damaged instances.
 #[derive(Debug, Default)]
-pub(super) struct Challenges(SmallMap<u64, Progress>);
+pub(super) struct Challenges(SmallMap<u64, RepairProgress>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Progress {
+enum RepairProgress {
     /// The challenge waits for a read. A read that began before its arrival may have counted the
     /// damaged store, and proves nothing.
     Received,
@@ -86,23 +86,23 @@ impl Challenges {
     pub(super) fn receive(&mut self, challenge: u64, now: Duration) -> bool {
         self.expire(now);
         if self.0.len() < CHALLENGES_MAX {
-            self.0.entry(challenge).or_insert(Progress::Received);
+            self.0.entry(challenge).or_insert(RepairProgress::Received);
         }
-        matches!(self.0.get(&challenge), Some(Progress::Confirmed(_)))
+        matches!(self.0.get(&challenge), Some(RepairProgress::Confirmed(_)))
     }
 
     /// Returns whether the caller must start a read, and report it with [`Self::finish_read`].
     pub(super) fn start_read(&mut self, now: Duration) -> bool {
         self.expire(now);
         // Only one read is in flight at a time. Later challenges wait for the next.
-        if self.0.values().any(|progress| *progress == Progress::Reading) {
+        if self.0.values().any(|progress| *progress == RepairProgress::Reading) {
             return false;
         }
 
         let mut needs_read = false;
         for progress in self.0.values_mut() {
-            if *progress == Progress::Received {
-                *progress = Progress::Reading;
+            if *progress == RepairProgress::Received {
+                *progress = RepairProgress::Reading;
                 needs_read = true;
             }
         }
@@ -113,12 +113,12 @@ impl Challenges {
     /// until the damaged instance repeats them.
     pub(super) fn finish_read(&mut self, has_succeeded: bool, now: Duration) {
         if !has_succeeded {
-            self.0.retain(|_, progress| *progress != Progress::Reading);
+            self.0.retain(|_, progress| *progress != RepairProgress::Reading);
             return;
         }
         for progress in self.0.values_mut() {
-            if *progress == Progress::Reading {
-                *progress = Progress::Confirmed(now + VALIDITY);
+            if *progress == RepairProgress::Reading {
+                *progress = RepairProgress::Confirmed(now + VALIDITY);
             }
         }
     }
@@ -128,7 +128,9 @@ impl Challenges {
     }
 
     fn expire(&mut self, now: Duration) {
-        self.0.retain(|_, progress| !matches!(progress, Progress::Confirmed(end) if *end <= now));
+        self.0.retain(
+            |_, progress| !matches!(progress, RepairProgress::Confirmed(end) if *end <= now),
+        );
     }
 }
 

@@ -16,7 +16,7 @@ use thiserror::Error;
 
 use super::{
     directory::{Directory, Location},
-    introduction::{Introduction, LogPosition, Stage},
+    introduction::{InstanceStage, Introduction, LogPosition},
     peers::Peers,
     rescue_request::{Requester, RescueRequest},
 };
@@ -236,7 +236,7 @@ impl Rescue {
         // the end of its log yet.
         let responses: Vec<_> = survivor
             .heard_since(since)
-            .filter(|(_, peer)| peer.stage != Stage::Member || peer.log_end.index > 0)
+            .filter(|(_, peer)| peer.stage != InstanceStage::Member || peer.log_end.index > 0)
             .collect();
 
         let silent = self.silent_members(survivor, &responses);
@@ -308,11 +308,11 @@ impl SurvivorView<'_> {
             let is_listed = self.status.members.contains_key(&id);
             let belongs = match peer.stage {
                 // The peer may have joined after the end of this member's log.
-                Stage::Member => is_listed || peer.lineage == Some(self.status.lineage),
+                InstanceStage::Member => is_listed || peer.lineage == Some(self.status.lineage),
                 // A listed member shows this stage while it checks its store, or waits for its
                 // first data.
-                Stage::Joining => is_listed,
-                Stage::Empty | Stage::Bootstrapping => false,
+                InstanceStage::Joining => is_listed,
+                InstanceStage::Empty | InstanceStage::Bootstrapping => false,
             };
             // `may_share` is false only if the peer is known to have another lineage.
             if belongs && peer.may_share(Some(self.status.lineage)) {
@@ -402,7 +402,7 @@ mod tests {
     fn survivor(number: u64, log_end: LogPosition) -> Introduction {
         Introduction {
             nonce: number,
-            stage: Stage::Member,
+            stage: InstanceStage::Member,
             id: Some(id(number)),
             location: location(number),
             log_end,
@@ -527,10 +527,10 @@ mod tests {
         // The columns are the peer's id, stage and lineage, and whether its log counts. Member 2
         // does not list the id 9.
         for (number, stage, lineage, counts) in [
-            (9, Stage::Member, Some(LINEAGE), true),
-            (9, Stage::Member, None, false),
-            (9, Stage::Joining, Some(LINEAGE), false),
-            (3, Stage::Member, Some(other), false),
+            (9, InstanceStage::Member, Some(LINEAGE), true),
+            (9, InstanceStage::Member, None, false),
+            (9, InstanceStage::Joining, Some(LINEAGE), false),
+            (3, InstanceStage::Member, Some(other), false),
         ] {
             let longer = survivor(number, LogPosition { index: 99, ..OWN_LOG });
             let peer = Introduction { stage, lineage, ..longer };
@@ -546,7 +546,10 @@ mod tests {
         let (outcome, _) = decide(&["m1:1", "m5:1"], |_, _, directory| {
             // Member 3 has lost its store and joins again. It also has the address of member 4.
             directory.set(id(4), location(3));
-            vec![Introduction { stage: Stage::Joining, ..survivor(3, LogPosition::default()) }]
+            vec![Introduction {
+                stage: InstanceStage::Joining,
+                ..survivor(3, LogPosition::default())
+            }]
         });
         assert_eq!(outcome, Ok(()));
     }

@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     MemberError,
-    data_dir::{DataDir, RESCUED, Store},
+    data_dir::{DataDir, InstanceStore, RESCUED},
 };
 use crate::{
     client::{Client, Completion, Error, Written},
@@ -50,9 +50,12 @@ pub(super) struct RescuedState {
 impl RescuedState {
     /// Applies the whole log of a store. Entries that are not known to be committed count as well,
     /// because a lost member may have acknowledged them. Also returns the resulting status.
-    pub(super) fn extract(config: Config, store: Store) -> Result<(Self, Status), MemberError> {
+    pub(super) fn extract(
+        config: Config,
+        store: InstanceStore,
+    ) -> Result<(Self, Status), MemberError> {
         // The open log keeps the directory locked until this returns.
-        let Store { id, log: _locked, mut restored } = store;
+        let InstanceStore { id, log: _locked, mut restored } = store;
         let last_entry = restored.entries.last().map_or(0, |entry| entry.index);
         let last_in_snapshot = restored.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let last = last_entry.max(last_in_snapshot);

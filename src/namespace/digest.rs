@@ -30,7 +30,9 @@ use crate::{
         session::Session,
         znode::Znode,
     },
-    op::{Acl, Body, Check, EventKind, Guard, Identities, Lifetime, Op, Outcome, Reply, Stat, Txn},
+    op::{
+        Acl, Check, EventKind, Guard, Identities, Lifetime, Op, Outcome, Reply, Stat, Txn, TxnBody,
+    },
     proto::TxnRecord,
     release::Release,
 };
@@ -278,7 +280,7 @@ pub(super) fn of_lease(id: LeaseId, lease: &Lease) -> u64 {
 /// Hashes one of the usual writes without the allocations that encoding it would take. Returns
 /// `None` for any other transaction.
 fn of_simple_write(txn: &Txn) -> Option<u64> {
-    let Body::One(step) = txn.body() else { return None };
+    let TxnBody::One(step) = txn.body() else { return None };
     // A *fence* is the check of a czxid by which the holder of a lock guards its writes.
     let fence = match txn.guards() {
         [] => None,

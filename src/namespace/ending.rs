@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{Applied, Namespace, session::Admission};
+use super::{Applied, Namespace, session::SequenceAdmission};
 use crate::{
     id::{LeaseId, SessionId, Zxid},
     mutant::Mutant,
@@ -24,9 +24,9 @@ impl Namespace {
         // the session's cached replies, because the reply to a close is not cached.
         let admission = state.sessions.admit(id, epoch, seq, None, &state.parameters);
         match admission {
-            Admission::Refuse(error) => (self.reply(Err(error)), false),
-            Admission::Cached(reply) => (reply, false),
-            Admission::Next => {
+            SequenceAdmission::Refuse(error) => (self.reply(Err(error)), false),
+            SequenceAdmission::Cached(reply) => (reply, false),
+            SequenceAdmission::Next => {
                 self.end_session(id);
                 (self.reply(Ok(Outcome::Closed)), true)
             }

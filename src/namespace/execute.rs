@@ -24,11 +24,11 @@ use crate::{
         quota,
         session::{in_txn_bytes, outcome_bytes},
         tree::{New, Tree},
-        znode::{Stamp, Write, Znode},
+        znode::{DataWrite, Stamp, Znode},
     },
     op::{
-        Acl, Body, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName,
-        List, Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, reserved,
+        Acl, Check, ChildRange, CreateMode, Field, Guard, Identities, Lifetime, LimitName, List,
+        Op, OpError, Outcome, Quota, Rights, Stat, Step, Txn, TxnBody, reserved,
     },
     path::{Path, PathPrefix},
     release::Release,
@@ -44,7 +44,7 @@ impl Namespace {
         }
         let failed = failed_guard(&self.state.tree, txn, &actor.who)?;
         let (then, otherwise) = match txn.body() {
-            Body::One(step) => {
+            TxnBody::One(step) => {
                 if let Some(error) = failed {
                     return Err(error);
                 }
@@ -65,7 +65,7 @@ impl Namespace {
                     _ => run(self),
                 };
             }
-            Body::Many { then, otherwise } => (then, otherwise),
+            TxnBody::Many { then, otherwise } => (then, otherwise),
         };
         // Whether the guards are satisfied, which the outcome reports.
         let held = failed.is_none();
@@ -234,7 +234,7 @@ impl<'a> Run<'a> {
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
                 let set =
-                    state.tree.set(path.clone(), data, Write::Set { version }, who, self.at)?;
+                    state.tree.set(path.clone(), data, DataWrite::Set { version }, who, self.at)?;
                 Ok(self.record_write(set))
             }
             Op::Put { path, data } => self.put(path, data, CreateMode::Persistent),
@@ -447,9 +447,9 @@ impl<'a> Run<'a> {
         let who = &self.actor.who;
         let Frozen { tree, parameters, .. } = &mut *self.state;
         if let Some(znode) = tree.get(path.as_str()) {
-            let mut write = Write::Put;
+            let mut write = DataWrite::Put;
             if let lifetime @ Lifetime::Ttl(ttl) = mode.lifetime() {
-                write = Write::PutWithTtl(ttl);
+                write = DataWrite::PutWithTtl(ttl);
                 // A TTL deletes the znode, so the write permission alone must not set one.
                 if znode.lifetime() != lifetime {
                     tree.require_delete(path.as_str(), who)?;

@@ -118,7 +118,7 @@ use self::{
     digest::Fingerprint,
     history::History,
     overflow::Overflow,
-    session::{Admission, Opener, ReplyWindow},
+    session::{Opener, ReplyWindow, SequenceAdmission},
     sessions::Sessions,
     tree::Tree,
     znode::Stamp,
@@ -597,9 +597,9 @@ impl Namespace {
         let room_bytes = session::room_bytes(txn, &state.parameters);
         let window = ReplyWindow { acked, room_bytes };
         match state.sessions.begin(id, epoch, seq, window, &state.parameters) {
-            (Admission::Refuse(error), _) => self.reply(Err(error)),
-            (Admission::Cached(reply), _) => reply,
-            (Admission::Next, who) => {
+            (SequenceAdmission::Refuse(error), _) => self.reply(Err(error)),
+            (SequenceAdmission::Cached(reply), _) => reply,
+            (SequenceAdmission::Next, who) => {
                 let result = self.execute(txn, &Actor { session: Some(id), who });
                 let reply = self.reply(result);
                 // A fingerprint is a hash that tells a retry from another transaction with the same

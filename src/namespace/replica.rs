@@ -11,7 +11,7 @@ use crate::{
     namespace::{
         Applied, Namespace, View,
         session::FIRST_EPOCH,
-        znode::{Stamp, Write},
+        znode::{DataWrite, Stamp},
     },
     op::{Identities, Txn},
     path::Path,
@@ -84,7 +84,7 @@ impl Replica {
         let at = Stamp { zxid: state.zxid, wall_ms: 0, clock_us: 0, release: state.release };
         state
             .tree
-            .set(path, Some(data), Write::Set { version: None }, &Identities::none(), at)
+            .set(path, Some(data), DataWrite::Set { version: None }, &Identities::none(), at)
             .is_ok()
     }
 

@@ -23,7 +23,7 @@ use crate::{
 /// The snapshots of the scans that are in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
-    snapshots: BTreeMap<Zxid, Snapshot>,
+    snapshots: BTreeMap<Zxid, KeptSnapshot>,
     /// The work since the last call of `take_read_bytes`, as the size of the pages that would take
     /// as long to read. The node charges it to the budget of its turn.
     read_bytes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct Scans {
 }
 
 #[derive(Debug)]
-struct Snapshot {
+struct KeptSnapshot {
     view: View,
     /// An estimate of the scans that have neither read their last page nor ended early. A page
     /// does not name its scan, which may have begun on another member.
@@ -54,7 +54,7 @@ struct Snapshot {
 }
 
 /// The name by which a page requests its snapshot.
-type SnapshotId = (Lineage, Zxid);
+type KeptSnapshotId = (Lineage, Zxid);
 
 /// A page that is read in parts, so that the run loop can do other work between them.
 #[derive(Clone, PartialEq, Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct PageReader {
     /// The request for the rest of the page.
     list: List,
     /// `None` until the first part of a first page has chosen the current tree.
-    snapshot: Option<SnapshotId>,
+    snapshot: Option<KeptSnapshotId>,
     is_first_page: bool,
     /// The number of children, if the list asks for it. Only the first part counts them.
     count: Option<u64>,
@@ -81,7 +81,7 @@ impl Scans {
         reader: &mut PageReader,
         looks: usize,
         now: Duration,
-    ) -> Result<Option<(ScanPage, SnapshotId)>, OpError> {
+    ) -> Result<Option<(ScanPage, KeptSnapshotId)>, OpError> {
         let requested = reader.snapshot;
         let (lineage, zxid) = requested.unwrap_or((namespace.lineage(), namespace.zxid()));
         // The scan has begun in another cluster, where the same zxid means another state.
@@ -143,7 +143,7 @@ impl Scans {
 
     /// Drops the snapshots that are idle, and those that exceed the bound on memory.
     pub(crate) fn tick(&mut self, now: Duration) {
-        let is_idle = |snapshot: &&Snapshot| now.saturating_sub(snapshot.read_at) >= IDLE_MAX;
+        let is_idle = |snapshot: &&KeptSnapshot| now.saturating_sub(snapshot.read_at) >= IDLE_MAX;
         let idle = self.snapshots.values().filter(is_idle).map(|snapshot| snapshot.view.zxid());
         for zxid in idle.collect::<Vec<_>>() {
             self.remove(zxid);
@@ -170,12 +170,12 @@ impl Scans {
     }
 
     /// Returns the tree at `zxid`, unless too many changes have followed.
-    fn rewind(&mut self, namespace: &Namespace, zxid: Zxid) -> Option<Snapshot> {
+    fn rewind(&mut self, namespace: &Namespace, zxid: Zxid) -> Option<KeptSnapshot> {
         let later = || namespace.state.history.back_to(zxid);
         if zxid < namespace.history_floor() || later().nth(UNDONE_MAX).is_some() {
             return None;
         }
-        let mut snapshot = Snapshot {
+        let mut snapshot = KeptSnapshot {
             // The sessions would keep their cached replies in memory.
             view: namespace.past().at(zxid).ok()?.without_sessions(),
             readers: 0,
@@ -196,8 +196,8 @@ impl Scans {
     /// Returns whether the snapshots together hold more than the sum of `SPARE_BYTES` and one copy
     /// of the largest tree. One scan alone is thus never dropped for its memory.
     fn holds_too_much(&self) -> bool {
-        let held: u64 = self.snapshots.values().map(Snapshot::held_bytes).sum();
-        let tree_bytes = |snapshot: &Snapshot| snapshot.values_bytes() + snapshot.index_bytes();
+        let held: u64 = self.snapshots.values().map(KeptSnapshot::held_bytes).sum();
+        let tree_bytes = |snapshot: &KeptSnapshot| snapshot.values_bytes() + snapshot.index_bytes();
         held > self.snapshots.values().map(tree_bytes).max().unwrap_or(0) + SPARE_BYTES
     }
 
@@ -218,7 +218,7 @@ impl Scans {
 
     /// Drops a snapshot that has been removed from `snapshots`. The next older snapshot is charged
     /// for the old values that both held.
-    fn discard(&mut self, snapshot: Snapshot) {
+    fn discard(&mut self, snapshot: KeptSnapshot) {
         if let Some((_, previous)) = self.snapshots.range_mut(..snapshot.view.zxid()).next_back() {
             previous.changes += snapshot.changes;
             let zxid = previous.view.zxid();
@@ -236,7 +236,7 @@ impl Scans {
 
 impl PageReader {
     /// Creates a reader for a page from `snapshot`, or from a new one.
-    pub(crate) fn new(list: List, snapshot: Option<SnapshotId>) -> Self {
+    pub(crate) fn new(list: List, snapshot: Option<KeptSnapshotId>) -> Self {
         Self {
             list,
             snapshot,
@@ -283,7 +283,7 @@ impl PageReader {
     }
 }
 
-impl Snapshot {
+impl KeptSnapshot {
     /// Updates the estimate of the scans in progress after a read. `continues_scan` is whether the
     /// read named this snapshot, and `has_next` is whether another read will follow it.
     fn update_readers(&mut self, continues_scan: bool, has_next: bool) {
@@ -388,7 +388,11 @@ mod tests {
     }
 
     /// Reads a page that is not the last, and returns its snapshot.
-    fn read(namespace: &Namespace, scans: &mut Scans, snapshot: Option<SnapshotId>) -> SnapshotId {
+    fn read(
+        namespace: &Namespace,
+        scans: &mut Scans,
+        snapshot: Option<KeptSnapshotId>,
+    ) -> KeptSnapshotId {
         // The page has one of the root's children. 9 looks are enough to read it in one part.
         let mut reader = PageReader::new(List::of(Path::root()).limit(1), snapshot);
         let page = scans.read(namespace, &Identities::none(), &mut reader, 9, Duration::ZERO);

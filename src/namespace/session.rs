@@ -120,9 +120,9 @@ impl Session {
         seq: u64,
         window: Option<ReplyWindow>,
         parameters: &Parameters,
-    ) -> Admission {
+    ) -> SequenceAdmission {
         if epoch != self.epoch && !Mutant::MovedGoesOn.active() {
-            return Admission::Refuse(OpError::Moved { session: id, epoch: self.epoch });
+            return SequenceAdmission::Refuse(OpError::Moved { session: id, epoch: self.epoch });
         }
         if Mutant::GapTaken.active() && seq > self.last_seq + 1 {
             self.acknowledge(self.last_seq);
@@ -131,7 +131,7 @@ impl Session {
         }
         let expected = self.last_seq + 1;
         if seq > expected {
-            return Admission::Refuse(OpError::Gap { expected, actual: seq });
+            return SequenceAdmission::Refuse(OpError::Gap { expected, actual: seq });
         }
         // This comes before the check of the window, because the acknowledgement may make room.
         if let Some(window) = window {
@@ -139,13 +139,13 @@ impl Session {
         }
         if seq < expected && !Mutant::RepeatApplied.active() {
             return match self.cached(seq) {
-                Some((reply, _)) => Admission::Cached(reply.clone()),
-                None => Admission::Refuse(OpError::AlreadyAcknowledged { seq }),
+                Some((reply, _)) => SequenceAdmission::Cached(reply.clone()),
+                None => SequenceAdmission::Refuse(OpError::AlreadyAcknowledged { seq }),
             };
         }
         match window {
             Some(window) => self.check_window(window.room_bytes, parameters),
-            None => Admission::Next,
+            None => SequenceAdmission::Next,
         }
     }
 
@@ -221,10 +221,10 @@ impl Session {
     }
 
     /// Refuses a command unless the cache has room for one more reply of `room_bytes`.
-    fn check_window(&self, room_bytes: u64, parameters: &Parameters) -> Admission {
+    fn check_window(&self, room_bytes: u64, parameters: &Parameters) -> SequenceAdmission {
         let count = self.window_count() + 1;
         if count > parameters.window_count_max {
-            return Admission::Refuse(OpError::Limit {
+            return SequenceAdmission::Refuse(OpError::Limit {
                 limit: LimitName::WindowCount,
                 value: count,
                 max: parameters.window_count_max,
@@ -233,13 +233,13 @@ impl Session {
         // The reply is not known yet, so the largest possible one must fit.
         let bytes = self.reply_bytes + room_bytes;
         if bytes > parameters.window_bytes_max {
-            return Admission::Refuse(OpError::Limit {
+            return SequenceAdmission::Refuse(OpError::Limit {
                 limit: LimitName::WindowBytes,
                 value: bytes,
                 max: parameters.window_bytes_max,
             });
         }
-        Admission::Next
+        SequenceAdmission::Next
     }
 
     /// Simulates memory corruption of the oldest cached reply.
@@ -266,7 +266,7 @@ pub(super) struct ReplyWindow {
 }
 
 /// The decision on a sequenced command.
-pub(super) enum Admission {
+pub(super) enum SequenceAdmission {
     /// The command is next in sequence and is executed.
     Next,
     /// The command was already applied.

@@ -22,7 +22,7 @@ use crate::{
     namespace::{
         digest::{self, Fingerprint, Sum},
         lease::Lease,
-        session::{Admission, FIRST_EPOCH, Opener, ReplyWindow, Session, SessionState},
+        session::{FIRST_EPOCH, Opener, ReplyWindow, SequenceAdmission, Session, SessionState},
     },
     op::{Identities, LimitName, OpError, Reply},
 };
@@ -241,10 +241,10 @@ impl Sessions {
         seq: u64,
         window: Option<ReplyWindow>,
         parameters: &Parameters,
-    ) -> Admission {
+    ) -> SequenceAdmission {
         let admission =
             self.change(id, |session| session.admit(id, epoch, seq, window, parameters));
-        admission.unwrap_or(Admission::Refuse(OpError::SessionEnded { session: id }))
+        admission.unwrap_or(SequenceAdmission::Refuse(OpError::SessionEnded { session: id }))
     }
 
     /// Like `admit` for a transaction, and also returns the session's identities. `window` says
@@ -259,14 +259,14 @@ impl Sessions {
         seq: u64,
         window: ReplyWindow,
         parameters: &Parameters,
-    ) -> (Admission, Identities) {
+    ) -> (SequenceAdmission, Identities) {
         let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) else {
             let ended = OpError::SessionEnded { session: id };
-            return (Admission::Refuse(ended), Identities::none());
+            return (SequenceAdmission::Refuse(ended), Identities::none());
         };
         self.sum.remove(digest::of_session(id, session));
         let admission = session.admit(id, epoch, seq, Some(window), parameters);
-        if !matches!(admission, Admission::Next) {
+        if !matches!(admission, SequenceAdmission::Next) {
             self.sum.add(digest::of_session(id, session));
         }
         (admission, session.identities().clone())

@@ -33,7 +33,7 @@ use crate::{
         table::Table,
         walk::Walk,
         weight::Weight,
-        znode::{Attributes, Listing, Stamp, Value, Write, Znode},
+        znode::{Attributes, DataWrite, Listing, Stamp, Value, Znode},
     },
     op::{
         Acl, EventKind, Identities, Lifetime, LimitName, OpError, Outcome, Rights, Usage, reserved,
@@ -195,7 +195,7 @@ impl Tree {
         &mut self,
         path: Path,
         data: Option<&[u8]>,
-        write: Write,
+        write: DataWrite,
         who: &Identities,
         at: Stamp,
     ) -> Result<(Outcome, Change), OpError> {
@@ -203,7 +203,7 @@ impl Tree {
         // each step of a copy-on-write path.
         let znode = self.existing(&path)?;
         znode.require(path.as_str(), who, Rights::WRITE)?;
-        if let Write::Set { version } = write {
+        if let DataWrite::Set { version } = write {
             znode.check_version(&path, version, who)?;
         }
         let bytes = data.map_or(0, <[u8]>::len);

@@ -175,7 +175,7 @@ impl Znode {
         &self,
         path: &str,
         data: Option<&[u8]>,
-        write: Write,
+        write: DataWrite,
         at: Stamp,
     ) -> Value {
         let old = &self.value;
@@ -190,11 +190,12 @@ impl Znode {
             attributes.restart_lifetime(at.clock_us);
         }
         // A put asks for a znode that stays, but an empty container would be deleted.
-        let makes_persistent = write == Write::Put && attributes.lifetime() == Lifetime::Container;
+        let makes_persistent =
+            write == DataWrite::Put && attributes.lifetime() == Lifetime::Container;
         if makes_persistent && !Mutant::PutKeepsContainer.active() {
             attributes.set_lifetime(Lifetime::Unlimited, 0);
         }
-        if let Write::PutWithTtl(ttl) = write {
+        if let DataWrite::PutWithTtl(ttl) = write {
             attributes.set_lifetime(Lifetime::Ttl(ttl), at.clock_us);
         }
         Value::new(path, attributes, data)
@@ -434,7 +435,7 @@ impl Attributes {
 
 /// The operation that replaces the data of a znode.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Write {
+pub(super) enum DataWrite {
     /// Keeps the lifetime. If `version` is given, the znode must have that version.
     Set { version: Option<u64> },
     /// Makes a container persistent.

@@ -106,7 +106,7 @@ pub use run_loop::open::OpenError;
 pub use run_loop::ready::{
     Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
 };
-pub(crate) use run_loop::replay::Backlog;
+pub(crate) use run_loop::replay::ReplayBacklog;
 #[doc(hidden)]
 pub use snapshot::transfer::BackupSummary;
 pub use snapshot::transfer::Image;
@@ -177,8 +177,8 @@ use crate::{
         requests::pending::{PendingCommands, refuse_if},
         requests::reads::Reads,
         requests::watches::Watches,
-        run_loop::clock::{Clock, TickSchedule},
-        run_loop::disk::Disk,
+        run_loop::clock::{NodeClock, TickSchedule},
+        run_loop::disk::DiskWrites,
         run_loop::drain::Drain,
         snapshot::transfer::Transfers,
         verification::integrity::Integrity,
@@ -196,11 +196,11 @@ use crate::{
 #[doc(alias("RawNode"))]
 pub struct Node {
     config: Config,
-    clock: Clock,
+    clock: NodeClock,
     /// Decides which calls of `tick` count, if the node is bare.
     tick_schedule: TickSchedule,
     /// The next write, the writes in flight, and the disk usage.
-    disk: Disk,
+    disk: DiskWrites,
     /// The Raft state after all writes so far, against which each new write is checked.
     log_end: LogEnd,
     /// Connection states, as reported by the driver.

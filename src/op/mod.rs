@@ -36,7 +36,7 @@ pub use self::{
 pub(crate) use self::{
     list::NameRange,
     range::NameBounds,
-    txn::{Body, Step},
+    txn::{Step, TxnBody},
 };
 pub(crate) use event_list::{EventList, SharedEvents};
 

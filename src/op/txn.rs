@@ -185,7 +185,7 @@ impl Relation {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Txn {
     guards: Vec<Guard>,
-    body: Body,
+    body: TxnBody,
     /// Whether a ZooKeeper client sent it. If so, counters are 32 bits wide: versions are compared
     /// by their low 32 bits, and a sequential name uses the signed 32-bit value, even if a
     /// wrap-around yields the name of an existing znode.
@@ -199,7 +199,7 @@ pub struct Txn {
 
 /// The operations of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Body {
+pub(crate) enum TxnBody {
     /// One operation, whose outcome is the transaction's.
     One(Step),
     /// Several operations. If a guard fails, `otherwise` runs; if it is `None`, that is an error.
@@ -240,13 +240,13 @@ impl Txn {
 
     /// Creates a transaction of one operation, whose outcome becomes that of the transaction.
     pub fn new(op: Op) -> Self {
-        Self::with_body(Body::One(op.into()))
+        Self::with_body(TxnBody::One(op.into()))
     }
 
     /// Creates a transaction that applies all of `ops` or none. The outcome is
     /// [`Outcome::Txn`](crate::Outcome::Txn), even for a single operation.
     pub fn all(ops: impl IntoIterator<Item = Op>) -> Self {
-        Self::with_body(Body::Many { then: steps(ops), otherwise: None })
+        Self::with_body(TxnBody::Many { then: steps(ops), otherwise: None })
     }
 
     /// Adds a guard, which is checked before any operation runs.
@@ -264,10 +264,10 @@ impl Txn {
     #[must_use]
     pub fn then(mut self, op: Op) -> Self {
         self.body = match self.body {
-            Body::One(first) => Body::Many { then: vec![first, op.into()], otherwise: None },
-            Body::Many { mut then, otherwise } => {
+            TxnBody::One(first) => TxnBody::Many { then: vec![first, op.into()], otherwise: None },
+            TxnBody::Many { mut then, otherwise } => {
                 then.push(op.into());
-                Body::Many { then, otherwise }
+                TxnBody::Many { then, otherwise }
             }
         };
         self
@@ -280,12 +280,12 @@ impl Txn {
     #[must_use]
     pub fn or_else(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
         let (then, otherwise) = match self.body {
-            Body::One(op) => (vec![op], None),
-            Body::Many { then, otherwise } => (then, otherwise),
+            TxnBody::One(op) => (vec![op], None),
+            TxnBody::Many { then, otherwise } => (then, otherwise),
         };
         let mut otherwise = otherwise.unwrap_or_default();
         otherwise.extend(steps(ops));
-        self.body = Body::Many { then, otherwise: Some(otherwise) };
+        self.body = TxnBody::Many { then, otherwise: Some(otherwise) };
         self
     }
 
@@ -295,7 +295,7 @@ impl Txn {
     #[cfg(feature = "driver")]
     pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
         match &mut self.body {
-            Body::Many { then, otherwise: Some(otherwise) } => {
+            TxnBody::Many { then, otherwise: Some(otherwise) } => {
                 // A failed guard would only select the other branch, so check in both.
                 then.insert(0, Op::Check(fence.clone()).into());
                 otherwise.insert(0, Op::Check(fence).into());
@@ -313,14 +313,14 @@ impl Txn {
     /// Returns all operations, with those of the second branch last.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
         let (then, otherwise) = match &self.body {
-            Body::One(step) => (std::slice::from_ref(step), &[][..]),
-            Body::Many { then, otherwise } => (&then[..], otherwise.as_deref().unwrap_or(&[])),
+            TxnBody::One(step) => (std::slice::from_ref(step), &[][..]),
+            TxnBody::Many { then, otherwise } => (&then[..], otherwise.as_deref().unwrap_or(&[])),
         };
         then.iter().chain(otherwise).map(|step| &step.op)
     }
 
     /// Creates a transaction without guards.
-    pub(crate) fn with_body(body: Body) -> Self {
+    pub(crate) fn with_body(body: TxnBody) -> Self {
         Self { guards: Vec::new(), body, zookeeper: false, internal: false, creates_parents: false }
     }
 
@@ -376,7 +376,7 @@ impl Txn {
             return None;
         }
         // A failed guard does not stop a transaction that has a second branch.
-        let can_be_guarded = !matches!(self.body, Body::Many { otherwise: Some(_), .. });
+        let can_be_guarded = !matches!(self.body, TxnBody::Many { otherwise: Some(_), .. });
         self.ops().find_map(|op| {
             if can_be_guarded && reserved::deletes_root(op) {
                 return None;
@@ -411,15 +411,15 @@ impl Txn {
         self.creates_parents
     }
 
-    pub(crate) fn body(&self) -> &Body {
+    pub(crate) fn body(&self) -> &TxnBody {
         &self.body
     }
 
     /// Returns whether the results can be larger than that of a single write.
     pub(crate) fn may_have_large_result(&self) -> bool {
         match &self.body {
-            Body::One(step) => !step.op.is_write(),
-            Body::Many { .. } => true,
+            TxnBody::One(step) => !step.op.is_write(),
+            TxnBody::Many { .. } => true,
         }
     }
 
@@ -473,7 +473,7 @@ impl Txn {
         };
         // A single operation without guards has only its own limits. In particular, the ACL of a
         // create does not reduce the room for its data.
-        if let Body::One(step) = &self.body {
+        if let TxnBody::One(step) = &self.body {
             if self.guards.is_empty() {
                 return op_excess(&step.op, payload_max);
             }

@@ -26,7 +26,7 @@ use crate::{
     recipes::{
         Action, Failure, Input, State, creation,
         layout::{Layout, sequence},
-        listing::{Listing, Position},
+        listing::{Listing, QueuePosition},
     },
 };
 
@@ -211,7 +211,7 @@ impl Contender {
     /// Answers the pending [`Action::List`] with the position that the listing would show. The
     /// dispatcher takes it from a copy of the queue that its contenders share.
     #[cfg(feature = "driver")]
-    pub(crate) fn handle_position(&mut self, position: Position) {
+    pub(crate) fn handle_position(&mut self, position: QueuePosition) {
         if self.take_response() {
             if self.seeking().is_some() {
                 self.take_position(position);
@@ -603,7 +603,7 @@ impl Contender {
     }
 
     /// Waits for the predecessor, or becomes the holder if there is none.
-    fn take_position(&mut self, position: Position) {
+    fn take_position(&mut self, position: QueuePosition) {
         match position.predecessor.and_then(|name| self.path.join(&name).ok()) {
             Some(path) => {
                 self.phase = Phase::Waiting { ahead: position.ahead };

@@ -14,7 +14,7 @@ use crate::{
     recipes::{
         Action, Input, Layout, State,
         contender::{Contender, OwnZnode},
-        layout::Role,
+        layout::ContenderRole,
     },
 };
 
@@ -56,7 +56,7 @@ impl Election {
     /// Call this again after [`State::Lost`] to re-enter the election. Does nothing if the
     /// candidate is already waiting or is the leader.
     pub fn campaign(&mut self, id: [u8; 16], proposal: Bytes) {
-        self.contender.contend(self.layout.prefix(Role::Candidate, id), proposal);
+        self.contender.contend(self.layout.prefix(ContenderRole::Candidate, id), proposal);
     }
 
     /// Gives up the leadership, or withdraws from the election. The candidate's znode is deleted

@@ -39,7 +39,7 @@ pub(crate) struct PageRequest {
 
 /// The effect of an event on a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Change {
+pub(crate) enum CopyChange {
     /// The listing already reflects the event, or the event neither adds nor removes a child.
     Nothing,
     /// A child was created.
@@ -92,30 +92,30 @@ impl QueueFollower {
     }
 
     /// Records the next event of the watch. Must not be called during a listing.
-    pub(crate) fn follow(&mut self, event: &Event) -> Change {
+    pub(crate) fn follow(&mut self, event: &Event) -> CopyChange {
         if event.path == self.parent {
             // The numbers start again if the znode is created again.
             self.next_number = None;
-            return Change::Parent;
+            return CopyChange::Parent;
         }
         if event.path.parent_str() != Some(self.parent.as_str()) {
-            return Change::Unrelated;
+            return CopyChange::Unrelated;
         }
 
         // Even a creation that the listing reflects is counted, to learn the next number.
         let has_gap = event.kind == EventKind::Created && self.take_number(event.path.name());
         if event.zxid <= self.listed_at() {
-            return Change::Nothing;
+            return CopyChange::Nothing;
         }
         // `complete_to` stays behind, because the copy may lack a predecessor of this child.
         if has_gap {
-            return Change::JoinedAfterGap;
+            return CopyChange::JoinedAfterGap;
         }
         self.complete_to = event.zxid;
         match event.kind {
-            EventKind::Created => Change::Joined,
-            EventKind::Deleted => Change::Left,
-            _ => Change::Nothing,
+            EventKind::Created => CopyChange::Joined,
+            EventKind::Deleted => CopyChange::Left,
+            _ => CopyChange::Nothing,
         }
     }
 
@@ -131,7 +131,7 @@ impl QueueFollower {
 
 #[cfg(test)]
 mod tests {
-    use super::{Change::*, *};
+    use super::{CopyChange::*, *};
     use crate::op::EventKind::{Created, Deleted};
 
     /// Returns a follower of `/q` whose listing had one page, which was read at `zxid`.
@@ -143,7 +143,7 @@ mod tests {
     }
 
     /// Passes an event of the transaction `zxid` to the follower, and returns its effect.
-    fn follow(follower: &mut QueueFollower, zxid: u64, kind: EventKind, path: &str) -> Change {
+    fn follow(follower: &mut QueueFollower, zxid: u64, kind: EventKind, path: &str) -> CopyChange {
         let zxid = Zxid::new(zxid);
         let path = path.parse().unwrap();
         follower.follow(&Event {

@@ -35,7 +35,7 @@ pub enum Layout {
 /// The kind of a contender, which its znode's name records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only services read and write"))]
-pub(crate) enum Role {
+pub(crate) enum ContenderRole {
     Lock,
     Candidate,
     Writer,
@@ -51,15 +51,15 @@ impl Layout {
     }
 
     /// Returns the name of a contender's znode, without its sequence number.
-    pub(crate) fn prefix(self, role: Role, id: [u8; 16]) -> String {
+    pub(crate) fn prefix(self, role: ContenderRole, id: [u8; 16]) -> String {
         // The mark is the text between the random id and the sequence number. These are the ones
         // that Curator's and kazoo's own recipes use.
         let mark = match (self, role) {
-            (Self::Curator, Role::Lock) => "-lock-",
-            (Self::Curator, Role::Candidate) => "-latch-",
-            (Self::Curator, Role::Writer) => "-__WRIT__",
-            (Self::Curator, Role::Reader) => "-__READ__",
-            (Self::Kazoo, Role::Reader) => "__rlock__",
+            (Self::Curator, ContenderRole::Lock) => "-lock-",
+            (Self::Curator, ContenderRole::Candidate) => "-latch-",
+            (Self::Curator, ContenderRole::Writer) => "-__WRIT__",
+            (Self::Curator, ContenderRole::Reader) => "-__READ__",
+            (Self::Kazoo, ContenderRole::Reader) => "__rlock__",
             (Self::Kazoo, _) => "__lock__",
         };
         match self {
@@ -134,15 +134,15 @@ mod tests {
         // The `4` in each name below is the version of the UUID.
         let id = [0xab; 16];
         assert_eq!(
-            Layout::Curator.prefix(Role::Lock, id),
+            Layout::Curator.prefix(ContenderRole::Lock, id),
             "_c_abababab-abab-4bab-abab-abababababab-lock-"
         );
         assert_eq!(
-            Layout::Curator.prefix(Role::Candidate, id),
+            Layout::Curator.prefix(ContenderRole::Candidate, id),
             "_c_abababab-abab-4bab-abab-abababababab-latch-"
         );
         assert_eq!(
-            Layout::Kazoo.prefix(Role::Lock, id),
+            Layout::Kazoo.prefix(ContenderRole::Lock, id),
             "abababababab4bababababababababab__lock__"
         );
     }

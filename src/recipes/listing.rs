@@ -14,7 +14,7 @@ use crate::{
 
 /// A contender's position in its queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Position {
+pub(crate) struct QueuePosition {
     /// The number of earlier contenders that this one must wait for.
     pub(crate) ahead: usize,
     /// The name of the contender to wait for, or `None` for the holder.
@@ -123,13 +123,13 @@ impl Listing {
     }
 
     /// Returns the position after the last page, or `None` if the contender's znode is gone.
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<QueuePosition> {
         if !self.own_seen {
             return None;
         }
         let as_of = self.as_of?;
         let predecessor = self.predecessor.as_ref().map(|(_, name)| name.clone());
-        Some(Position { ahead: self.ahead, predecessor, as_of })
+        Some(QueuePosition { ahead: self.ahead, predecessor, as_of })
     }
 }
 

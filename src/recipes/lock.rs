@@ -10,7 +10,7 @@ use crate::{
     recipes::{
         Action, Input, Layout, State,
         contender::{Contender, OwnZnode},
-        layout::Role,
+        layout::ContenderRole,
     },
 };
 
@@ -57,7 +57,7 @@ impl Lock {
     /// attempt is deleted first. Does nothing if the contender is already waiting or holds the
     /// lock.
     pub fn acquire(&mut self, id: [u8; 16], data: Bytes) {
-        self.contender.contend(self.layout.prefix(Role::Lock, id), data);
+        self.contender.contend(self.layout.prefix(ContenderRole::Lock, id), data);
     }
 
     /// Releases the lock, or stops waiting for it. The contender's znode is deleted even if the

@@ -20,9 +20,9 @@ use crate::{
     path::Path,
     recipes::{
         Action, Failure, Input,
-        follower::{Change, PageRequest, QueueFollower},
+        follower::{CopyChange, PageRequest, QueueFollower},
         layout::{is_curator_writer, is_reader, sequence},
-        listing::Position,
+        listing::QueuePosition,
     },
 };
 
@@ -112,7 +112,7 @@ impl SharedQueue {
 
     /// Returns the position of a contender that was created at or before [`zxid`](Self::zxid).
     /// Returns `None` if the copy lacks that contender, or cannot decide its position yet.
-    pub(crate) fn position(&self, name: &str) -> Option<Position> {
+    pub(crate) fn position(&self, name: &str) -> Option<QueuePosition> {
         let as_of = self.zxid()?;
         let entry = Entry::new(name.to_owned())?;
         self.entries.binary_search(&entry).ok()?;
@@ -130,7 +130,7 @@ impl SharedQueue {
             return None;
         }
         let predecessor = ahead.checked_sub(1).map(|index| rivals[index].name.clone());
-        Some(Position { ahead, predecessor, as_of })
+        Some(QueuePosition { ahead, predecessor, as_of })
     }
 
     /// Discards the copy, and starts a new listing.
@@ -190,16 +190,16 @@ impl SharedQueue {
         }
         match (self.follower.follow(&event), Entry::new(event.path.name().to_owned())) {
             // The event is about the queue's own znode, which has been deleted.
-            (Change::Parent, _) => self.phase = Phase::Failed,
+            (CopyChange::Parent, _) => self.phase = Phase::Failed,
             // An ACL may have hidden the creation of a contender, so the queue is listed again.
-            (Change::JoinedAfterGap, _) => self.load(event.zxid),
-            (Change::Joined, Some(entry)) => {
+            (CopyChange::JoinedAfterGap, _) => self.load(event.zxid),
+            (CopyChange::Joined, Some(entry)) => {
                 if !is_reader(&entry.name) {
                     entry.clone().insert_into(&mut self.exclusive);
                 }
                 entry.insert_into(&mut self.entries);
             }
-            (Change::Left, Some(entry)) => {
+            (CopyChange::Left, Some(entry)) => {
                 entry.remove_from(&mut self.exclusive);
                 entry.remove_from(&mut self.entries);
             }

@@ -410,9 +410,9 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
 /// listing in pages can miss both, so the writer must list again before it takes the lock.
 #[test]
 fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
-    use super::{contender::Contender, layout::Role};
+    use super::{contender::Contender, layout::ContenderRole};
     let mut writer = Contender::new(Layout::Curator, Path::new("/rw").unwrap());
-    let prefix = Layout::Curator.prefix(Role::Writer, [0x77; 16]);
+    let prefix = Layout::Curator.prefix(ContenderRole::Writer, [0x77; 16]);
     let own = format!("{prefix}0000000002");
     writer.contend(prefix, Bytes::new());
     assert!(matches!(writer.action(), Some(Action::Submit(_))));

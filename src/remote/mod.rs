@@ -28,9 +28,11 @@ pub(crate) use link::{Link, LinkEvent, LinkOptions};
 pub(crate) use password::Password;
 pub(crate) use protocol::{
     ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
-    Traffic, ZnodeEntry,
+    TrafficClass, ZnodeEntry,
 };
-pub(crate) use server::{Backlog, CLIENT_SILENCE_MAX, ConnectionEvent, Outgoing, RemoteQueue};
+pub(crate) use server::{
+    CLIENT_SILENCE_MAX, ConnectionBacklog, ConnectionEvent, Outgoing, RemoteQueue,
+};
 
 use crate::request::SubmitError;
 

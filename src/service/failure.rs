@@ -1,8 +1,8 @@
 //! The failures of jobs, and the policy that restarts them (docs/jobs.md, "Failures").
 //!
-//! A term records the [`Failure`] of its job. Without a [`FailurePolicy`], the call then ends with
-//! it. With one, the call passes it to a [`Supervisor`], which reports it as a [`JobFailure`] and
-//! chooses the delay of the restart.
+//! A term records the [`TermFailure`] of its job. Without a [`FailurePolicy`], the call then ends
+//! with it. With one, the call passes it to a [`JobSupervisor`], which reports it as a
+//! [`JobFailure`] and chooses the delay of the restart.
 //!
 //! A *term* is one period in which a job may work. An *attempt* is one run for a due time of a
 //! schedule.
@@ -105,7 +105,7 @@ pub enum FailureCause {
 }
 
 /// The reason why a term has ended with a failure.
-pub(super) enum Failure {
+pub(super) enum TermFailure {
     Panic(Payload),
     /// The job has called `Term::fail` with this message.
     Error(String),
@@ -118,7 +118,7 @@ pub(super) type Payload = Guarded<Box<dyn Any + Send>>;
 
 /// Reports the failed jobs of one call, and applies the call's [`FailurePolicy`] to them.
 #[derive(Clone)]
-pub(super) struct Supervisor {
+pub(super) struct JobSupervisor {
     pub(super) policy: FailurePolicy,
     path: Path,
     meter: Meter,
@@ -131,7 +131,7 @@ pub(super) struct Supervisor {
 
 /// Identifies the failed job among the jobs of a call.
 #[derive(Clone, Copy)]
-pub(super) enum Subject {
+pub(super) enum FailureSubject {
     Leader,
     Partition(u32),
     /// A scheduled run, with its due time.
@@ -269,7 +269,7 @@ impl FailureCause {
     }
 }
 
-impl Failure {
+impl TermFailure {
     pub(super) fn cause(&self) -> FailureCause {
         match self {
             Self::Panic(payload) => panic_cause(payload),
@@ -308,7 +308,7 @@ impl Failure {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Creates the supervisor of the call at `path`. `recipe` is the label of its metrics.
     pub(super) fn new(
         policy: FailurePolicy,
@@ -333,7 +333,7 @@ impl Supervisor {
     /// Reports a failure of a job that had run for `ran_for`. Returns the delay of its restart.
     pub(super) fn restart(
         &self,
-        subject: Subject,
+        subject: FailureSubject,
         cause: FailureCause,
         streak: &mut Streak,
         ran_for: Duration,
@@ -348,15 +348,15 @@ impl Supervisor {
     /// callback.
     pub(super) fn report(
         &self,
-        subject: Subject,
+        subject: FailureSubject,
         cause: FailureCause,
         failures: u32,
         delay: Duration,
     ) {
         let (partition, due) = match subject {
-            Subject::Leader => (None, None),
-            Subject::Partition(partition) => (Some(partition), None),
-            Subject::Run(due) => (None, Some(due)),
+            FailureSubject::Leader => (None, None),
+            FailureSubject::Partition(partition) => (Some(partition), None),
+            FailureSubject::Run(due) => (None, Some(due)),
         };
         let metric = if cause == FailureCause::GivenUp { &GIVEN_UP } else { &FAILURES };
         self.meter.increment(metric);

@@ -3,8 +3,8 @@
 //!
 //! Other files of this module add methods to [`Inner`], such as those of the write queue.
 //!
-//! A job's `Role` is its kind. A `Scheduler` is the leader of a schedule, and a `Run` is its job
-//! for one due time. A `Membership` is this instance's place in a group that shares partitions.
+//! A job's `ClaimRole` is its kind. A `Scheduler` is the leader of a schedule, and a `Run` is its
+//! job for one due time. A `Membership` is this instance's place in a group that shares partitions.
 //! `JOB_GRACE` is the usual time of a notice, 5 s.
 //!
 //! A shutdown has these stages, each of which sets a [`Latch`]:
@@ -26,8 +26,8 @@ use super::{
     fitness::Fitness,
     recipes::{Groups, Monitor, RecentSemaphores},
     registry::Registry,
-    releases::Releases,
-    reporter::{Reporter, Role},
+    releases::ClaimReleases,
+    reporter::{ClaimRole, Reporter},
     retry::Waits,
     session::{SessionSlot, Ttl},
     shutdown::GracefulShutdown,
@@ -60,7 +60,7 @@ pub(super) struct Inner {
     /// The calls of `update` in progress, by the path of their znode.
     pub(super) updates: Registry<Mutex<LocalQueue>>,
     /// The releases in progress that no call waits for.
-    pub(super) releases: Releases,
+    pub(super) releases: ClaimReleases,
     /// Whether a drain or a full disk keeps this instance from running jobs.
     pub(super) fitness: Fitness,
     /// The partition groups of this service, whose loads are balanced together.
@@ -96,7 +96,7 @@ impl Inner {
             semaphores: Registry::default(),
             recent_semaphores: RecentSemaphores::default(),
             updates: Registry::default(),
-            releases: Releases::default(),
+            releases: ClaimReleases::default(),
             fitness: Fitness::default(),
             groups: Groups::default(),
             reporter: Reporter::default(),
@@ -167,10 +167,10 @@ impl Inner {
                 // notice, which stay until that run ends. A lock whose run has ended already
                 // (`outlives_outer_jobs`) is a `HeldLock` that the run has left behind, and must
                 // end now.
-                Role::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
-                Role::Leadership | Role::Membership | Role::Partition => true,
+                ClaimRole::Lock(_) => term.delays_shutdown() || term.outlives_outer_jobs(),
+                ClaimRole::Leadership | ClaimRole::Membership | ClaimRole::Partition => true,
                 // A run ends after its own notice, and its leader then resigns.
-                Role::Scheduler | Role::Run => false,
+                ClaimRole::Scheduler | ClaimRole::Run => false,
             };
             if must_end {
                 term.end();
@@ -287,7 +287,7 @@ impl Shutdown for Inner {
         for (role, term) in self.reporter.terms() {
             if term.was_polled_on_this_thread() {
                 terms.push(term);
-            } else if !matches!(role, Role::Scheduler | Role::Membership) {
+            } else if !matches!(role, ClaimRole::Scheduler | ClaimRole::Membership) {
                 // This job runs on another thread, so waiting for it is useful. A scheduler or a
                 // membership runs no code of the application, and so does not count.
                 return false;

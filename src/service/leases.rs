@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Service, inner::Inner, writes::Origin};
+use super::{Service, inner::Inner, writes::WriteOrigin};
 use crate::{
     client::{Completion, Error, Lease, Written, lease::LeaseWriter},
     op::Txn,
@@ -73,7 +73,7 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
         // A service closes a session that seems unused. The lease would end with it, but must last
         // for its TTL even after its last handle has been dropped.
         service.session.keep_open();
-        let origin = Origin::Session(Arc::clone(lease.session().cell()));
+        let origin = WriteOrigin::Session(Arc::clone(lease.session().cell()));
         return Ok(lease.writing_through(ServiceQueue { service, origin }));
     }
 }
@@ -82,7 +82,7 @@ async fn grant(service: Arc<Inner>, ttl: Duration) -> Result<Lease, Error> {
 struct ServiceQueue {
     service: Arc<Inner>,
     /// The lease's session. A write fails with it, instead of continuing in the next one.
-    origin: Origin,
+    origin: WriteOrigin,
 }
 
 impl LeaseWriter for ServiceQueue {

@@ -85,7 +85,7 @@ use crate::{
     op::OpError,
     path::Path,
     request::{Consistency, SubmitError},
-    service::{failure::Supervisor, inner::Inner, session::Ttl, writer::Writer},
+    service::{failure::JobSupervisor, inner::Inner, session::Ttl, writer::Writer},
 };
 
 pub use candidate::Candidate;
@@ -416,9 +416,9 @@ impl Service {
 
     /// Returns the supervisor that restarts the failed jobs of the call at `path`, or `None` if
     /// this handle has no failure policy. `recipe` is the label of its metrics.
-    fn supervisor(&self, recipe: &'static str, path: &Path) -> Option<Supervisor> {
+    fn supervisor(&self, recipe: &'static str, path: &Path) -> Option<JobSupervisor> {
         let policy = FailurePolicy::clone(self.failure_policy.as_ref()?);
-        Some(Supervisor::new(policy, self, recipe, path))
+        Some(JobSupervisor::new(policy, self, recipe, path))
     }
 
     /// Returns the implementation of the writes, which a service shares with [`Term`].

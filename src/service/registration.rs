@@ -25,7 +25,7 @@ use super::{
     inner::Inner,
     parse_path,
     retry::Retrier,
-    writes::{Origin, Plan},
+    writes::{WriteOrigin, WritePlan},
 };
 use crate::{
     client::{
@@ -367,7 +367,8 @@ impl Reconciler {
                 break;
             }
             let delete = Op::Delete { path: path.clone(), version: None };
-            let deleted = service.txn(Origin::Session(Arc::clone(&session)), delete.into()).await;
+            let deleted =
+                service.txn(WriteOrigin::Session(Arc::clone(&session)), delete.into()).await;
             match deleted {
                 // The shutdown closes the session, which deletes the znode.
                 Err(Error::ServiceClosed) => break,
@@ -507,13 +508,13 @@ impl Znode {
             let data = data.clone();
             let mode = CreateMode::Ephemeral;
             let plan = if exists {
-                Plan::Txn(Op::Set { path, data, version: None }.into())
+                WritePlan::Txn(Op::Set { path, data, version: None }.into())
             } else if needs_parents {
                 // This takes several steps, for which later writes have to wait. A plain create is
                 // therefore tried first.
-                Plan::create(path, data, mode)
+                WritePlan::create(path, data, mode)
             } else {
-                Plan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
+                WritePlan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
             };
 
             let Err(error) = self.submit(service, plan).await else { return Ok(()) };
@@ -540,19 +541,20 @@ impl Znode {
         let path = self.path.clone().into();
         let create =
             Op::Create { path, data: data.clone(), mode: CreateMode::Ephemeral, acl: None };
-        let is_replaced = match self.submit(service, Plan::Txn(Txn::all([delete, create]))).await {
-            Ok(()) => true,
-            Err(error) if error.is_transient() => return Err(error),
-            // The predecessor is gone, or an ACL keeps it until its session expires.
-            Err(_) => false,
-        };
+        let is_replaced =
+            match self.submit(service, WritePlan::Txn(Txn::all([delete, create]))).await {
+                Ok(()) => true,
+                Err(error) if error.is_transient() => return Err(error),
+                // The predecessor is gone, or an ACL keeps it until its session expires.
+                Err(_) => false,
+            };
         self.predecessor = None;
         Ok(is_replaced)
     }
 
     /// Makes a write in the znode's session, and withdraws it if this is cancelled.
-    async fn submit(&mut self, service: &Arc<Inner>, plan: Plan) -> Result<(), Error> {
-        let origin = Origin::Session(Arc::clone(&self.session));
+    async fn submit(&mut self, service: &Arc<Inner>, plan: WritePlan) -> Result<(), Error> {
+        let origin = WriteOrigin::Session(Arc::clone(&self.session));
         // If this future is dropped, so is `_withdrawal`, which takes the write out of the queue.
         // Its result stays in `writing`, where `delete` finds it.
         let (writing, _withdrawal) = service.submit_withdrawable(origin, plan);

@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{inner::Inner, recipes::Claim, registry::Registry};
+use super::{inner::Inner, recipes::RecipeClaim, registry::Registry};
 use crate::{
     client::{Acquire, Client, Completion, Error, completion::Promise, recipe::Held},
     op::Outcome,
@@ -24,11 +24,11 @@ use crate::{
 
 /// The releases of each path that has any in progress.
 #[derive(Default)]
-pub(super) struct Releases(Registry<PathReleases>);
+pub(super) struct ClaimReleases(Registry<PathReleases>);
 
 #[derive(Default)]
 struct PathReleases {
-    progress: Mutex<Progress>,
+    progress: Mutex<ReleaseProgress>,
     /// Notified when the oldest release has ended.
     advanced: Notify,
 }
@@ -36,7 +36,7 @@ struct PathReleases {
 /// The releases of one path, which are numbered in the order of their start. Only the unfinished
 /// ones are stored, so a release that an outage holds up does not make later ones accumulate.
 #[derive(Default)]
-struct Progress {
+struct ReleaseProgress {
     /// The numbers of the releases in progress.
     unfinished: BTreeSet<u64>,
     /// The number of the release that has started last.
@@ -47,14 +47,14 @@ struct Progress {
 
 /// An owner of znodes that keep other calls from getting a lock, such as a claim or a place in a
 /// queue.
-pub(super) trait Release {
+pub(super) trait ClaimRelease {
     /// Starts to delete the znodes. The result completes once they are gone, or that has failed.
     fn start_release(self, client: &Client) -> Completion<()>;
 }
 
 /// A value that is released if it is dropped, as happens when its call is cancelled. The service
 /// records that release, so that later calls can wait for it.
-pub(super) struct Tracked<T: Release> {
+pub(super) struct Tracked<T: ClaimRelease> {
     /// `None` only once this has been consumed.
     value: Option<T>,
     service: Arc<Inner>,
@@ -62,7 +62,7 @@ pub(super) struct Tracked<T: Release> {
     path: Path,
 }
 
-impl Releases {
+impl ClaimReleases {
     /// Records a release of the recipe at `path`, until `release` completes.
     pub(super) fn track(&self, path: &Path, release: Completion<()>) {
         if !release.is_done() {
@@ -99,7 +99,7 @@ impl Releases {
     }
 }
 
-impl Progress {
+impl ReleaseProgress {
     /// Adds a release, and returns its number.
     fn begin(&mut self) -> u64 {
         self.last_number += 1;
@@ -120,7 +120,7 @@ impl Progress {
         was_oldest
     }
 
-    /// Returns the result of [`Releases::wait`], once the releases up to `last` have ended.
+    /// Returns the result of [`ClaimReleases::wait`], once the releases up to `last` have ended.
     fn result_up_to(&self, last: u64) -> Option<Result<(), Error>> {
         if self.unfinished.first().is_some_and(|oldest| *oldest <= last) {
             return None;
@@ -132,7 +132,7 @@ impl Progress {
     }
 }
 
-impl<T: Release> Tracked<T> {
+impl<T: ClaimRelease> Tracked<T> {
     pub(super) fn new(service: &Arc<Inner>, path: &Path, value: T) -> Self {
         Self { value: Some(value), service: Arc::clone(service), path: path.clone() }
     }
@@ -154,7 +154,7 @@ impl Tracked<Completion<()>> {
     }
 }
 
-impl<T: Release> Deref for Tracked<T> {
+impl<T: ClaimRelease> Deref for Tracked<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -162,13 +162,13 @@ impl<T: Release> Deref for Tracked<T> {
     }
 }
 
-impl<T: Release> DerefMut for Tracked<T> {
+impl<T: ClaimRelease> DerefMut for Tracked<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.value.as_mut().expect("it has not been consumed")
     }
 }
 
-impl<T: Release> Drop for Tracked<T> {
+impl<T: ClaimRelease> Drop for Tracked<T> {
     fn drop(&mut self) {
         if let Some(value) = self.value.take() {
             let client = &self.service.client;
@@ -178,20 +178,20 @@ impl<T: Release> Drop for Tracked<T> {
 }
 
 /// A release that has already started.
-impl Release for Completion<()> {
+impl ClaimRelease for Completion<()> {
     fn start_release(self, _: &Client) -> Completion<()> {
         self
     }
 }
 
 /// A place in a queue.
-impl Release for Acquire<Held> {
+impl ClaimRelease for Acquire<Held> {
     fn start_release(self, _: &Client) -> Completion<()> {
         self.leave()
     }
 }
 
-impl Release for Claim {
+impl ClaimRelease for RecipeClaim {
     fn start_release(self, client: &Client) -> Completion<()> {
         let (released, promise) = client.promise();
         self.release(promise);
@@ -200,7 +200,7 @@ impl Release for Claim {
 }
 
 /// A transaction that may create a claim, with the results of its operations.
-impl Release for Completion<(Vec<Outcome>, Option<Claim>)> {
+impl ClaimRelease for Completion<(Vec<Outcome>, Option<RecipeClaim>)> {
     fn start_release(mut self, client: &Client) -> Completion<()> {
         if self.is_done() {
             return match self.try_take() {
@@ -231,7 +231,7 @@ mod tests {
             // Each of the three bits says whether one of the releases fails.
             for failures in 0..8 {
                 let fails = |index: usize| failures & (1 << index) != 0;
-                let mut progress = Progress::default();
+                let mut progress = ReleaseProgress::default();
                 let numbers = [(); 3].map(|()| progress.begin());
                 let mut ended = [false; 3];
                 for index in order {

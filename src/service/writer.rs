@@ -2,8 +2,8 @@
 //!
 //! Both reach the queue only through this type, so each write of a term has its fence.
 //!
-//! The *fence* is a guard that fails once the term's lock is lost. A [`Plan`] describes the steps
-//! of a write, and its [`Origin`] selects the session and the fence.
+//! The *fence* is a guard that fails once the term's lock is lost. A [`WritePlan`] describes the
+//! steps of a write, and its [`WriteOrigin`] selects the session and the fence.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{
     Term,
     inner::Inner,
     with_path,
-    writes::{Origin, Plan},
+    writes::{WriteOrigin, WritePlan},
 };
 use crate::{
     client::{Client, Completion, Deletion, Error, Written},
@@ -31,19 +31,21 @@ pub(super) enum Writer {
 
 impl Writer {
     pub(super) fn put(&self, path: &str, data: Bytes) -> Completion<()> {
-        with_path(path, |path| self.write(Plan::Put { path, data }))
+        with_path(path, |path| self.write(WritePlan::Put { path, data }))
     }
 
     pub(super) fn put_with_ttl(&self, path: &str, data: Bytes, ttl: Duration) -> Completion<()> {
-        with_path(path, |path| self.write(Plan::Txn(Op::PutWithTtl { path, data, ttl }.into())))
+        with_path(path, |path| {
+            self.write(WritePlan::Txn(Op::PutWithTtl { path, data, ttl }.into()))
+        })
     }
 
     pub(super) fn delete(&self, path: &str) -> Completion<()> {
-        with_path(path, |path| self.write(Plan::Delete { path }))
+        with_path(path, |path| self.write(WritePlan::Delete { path }))
     }
 
     pub(super) fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.submit(Plan::Txn(txn))
+        self.submit(WritePlan::Txn(txn))
     }
 
     pub(super) fn delete_tree(&self, path: &str) -> Completion<Deletion> {
@@ -68,7 +70,7 @@ impl Writer {
     }
 
     /// Queues a write, and returns the result of its last step.
-    pub(super) fn submit(&self, plan: Plan) -> Completion<Written> {
+    pub(super) fn submit(&self, plan: WritePlan) -> Completion<Written> {
         self.queue(|service, origin| service.submit(origin, plan))
     }
 
@@ -88,17 +90,20 @@ impl Writer {
     }
 
     /// Queues a write whose result has no value.
-    fn write(&self, plan: Plan) -> Completion<()> {
+    fn write(&self, plan: WritePlan) -> Completion<()> {
         self.queue(|service, origin| service.write(origin, plan))
     }
 
     /// Calls `push` with the service and the origin of a write. A term that has ended fails at once
     /// instead.
-    fn queue<T>(&self, push: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
+    fn queue<T>(
+        &self,
+        push: impl FnOnce(&Arc<Inner>, WriteOrigin) -> Completion<T>,
+    ) -> Completion<T> {
         match self {
-            Self::Service(service) => push(service, Origin::Service),
+            Self::Service(service) => push(service, WriteOrigin::Service),
             Self::Term(term) => match term.service() {
-                Ok(service) => push(&service, Origin::Term(term.clone())),
+                Ok(service) => push(&service, WriteOrigin::Term(term.clone())),
                 Err(lost) => Completion::ready(Err(lost)),
             },
         }

@@ -48,7 +48,7 @@ pub(super) struct Names {
     /// The address and its expiry, by the resolving machine and the resolved one.
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
     /// The names that are not those of one machine.
-    pub(super) shared: BTreeMap<String, Record>,
+    pub(super) shared: BTreeMap<String, DnsRecord>,
     /// Overrides of names for single machines. The key is the resolving machine and the name. The
     /// value is the machine that the name leads to, or `None` if the lookup fails.
     pub(super) views: BTreeMap<(usize, String), Option<usize>>,
@@ -63,7 +63,7 @@ pub(super) struct Names {
 
 /// The target of a name that is not that of one machine.
 #[derive(Clone, Debug)]
-pub(super) enum Record {
+pub(super) enum DnsRecord {
     /// The addresses of these machines, after this delay. The resolving machine's own comes first,
     /// as RFC 6724 has it.
     Machines(Vec<usize>, Duration),
@@ -166,7 +166,7 @@ impl Cluster {
     /// Sends the request to each socket address of a name that has none in flight.
     pub(super) fn send_probe(&mut self, from: usize, name: &str, request: &[u8]) {
         let delay = match self.names.shared.get(name) {
-            Some(Record::Machines(_, delay)) => *delay,
+            Some(DnsRecord::Machines(_, delay)) => *delay,
             _ if name.parse::<SocketAddr>().is_ok() => Duration::ZERO,
             _ => self.names.dns_delay,
         };
@@ -262,13 +262,13 @@ impl Cluster {
             return vec![(socket(ip), target)];
         }
         match self.names.shared.get(address).cloned() {
-            Some(Record::Machines(mut machines, _)) => {
+            Some(DnsRecord::Machines(mut machines, _)) => {
                 // The resolving machine's own address comes first.
                 machines.sort_by_key(|at| *at != from);
                 let target = |at: usize| (socket(self.machines[at].settings().ip), Some(at));
                 machines.into_iter().map(target).collect()
             }
-            Some(Record::Balancer(mut machines)) => {
+            Some(DnsRecord::Balancer(mut machines)) => {
                 machines.retain(|at| self.machines[*at].process().is_some());
                 vec![(socket(BALANCER), self.names.rng.pick(&machines))]
             }
@@ -355,7 +355,7 @@ impl Cluster {
 
 /// The default timeout for a connection, and for its handshake.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The address of every `Record::Balancer`.
+/// The address of every `DnsRecord::Balancer`.
 const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 1);
 /// The source address of connections that a sidecar proxy forwards, as with Istio.
 const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);

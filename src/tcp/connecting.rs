@@ -35,7 +35,7 @@ pub(super) struct Connecting {
     /// The addresses that this dial tries last.
     failed: FailedAddresses,
     /// The attempts in the order of their starts, including those that have failed.
-    attempts: Vec<Attempt>,
+    attempts: Vec<ConnectAttempt>,
     /// The time from which the next address is tried beside the open attempts.
     next_attempt_at: Duration,
     /// The error of the last attempt that has failed.
@@ -44,7 +44,7 @@ pub(super) struct Connecting {
 
 /// An attempt to connect to one socket address.
 #[derive(Debug)]
-struct Attempt {
+struct ConnectAttempt {
     /// `None` for a stream of the application.
     address: Option<SocketAddr>,
     /// `None` once the attempt has failed.
@@ -90,7 +90,8 @@ impl Connecting {
             stream.register(registration, SocketNumber::first_of(dial))?;
             // This is one end of a local pair of sockets, and is connected at once. The handshake's
             // timeout covers the application's dial to the peer.
-            let attempt = Attempt { address: None, stream: Some(stream), until: Duration::MAX };
+            let attempt =
+                ConnectAttempt { address: None, stream: Some(stream), until: Duration::MAX };
             connecting.attempts.push(attempt);
         } else if let Ok(address) = address.parse() {
             connecting.untried.push_back(address);
@@ -197,7 +198,7 @@ impl Connecting {
             .collect()
     }
 
-    fn open_attempts(&self) -> impl Iterator<Item = &Attempt> {
+    fn open_attempts(&self) -> impl Iterator<Item = &ConnectAttempt> {
         self.attempts.iter().filter(|attempt| attempt.stream.is_some())
     }
 
@@ -242,7 +243,7 @@ impl Connecting {
         // does.
         let stagger = if is_next_failed { STAGGER_BEFORE_FAILED } else { STAGGER };
         self.next_attempt_at = if stream.is_some() { now.saturating_add(stagger) } else { now };
-        self.attempts.push(Attempt { address: Some(address), stream, until });
+        self.attempts.push(ConnectAttempt { address: Some(address), stream, until });
     }
 }
 

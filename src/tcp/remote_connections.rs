@@ -1,8 +1,8 @@
 //! The connections of remote clients, between this member's sockets and its node.
 //!
 //! In each turn of the event loop, [`RemoteConnections`] moves the node's responses from the
-//! [`RemoteQueue`] to the [`Backlog`] of their connections, writes and reads the sockets that have
-//! work, and passes the decoded requests to the node's inbox.
+//! [`RemoteQueue`] to the [`ConnectionBacklog`] of their connections, writes and reads the sockets
+//! that have work, and passes the decoded requests to the node's inbox.
 //!
 //! Invariants: no requests are read from a client that does not read its responses. An idle
 //! connection holds no large buffer. A connection that stays silent is closed.
@@ -36,8 +36,8 @@ use crate::{
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
     remote::{
-        Backlog, CLIENT_SILENCE_MAX, ClientMessage, ClientPayload, ConnectionEvent, RemoteQueue,
-        ServerMessage,
+        CLIENT_SILENCE_MAX, ClientMessage, ClientPayload, ConnectionBacklog, ConnectionEvent,
+        RemoteQueue, ServerMessage,
     },
 };
 
@@ -80,7 +80,7 @@ struct RemoteConnection {
     partial_frame: BytesMut,
     /// The messages that wait to be sent. It also counts the requests that have been `received` but
     /// not answered, and so decides whether more are read (`takes_more`).
-    backlog: Backlog,
+    backlog: ConnectionBacklog,
     /// The bytes being written, of which `written` have been sent.
     out: Vec<u8>,
     written: usize,
@@ -152,7 +152,7 @@ impl RemoteConnections {
             address,
             identities: identities.clone(),
             partial_frame: BytesMut::new(),
-            backlog: Backlog::default(),
+            backlog: ConnectionBacklog::default(),
             out: welcome,
             written: 0,
             last_received: now,

@@ -10,14 +10,14 @@
 use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
 
 use crate::{
-    node::Backlog,
+    node::ReplayBacklog,
     wal::{Fs, manifest::Manifest, recover},
     wire::LogEntry,
 };
 
 /// The newest entries of the log, which recovery keeps in memory.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct RetainedEntries {
     pub(super) entries: VecDeque<LogEntry>,
     /// Invariant: the total size of `entries`.
     bytes: usize,
@@ -27,7 +27,7 @@ pub(super) struct Window {
     pub(super) last_released: u64,
 }
 
-impl Window {
+impl RetainedEntries {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max, last_released: 0 }
     }
@@ -75,7 +75,7 @@ pub(super) fn backlog(
     manifest: Manifest,
     last: u64,
     piece_bytes: usize,
-) -> Option<Backlog> {
+) -> Option<ReplayBacklog> {
     let covered = manifest.snapshots.first().map_or(0, |file| file.index);
     if last <= covered {
         return None;
@@ -102,7 +102,14 @@ pub(super) fn backlog(
         // checked that no durable batch is missing, so this pass needs no watermark (the last batch
         // known to be durable).
         let no_watermark = 0;
-        let rest = recover::recover(&*fs, &dir, &manifest, no_watermark, Window::new(0), &mut add);
+        let rest = recover::recover(
+            &*fs,
+            &dir,
+            &manifest,
+            no_watermark,
+            RetainedEntries::new(0),
+            &mut add,
+        );
         // Recovery never releases the last entry or uncommitted ones, so they are still in its
         // window.
         for entry in rest.map_err(|error| error.to_string())?.window.entries {
@@ -113,7 +120,7 @@ pub(super) fn backlog(
         }
         Ok(())
     };
-    Some(Backlog::new(read))
+    Some(ReplayBacklog::new(read))
 }
 
 /// Returns the memory that an entry keeps alive.

@@ -44,7 +44,7 @@ use crate::{
 };
 
 pub(super) use room::KEPT_FREE_BYTES;
-use room::{Interrupted, Progress};
+use room::{Interrupted, WriteProgress};
 
 /// A member's write-ahead log.
 ///
@@ -279,7 +279,7 @@ impl Wal {
     fn persist_remaining(
         &mut self,
         write: &Write,
-        progress: &mut Progress,
+        progress: &mut WriteProgress,
     ) -> Result<(), WalError> {
         while let Some(step) = write.snapshot.get(progress.steps) {
             self.snapshot_step(step)?;

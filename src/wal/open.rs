@@ -18,7 +18,7 @@ use crate::{
     node::{Restored, RestoredSnapshot},
     wal::{
         Wal, WalError, WalOptions,
-        backlog::{Window, backlog},
+        backlog::{RetainedEntries, backlog},
         chore,
         fs::{Fs, FsFile},
         log::{Active, KEPT_FREE_BYTES, Spare},
@@ -52,7 +52,7 @@ pub(super) fn open(
 
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
     let watermark = watermark::read(&*lock, dir, &manifest)?;
-    let window = Window::new(options.window_bytes());
+    let window = RetainedEntries::new(options.window_bytes());
     // Recovery keeps only the end of a long log, the window, and releases the earlier entries.
     let mut first_released = None;
     let mut released = |entry: LogEntry| first_released = first_released.or(Some(entry.index));

@@ -22,12 +22,13 @@ use std::path::PathBuf;
 use crate::{
     wal::{
         WalError,
-        backlog::Window,
+        backlog::RetainedEntries,
         fs::{Fs, FsFile},
         manifest::{Manifest, open_listed},
-        sector::{SECTOR, STAMP, Stamps, Written},
+        sector::{SECTOR, STAMP, Stamps, WrittenBy},
         segment::{
-            Batch, BatchHeader, Carried, SegmentHeader, checksum, decode_batch, has_stamps_of,
+            BatchHeader, Carried, DecodedBatch, SegmentHeader, checksum, decode_batch,
+            has_stamps_of,
         },
     },
     wire::LogEntry,
@@ -58,7 +59,7 @@ pub(super) struct Recovered {
     /// The checksum of the last valid batch, which seeds that of the next.
     pub(super) previous_crc: u32,
     /// The newest entries, which stay in memory.
-    pub(super) window: Window,
+    pub(super) window: RetainedEntries,
     /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
     /// The latest hard state and local record (the member's own unreplicated data).
@@ -85,7 +86,7 @@ pub(super) fn recover(
     dir: &std::path::Path,
     manifest: &Manifest,
     watermark: u64,
-    window: Window,
+    window: RetainedEntries,
     released: &mut dyn FnMut(LogEntry),
 ) -> Result<Recovered, WalError> {
     let mut log = Recovered {
@@ -232,7 +233,7 @@ impl Recovered {
     }
 
     /// Checks that a batch with a valid checksum is consistent with the preceding batches.
-    fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), String> {
+    fn check(&self, batch: &DecodedBatch, header: &BatchHeader) -> Result<(), String> {
         let last = self.window.last_index();
         // Each batch records the index at which the log ended before that batch was written.
         if last.is_some_and(|last| last != header.synced_index) {
@@ -256,7 +257,7 @@ impl Recovered {
     }
 
     /// Adds a verified batch to the recovered state.
-    fn apply(&mut self, batch: Batch, header: &BatchHeader, manifest: &Manifest) {
+    fn apply(&mut self, batch: DecodedBatch, header: &BatchHeader, manifest: &Manifest) {
         let index_max = batch.entries.last().map_or(0, |entry| entry.index);
         if let Some(segment) = self.segments.last_mut() {
             segment.index_max = segment.index_max.max(index_max);
@@ -332,8 +333,13 @@ impl Recovered {
     }
 
     /// Classifies the sectors from `start` onwards by their stamps.
-    fn scan_tail(&self, reader: &Reader, stamps: Stamps, start: u64) -> Result<Tail, WalError> {
-        let mut tail = Tail::default();
+    fn scan_tail(
+        &self,
+        reader: &Reader,
+        stamps: Stamps,
+        start: u64,
+    ) -> Result<TrailingSectors, WalError> {
+        let mut tail = TrailingSectors::default();
         let mut at = start;
         while at < reader.length {
             let piece = reader.read(at, (reader.length - at).min(PIECE_BYTES))?;
@@ -341,10 +347,10 @@ impl Recovered {
                 let offset = at + (nth * SECTOR) as u64;
                 match stamps.classify(sector, self.next_lsn) {
                     // Zeros, or the old contents of a recycled file.
-                    Written::Never | Written::Earlier => {}
-                    Written::This => tail.written.push(offset),
-                    Written::Damaged => tail.damaged.push(offset),
-                    Written::Later => tail.later = tail.later.or(Some(offset)),
+                    WrittenBy::Never | WrittenBy::Earlier => {}
+                    WrittenBy::This => tail.written.push(offset),
+                    WrittenBy::Damaged => tail.damaged.push(offset),
+                    WrittenBy::Later => tail.later = tail.later.or(Some(offset)),
                 }
             }
             at += piece.len() as u64;
@@ -367,7 +373,7 @@ impl Recovered {
 
 /// The sectors after the last valid batch.
 #[derive(Default)]
-struct Tail {
+struct TrailingSectors {
     /// The offsets of the expected batch's sectors, in ascending order.
     written: Vec<u64>,
     /// The offsets of sectors with invalid stamps, in ascending order.
@@ -437,7 +443,7 @@ impl Reader {
 /// the store's key for stamps.
 pub(super) fn is_beyond_log(sector: &[u8], key: u64, next_lsn: u64) -> bool {
     sector.len() >= STAMP
-        && matches!(Stamps::new(key).classify(sector, next_lsn), Written::This | Written::Later)
+        && matches!(Stamps::new(key).classify(sector, next_lsn), WrittenBy::This | WrittenBy::Later)
 }
 
 /// Returns `true` if the index of `after` directly follows that of `before`.

@@ -37,29 +37,29 @@ impl Stamps {
     }
 
     /// Classifies a sector by its stamp, given that batch `expected` is next.
-    pub(super) fn classify(self, sector: &[u8], expected: u64) -> Written {
+    pub(super) fn classify(self, sector: &[u8], expected: u64) -> WrittenBy {
         let Some(stamp) = sector.first_chunk::<STAMP>() else {
-            return Written::Damaged;
+            return WrittenBy::Damaged;
         };
         let stamp = u64::from_le_bytes(*stamp);
         let lsn = unmix(stamp) ^ self.key;
         if lsn == expected {
-            Written::This
+            WrittenBy::This
         } else if (1..expected).contains(&lsn) {
-            Written::Earlier
+            WrittenBy::Earlier
         } else if (expected..expected.saturating_add(LATER_MAX)).contains(&lsn) {
-            Written::Later
+            WrittenBy::Later
         } else if stamp == 0 && sector.iter().all(|byte| *byte == 0) {
-            Written::Never
+            WrittenBy::Never
         } else {
-            Written::Damaged
+            WrittenBy::Damaged
         }
     }
 }
 
 /// The batch that wrote a sector, relative to the expected batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Written {
+pub(super) enum WrittenBy {
     /// None: the sector is all zeros.
     Never,
     /// An earlier batch, from before the file was recycled.
@@ -198,7 +198,7 @@ mod tests {
             for bit in 0..64 {
                 let mut sector = [9; SECTOR];
                 sector[..8].copy_from_slice(&(stamps.of(lsn) ^ (1 << bit)).to_le_bytes());
-                assert_eq!(stamps.classify(&sector, lsn), Written::Damaged);
+                assert_eq!(stamps.classify(&sector, lsn), WrittenBy::Damaged);
             }
         }
     }

@@ -53,7 +53,7 @@ pub(super) struct BatchHeader {
 
 /// The decoded contents of a batch.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct Batch {
+pub(super) struct DecodedBatch {
     pub(super) entries: Vec<LogEntry>,
     pub(super) hard_state: Option<HardState>,
     pub(super) local: Option<Bytes>,
@@ -221,9 +221,9 @@ pub(super) fn has_stamps_of(sectors: &[u8], stamps: Stamps, lsn: u64) -> bool {
 }
 
 /// Decodes the records of a batch whose checksum is valid. The error describes the malformation.
-pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch, String> {
+pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<DecodedBatch, String> {
     let body = Bytes::from(strip(sectors, BATCH_HEADER_BYTES, header.body_bytes as usize));
-    let mut batch = Batch::default();
+    let mut batch = DecodedBatch::default();
     // A count from the disk must not cause an allocation that the body cannot fill.
     if header.has_possible_record_count() {
         batch.entries.reserve_exact(header.records as usize);

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{FrameError, Hello, PermitNotice, PermitPromise, Pin, Promise, RaftMessage, Refusal};
+use super::{
+    DurablePromise, FrameError, Hello, PermitNotice, PermitPromise, Pin, RaftMessage, Refusal,
+};
 use crate::{
     config::MEMBERS_MAX,
     id::{Lineage, NodeId, Zxid},
@@ -28,7 +30,7 @@ pub(crate) enum Body {
         /// The term, vote and entry that an earlier boot of the receiver had reported as durable,
         /// so that the receiver can check whether it has lost them. All zeros unless the rejected
         /// frame is from a later boot than the recorded one.
-        promise: Promise,
+        promise: DurablePromise,
         /// The boot nonce in the rejected frame, so that a process ignores the rejection of another
         /// one with its id, such as a copy. Releases before 0.6 do not send it.
         answers: Option<u64>,
@@ -352,7 +354,12 @@ impl Body {
                 let reason = Refusal::from_code(record.reason)?;
                 let proto::Refused { known, term, vote, index, answers, .. } = record;
                 let known = known.map(Pin::from_record).transpose()?;
-                Self::Refused { reason, known, promise: Promise { term, vote, index }, answers }
+                Self::Refused {
+                    reason,
+                    known,
+                    promise: DurablePromise { term, vote, index },
+                    answers,
+                }
             }
             3 => Self::Raft(RaftMessage::from_record(parse(bytes, "raft")?)?),
             4 => {

@@ -39,7 +39,7 @@ pub(crate) use self::{
     entry::ENTRIES_MAX,
     fragment::{Fragment, MISSING_MAX, Split},
     message::{RaftMessage, SnapshotMeta},
-    opening::{Hello, Opening, Openings, Pin, Promise, Refusal},
+    opening::{DurablePromise, Hello, Opening, Openings, Pin, Refusal},
     permit::{PermitNotice, PermitPromise},
 };
 use crate::{

@@ -6,7 +6,8 @@
 //! - A member *pins* the store and the latest boot of each peer, and rejects another store under
 //!   that id, or a boot that does not descend from the pinned one. These pins are on the member's
 //!   own disk, and are separate from the store ids that the leader records in the replicated log.
-//! - A [`Promise`] is state that a peer has reported as durable, which no later boot may lack.
+//! - A [`DurablePromise`] is state that a peer has reported as durable, which no later boot may
+//!   lack.
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -81,7 +82,7 @@ pub(crate) struct Openings {
 
 /// The state that a member's messages to a peer have shown to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Promise {
+pub(crate) struct DurablePromise {
     pub(crate) term: u64,
     /// The member's vote in `term`, or 0 if unknown.
     pub(crate) vote: u64,
@@ -227,7 +228,7 @@ impl Openings {
     }
 }
 
-impl Promise {
+impl DurablePromise {
     /// Returns `true` if a store that boots with `opening` has lost this state.
     ///
     /// Votes and acknowledgements are never retracted within a term, and terms only increase, so

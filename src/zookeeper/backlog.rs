@@ -40,7 +40,7 @@ pub(crate) trait Connections {
 /// In each turn, pass the member's events to [`notify`](Self::notify) and [`answer`](Self::answer),
 /// and then call [`catch_up`](Self::catch_up).
 #[derive(Debug)]
-pub(crate) struct Backlog {
+pub(crate) struct NotificationBacklog {
     queue: VecDeque<Entry>,
     /// The estimated memory of `queue`.
     bytes: usize,
@@ -78,7 +78,7 @@ enum Entry {
     Written(u64, usize),
 }
 
-impl Backlog {
+impl NotificationBacklog {
     /// Creates a backlog that closes the lagging connections when it exceeds `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {

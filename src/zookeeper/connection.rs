@@ -28,7 +28,7 @@ use std::{fmt, mem, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use self::{seen_paths::SeenPaths, turns::Permit};
+use self::{seen_paths::SeenPaths, turns::ListingAllowance};
 use crate::{
     client::{GatewayAnswer, GatewayRequest},
     id::{Secret, Zxid},
@@ -110,7 +110,7 @@ pub struct Connection {
     reconfig: Option<Reconfig>,
     /// The number of listings that the connection may start without waiting for its turn: any
     /// number if the owner does not schedule them, and otherwise one or none.
-    listing_permit: Permit,
+    listing_permit: ListingAllowance,
     /// Whether this connection's responses and notifications wait in the listener's backlog, a
     /// queue for connections that get more notifications than one turn can pass on.
     lags: bool,
@@ -188,7 +188,7 @@ impl Connection {
             has_tried_sasl: false,
             accepts_reconfig: false,
             reconfig: None,
-            listing_permit: Permit::Any,
+            listing_permit: ListingAllowance::Any,
             lags: false,
             holds_writes: false,
             is_replaceable: false,
@@ -580,8 +580,8 @@ impl Connection {
         }
         // `start_listing` grants the permit only when the next packet is a listing, so this packet
         // uses it up.
-        if self.listing_permit == Permit::One {
-            self.listing_permit = Permit::None;
+        if self.listing_permit == ListingAllowance::One {
+            self.listing_permit = ListingAllowance::None;
         }
         self.complete_bytes = self.complete_bytes.saturating_sub(4 + length);
         self.input.advance(4);
@@ -599,7 +599,7 @@ impl Connection {
     /// because the connection processes nothing else while either is pending.
     fn must_wait(&self) -> bool {
         match self.next_op() {
-            Some(op) if op.is_listing() => self.listing_permit == Permit::None,
+            Some(op) if op.is_listing() => self.listing_permit == ListingAllowance::None,
             Some(OpCode::Auth | OpCode::Reconfig) => !self.slots.is_empty(),
             // Closing a session is not held with other writes, because other clients may be waiting
             // for its locks.

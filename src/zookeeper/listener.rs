@@ -34,7 +34,7 @@ use foldhash::fast::FixedState;
 use mio::{Interest, event::Event as Readiness};
 use parking_lot::Mutex;
 
-use self::{overflow::Overflow, sockets::Port};
+use self::{overflow::ExcessConnections, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
 use crate::tls::CertificateReloader;
 use crate::{
@@ -43,7 +43,7 @@ use crate::{
     id::NodeId,
     net::{EventLoop, LogRateLimiter, NextTurn, Registration, Service, ServiceWaker},
     zookeeper::{
-        backlog::Backlog,
+        backlog::NotificationBacklog,
         client_socket::ClientSocket,
         listings::Listings,
         monitor::{Monitor, Scrapes},
@@ -276,7 +276,7 @@ struct Server {
     /// The number of open connections from each IP address, without those in `overflow`.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
     /// The connections that were accepted beyond a limit, only for a four-letter word.
-    overflow: Overflow,
+    overflow: ExcessConnections,
     /// The id of the next accepted connection.
     next_connection_id: u64,
     watches: Watches,
@@ -302,7 +302,7 @@ struct Server {
     /// The responses and changes from the member that have yet to be dispatched.
     gateway_events: VecDeque<GatewayEvent>,
     /// The notifications that did not fit into earlier turns.
-    backlog: Backlog,
+    backlog: NotificationBacklog,
     /// The next batch of requests for the member, each with the id of its connection.
     member_requests: Vec<(u64, GatewayRequest)>,
     /// Connections that have input, requests or output to process.
@@ -354,12 +354,12 @@ impl Server {
             system_znodes: SystemZnodes::new(client, &options.servers),
             numbering: Numbering::default(),
             // The backlog may take half of the memory for connections.
-            backlog: Backlog::new(options.held_bytes_max / 2),
+            backlog: NotificationBacklog::new(options.held_bytes_max / 2),
             options,
             connection_options,
             client_sockets: HashMap::default(),
             connections_by_address: HashMap::default(),
-            overflow: Overflow::default(),
+            overflow: ExcessConnections::default(),
             next_connection_id: FIRST_CONNECTION,
             watches: Watches::default(),
             listings: Listings::default(),

@@ -158,7 +158,7 @@ impl Reconfigs {
 
 /// The membership changes that a `reconfig` requires.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Plan {
+struct ReconfigPlan {
     /// The member ids to add as learners.
     add: Vec<NodeId>,
     /// The marker for each observer in `add`, which is added instead if the observer's id turns out
@@ -176,7 +176,7 @@ struct Plan {
     addresses: BTreeMap<NodeId, ServerAddress>,
 }
 
-impl Plan {
+impl ReconfigPlan {
     /// Compares the request with the members in `status`, and with the addresses that are
     /// `published` in `/zookeeper/config`. Returns `None` if the request is malformed or the
     /// resulting membership is invalid.
@@ -317,7 +317,7 @@ async fn make_plan(
     client: &Client,
     config: &Path,
     request: &Reconfig,
-) -> Result<(Plan, Status), Option<ErrorCode>> {
+) -> Result<(ReconfigPlan, Status), Option<ErrorCode>> {
     let retry_until = client.now().saturating_add(DISCONNECT_NOTICE_MAX).min(request.deadline);
     loop {
         let (data, _) = client.get(config, Consistency::Linearizable).await.map_err(refusal)?;
@@ -326,7 +326,7 @@ async fn make_plan(
         if request.config_id != -1 && request.config_id != servers::version(&text) {
             return Err(Some(ErrorCode::BadVersion));
         }
-        let plan = Plan::of(request, &status, &servers::addresses(&text));
+        let plan = ReconfigPlan::of(request, &status, &servers::addresses(&text));
         let plan = plan.ok_or(Some(ErrorCode::BadArguments))?;
         // Only a stopped server may get new addresses. A running one keeps its sockets, and would
         // publish its old addresses again.
@@ -411,7 +411,7 @@ enum Step {
 
 impl Change {
     /// Applies the steps of `plan`, in the order that the module's documentation describes.
-    async fn make(mut self, plan: Plan) -> Result<(Bytes, Stat), Option<ErrorCode>> {
+    async fn make(mut self, plan: ReconfigPlan) -> Result<(Bytes, Stat), Option<ErrorCode>> {
         for &id in &plan.add {
             self.step(Step::Add(id), &plan).await?;
         }
@@ -440,7 +440,7 @@ impl Change {
     async fn remove(
         &mut self,
         mut leaving: Vec<NodeId>,
-        plan: &Plan,
+        plan: &ReconfigPlan,
     ) -> Result<(), Option<ErrorCode>> {
         // Each unresponsive voter is moved to the front at most once, so that the loop ends.
         let mut moved_to_front = BTreeSet::new();
@@ -461,7 +461,7 @@ impl Change {
     }
 
     /// Applies one step, retrying until the deadline.
-    async fn step(&mut self, mut step: Step, plan: &Plan) -> Result<(), Option<ErrorCode>> {
+    async fn step(&mut self, mut step: Step, plan: &ReconfigPlan) -> Result<(), Option<ErrorCode>> {
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -553,7 +553,7 @@ impl Change {
     async fn replace_leader(
         &mut self,
         leader: NodeId,
-        plan: &Plan,
+        plan: &ReconfigPlan,
     ) -> Result<(), Option<ErrorCode>> {
         let status = self.client.status().await.map_err(refusal)?;
         if status.leader != Some(leader) {
@@ -655,10 +655,10 @@ mod tests {
     }
 
     /// Returns the plan of an incremental request, while no addresses are published.
-    fn plan(joining: &str, leaving: &str, status: &Status) -> Option<Plan> {
+    fn plan(joining: &str, leaving: &str, status: &Status) -> Option<ReconfigPlan> {
         let request = ReconfigRequest { joining, leaving, members: "", config_id: -1 };
         let request = Reconfig::new(&request, Identities::default(), Duration::ZERO);
-        Plan::of(&request, status, &BTreeMap::new())
+        ReconfigPlan::of(&request, status, &BTreeMap::new())
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The server state from which responses are rendered.
-pub(super) struct Report<'a> {
+pub(super) struct ServerReport<'a> {
     pub(super) status: &'a Status,
     /// A view of the tree, which only `dump` needs.
     pub(super) view: Option<&'a View>,
@@ -92,7 +92,7 @@ pub(super) fn local_text(word: Word) -> String {
     }
 }
 
-impl Report<'_> {
+impl ServerReport<'_> {
     /// Renders the response to `word`. The documentation of `Word` says what each one reports.
     pub(super) fn text(&self, word: Word) -> String {
         match word {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::{
     client::GatewayRequest,
     node::{Consistency, ReadOp},
-    op::{Body, Check, CreateMode, Guard, Identities, Op, Step, Txn, reserved},
+    op::{Check, CreateMode, Guard, Identities, Op, Step, Txn, TxnBody, reserved},
     path::{Path, PathPrefix},
     zookeeper::{
         acl::{acl_of, version_of},
@@ -106,7 +106,7 @@ pub(super) enum Awaited {
     /// A transaction of one operation.
     Write(OpCode),
     /// A transaction of several operations.
-    Multi(Box<Plan>),
+    Multi(Box<MultiPlan>),
     /// The end of the session.
     Close,
     /// A read of one znode's stat, and whether to set a watch.
@@ -140,7 +140,7 @@ pub(super) enum LocalRequest {
 
 /// The mapping between the parts of a multi and the operations of its transaction.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct MultiPlan {
     /// The operation code of each part's response.
     pub(super) parts: Vec<OpCode>,
     /// For each operation, the index of its part, and the error code to return if it is a guard
@@ -148,7 +148,7 @@ pub(super) struct Plan {
     pub(super) ops: Vec<(usize, ErrorCode)>,
 }
 
-impl Plan {
+impl MultiPlan {
     /// Builds the transaction for a multi. `origin` is its packet and the client's identities. An
     /// invalid part is reported only if all earlier parts succeed.
     pub(super) fn of(parts: &[Request<'_>], origin: (&Bytes, &Identities)) -> (Self, Txn) {
@@ -175,7 +175,7 @@ impl Plan {
                 }
             }
         }
-        (plan, Txn::with_body(Body::Many { then, otherwise: None }).for_zookeeper())
+        (plan, Txn::with_body(TxnBody::Many { then, otherwise: None }).for_zookeeper())
     }
 }
 
@@ -195,9 +195,9 @@ pub(super) fn txn_of(
     let [first, last] = steps_of(request, origin)?.map(|planned| planned.map(|(step, _)| step));
     let body = match (first, last) {
         // A `check` needs `Many`, whose errors identify the failed guard by its index.
-        (None, Some(step)) if request.op() != OpCode::Check => Body::One(step),
+        (None, Some(step)) if request.op() != OpCode::Check => TxnBody::One(step),
         (first, last) => {
-            Body::Many { then: first.into_iter().chain(last).collect(), otherwise: None }
+            TxnBody::Many { then: first.into_iter().chain(last).collect(), otherwise: None }
         }
     };
     Ok(Txn::with_body(body).for_zookeeper())

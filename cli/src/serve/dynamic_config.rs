@@ -26,7 +26,7 @@ use quorate::{
     zookeeper::ServerAddress,
 };
 
-use super::server::{Options, Recorded, numbered};
+use super::server::{Options, RecordedAddresses, numbered};
 use crate::{console, properties};
 
 /// The writer of `dynamicConfigFile`.
@@ -83,7 +83,7 @@ impl DynamicConfig {
     }
 
     /// Writes the changes in the membership to the file, or asks the operator to make them.
-    pub(super) fn update(&mut self, status: &Status, recorded: &Recorded) {
+    pub(super) fn update(&mut self, status: &Status, recorded: &RecordedAddresses) {
         // A server that has not joined yet does not know the membership.
         if !status.belongs {
             return;
@@ -189,7 +189,7 @@ impl DynamicConfig {
 }
 
 /// Groups the members by server number. `recorded` has the addresses in `/zookeeper/config`.
-fn servers(status: &Status, recorded: &Recorded) -> Servers {
+fn servers(status: &Status, recorded: &RecordedAddresses) -> Servers {
     let mut servers = Servers::new();
     for (&id, member) in &status.members {
         let empty = Server { voter: None, ids: Vec::new(), address: None };

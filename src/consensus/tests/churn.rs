@@ -327,7 +327,7 @@ impl Churn {
             // A correct peer's message may be ignored, but must never count as misbehavior.
             let of_correct_peers = |rejected: &Rejected| matches!(rejected, Rejected::Ignored(_));
             assert!(consensus.rejected_counts().keys().all(of_correct_peers), "{consensus:?}");
-            if consensus.role() == Role::Leader {
+            if consensus.role() == RaftRole::Leader {
                 let known = *self.leaders.entry(consensus.term()).or_insert(node);
                 assert_eq!(known, node, "two lead in term {}", consensus.term());
                 for peer in self.cluster.members.keys() {

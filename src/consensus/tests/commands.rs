@@ -77,7 +77,7 @@ fn a_demoted_leader_steps_down_and_a_demoted_follower_keeps_its_leader() {
         let demotion = LogEntry::new(index, node.term(), EntryKind::Membership, data.clone());
         node.apply_membership_entry(&demotion).unwrap();
         assert_eq!(node.learners(), [id(1)]);
-        assert_eq!((node.role(), node.leader(), node.ended()), (Role::Follower, known, None));
+        assert_eq!((node.role(), node.leader(), node.ended()), (RaftRole::Follower, known, None));
     }
 }
 
@@ -98,7 +98,7 @@ fn a_stopped_node_keeps_its_reason_and_refuses_everything() {
     for _ in 0..100 {
         node.tick();
     }
-    assert_eq!((node.role(), node.ended()), (Role::Leader, reason.as_ref()));
+    assert_eq!((node.role(), node.ended()), (RaftRole::Leader, reason.as_ref()));
 }
 
 #[test]

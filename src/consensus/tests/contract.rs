@@ -243,7 +243,7 @@ fn appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
     for _ in 0..100 {
         node.tick();
     }
-    assert_eq!(node.role(), Role::Follower);
+    assert_eq!(node.role(), RaftRole::Follower);
     assert_eq!(acks(&node.persisted()), [6]);
     assert_eq!(node.drain().unwrap().committed, entries(6, 6, 2));
     // One is for the append of entry 7, and the other for the empty append.
@@ -318,11 +318,11 @@ fn no_node_campaigns_on_entries_that_are_not_durable() {
     for _ in 0..100 {
         node.tick();
     }
-    assert_eq!((node.role(), node.ended()), (Role::Follower, None));
+    assert_eq!((node.role(), node.ended()), (RaftRole::Follower, None));
     flush(&mut node);
     node.campaign().unwrap();
     flush(&mut node);
-    assert_eq!((node.role(), node.ended()), (Role::Leader, None));
+    assert_eq!((node.role(), node.ended()), (RaftRole::Leader, None));
 }
 
 /// Hazard C5.
@@ -353,7 +353,7 @@ fn a_leader_does_not_remove_itself_and_survives_its_removal_by_another() {
         cluster.changes.iter().any(|(node, _, applied)| *node == 2 && applied.removed_self);
     assert!(removed);
     assert_eq!(cluster.node(2).ended(), None);
-    assert_eq!(cluster.node(2).role(), Role::Follower);
+    assert_eq!(cluster.node(2).role(), RaftRole::Follower);
     assert_eq!(cluster.node(2).campaign(), Err(CampaignError::MayNotVote));
     // The others go on without it.
     cluster.cut.clear();
@@ -431,7 +431,7 @@ fn after_a_failed_write_nothing_leaves() {
 fn a_term_that_is_not_durable_sends_nothing() {
     let mut node = Consensus::open(options(1), founding(&[1], &[2])).unwrap();
     node.campaign().unwrap();
-    assert_eq!(node.role(), Role::Leader, "a single voter leads at once");
+    assert_eq!(node.role(), RaftRole::Leader, "a single voter leads at once");
     node.propose(Bytes::from_static(b"x")).unwrap();
     assert_eq!(node.snapshot_message(id(2), 1, 1), None);
     let batch = node.drain().unwrap();
@@ -563,7 +563,7 @@ fn only_the_staged_snapshot_is_stepped() {
     // This snapshot contradicts the committed entry 3, which has another term.
     node.expect_snapshot(Some((3, 1)));
     node.step(id(2), install(3, 1)).unwrap_err();
-    assert!(matches!(node.ended(), Some(Ended::Divergence(_))));
+    assert!(matches!(node.ended(), Some(ConsensusFault::Divergence(_))));
 }
 
 #[test]

@@ -51,11 +51,11 @@ fn win_pre_vote(node: &mut Consensus) {
     let term = node.term() + 1;
     node.campaign().unwrap();
     for from in [2, 3] {
-        if node.role() == Role::PreCandidate {
+        if node.role() == RaftRole::PreCandidate {
             receive(node, from, message(PRE_VOTE_RESPONSE, term));
         }
     }
-    assert_eq!((node.role(), node.term()), (Role::Candidate, term));
+    assert_eq!((node.role(), node.term()), (RaftRole::Candidate, term));
 }
 
 /// Lets a candidacy in the next term time out. Returns the ticks that backoff has added to it.
@@ -76,7 +76,7 @@ fn a_candidate_and_a_new_leader_get_half_an_election_timeout_more() {
     }
     let mut node = candidate();
     receive(&mut node, 2, message(VOTE_RESPONSE, 3));
-    assert_eq!(node.role(), Role::Leader);
+    assert_eq!(node.role(), RaftRole::Leader);
     // The first check for a quorum comes after the election timeout of 10 ticks, and 5 more.
     assert_eq!(ticks_in_role(&mut node), 15, "no follower responds");
 }
@@ -149,7 +149,7 @@ fn of_two_crossing_pre_votes_the_longer_log_and_then_the_lower_id_wins() {
     // The node is member 2, and its log ends at 1. It becomes a follower if it gives up its own
     // pre-vote for that of `from`.
     for (from, last_index, role) in
-        [(1, 1, Role::Follower), (3, 1, Role::PreCandidate), (3, 2, Role::Follower)]
+        [(1, 1, RaftRole::Follower), (3, 1, RaftRole::PreCandidate), (3, 2, RaftRole::Follower)]
     {
         let mut node = leaderless();
         node.campaign().unwrap();
@@ -179,15 +179,15 @@ fn a_follower_counts_missed_ticks_only_if_its_leader_is_silent_until_the_next_la
     // it, the ticks that are missed before the next tick, and the resulting role. The first gap of
     // 20 ticks is longer than any randomized timeout.
     for (is_pause, hears_leader, missed_next, role) in [
-        (false, false, 1, Role::PreCandidate),
-        (true, false, 1, Role::Follower),
-        (false, true, 1, Role::Follower),
-        (false, false, 0, Role::Follower),
+        (false, false, 1, RaftRole::PreCandidate),
+        (true, false, 1, RaftRole::Follower),
+        (false, true, 1, RaftRole::Follower),
+        (false, false, 0, RaftRole::Follower),
     ] {
         let mut node = follower();
         node.missed_ticks(20, is_pause);
         tick(&mut node, 1);
-        assert_eq!(node.role(), Role::Follower);
+        assert_eq!(node.role(), RaftRole::Follower);
         if hears_leader {
             receive(&mut node, 2, heartbeat(2, 4));
         }

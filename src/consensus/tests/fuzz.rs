@@ -63,23 +63,23 @@ fn joiner() -> Consensus {
 
 #[test]
 fn messages_as_follower_never_panic() {
-    hammer(1, follower, |node| node.role() == Role::Follower);
+    hammer(1, follower, |node| node.role() == RaftRole::Follower);
 }
 
 #[test]
 fn messages_as_pre_candidate_never_panic() {
-    hammer(2, pre_candidate, |node| node.role() == Role::PreCandidate);
+    hammer(2, pre_candidate, |node| node.role() == RaftRole::PreCandidate);
 }
 
 #[test]
 fn messages_as_candidate_never_panic() {
-    hammer(3, candidate, |node| node.role() == Role::Candidate);
+    hammer(3, candidate, |node| node.role() == RaftRole::Candidate);
 }
 
 #[test]
 #[ignore = "slow"]
 fn messages_as_leader_never_panic() {
-    hammer(4, leader, |node| node.role() == Role::Leader);
+    hammer(4, leader, |node| node.role() == RaftRole::Leader);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
         accepted += u64::from(node.step(id(from), message).is_ok());
         assert!(node.term() >= before.0 && node.commit() >= before.1);
         own_input(&mut draw, &mut node);
-        let panicked = matches!(node.ended(), Some(Ended::Panicked { .. }));
+        let panicked = matches!(node.ended(), Some(ConsensusFault::Panicked { .. }));
         assert!(!panicked, "{:?}", node.ended());
     }
     assert_eq!(PANICS.with(Cell::get), 0, "a panic was caught");

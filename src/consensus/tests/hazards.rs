@@ -87,7 +87,7 @@ fn a_leader_reads_only_after_a_commit_in_its_term() {
     let mut node = candidate();
     node.step(id(2), message(VOTE_RESPONSE, 3)).unwrap();
     flush(&mut node);
-    assert_eq!(node.role(), Role::Leader);
+    assert_eq!(node.role(), RaftRole::Leader);
     assert_eq!(node.read_index([1; 16]), Err(ReadError::NotReady));
 }
 
@@ -154,15 +154,15 @@ fn two_leaders_in_one_term_end_the_node() {
             };
             let result = node.step(id(3), forged);
             assert_eq!(result, Err(Rejected::Ignored(Ignored::Ended)));
-            let expected = Divergence::TwoLeaders { term, known: id(known), other: id(3) };
-            assert_eq!(node.ended(), Some(&Ended::Divergence(expected)));
+            let expected = SafetyViolation::TwoLeaders { term, known: id(known), other: id(3) };
+            assert_eq!(node.ended(), Some(&ConsensusFault::Divergence(expected)));
             assert!(node.drain().is_none());
         }
     }
     // The leader is remembered through a campaign in the same term.
     let mut node = pre_candidate();
     node.step(id(3), heartbeat(2, 0)).unwrap_err();
-    assert!(matches!(node.ended(), Some(Ended::Divergence(_))));
+    assert!(matches!(node.ended(), Some(ConsensusFault::Divergence(_))));
 }
 
 /// Hazard H7: raft trusts the terms of the entries in an append.

@@ -154,7 +154,7 @@ fn the_defaults_of_raft_are_not_used() {
     // Check-quorum: an isolated leader steps down.
     cluster.isolate(1);
     cluster.tick_all(30);
-    assert_ne!(cluster.node(1).role(), Role::Leader);
+    assert_ne!(cluster.node(1).role(), RaftRole::Leader);
     // Committed entries come in bounded batches.
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
     node.campaign().unwrap();
@@ -202,7 +202,7 @@ fn members_change_one_at_a_time() {
         node.step(id(2), message(kind, 3)).unwrap();
         flush(&mut node);
     }
-    assert_eq!((node.role(), node.applied_index()), (Role::Leader, 5));
+    assert_eq!((node.role(), node.applied_index()), (RaftRole::Leader, 5));
     assert_eq!(node.propose_change(add(4), Bytes::new()), under_way);
     let ack = RaftMessage { index: 6, ..message(APPEND_RESPONSE, 3) };
     node.step(id(2), ack).unwrap();
@@ -275,7 +275,7 @@ fn elections_are_forced_only_by_the_leader_of_the_term() {
         let mut node = follower();
         let result = node.step(id(from), message(TIMEOUT_NOW, term));
         assert_eq!(result, not_the_leader);
-        assert_eq!((node.role(), node.term()), (Role::Follower, 2));
+        assert_eq!((node.role(), node.term()), (RaftRole::Follower, 2));
     }
     for mut node in [pre_candidate(), candidate(), leader()] {
         let term = node.term();
@@ -288,7 +288,7 @@ fn elections_are_forced_only_by_the_leader_of_the_term() {
     assert_eq!(result, Err(expected));
     let mut node = follower();
     node.step(id(2), message(TIMEOUT_NOW, 2)).unwrap();
-    assert_eq!((node.role(), node.term()), (Role::Candidate, 3));
+    assert_eq!((node.role(), node.term()), (RaftRole::Candidate, 3));
 }
 
 /// Hazard L5: raft can lose a leadership transfer.

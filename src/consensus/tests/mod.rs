@@ -37,7 +37,7 @@ use testkit::random::XorShift;
 
 use super::{
     command::{ApplyError, CampaignError, ProposeError, ReadError, TransferError},
-    ended::Divergence,
+    ended::SafetyViolation,
     status::Replication,
     validate::Misbehaving,
     *,
@@ -198,7 +198,7 @@ pub(super) fn pre_candidate() -> Consensus {
     let mut node = follower();
     node.campaign().unwrap();
     flush(&mut node);
-    assert_eq!(node.role(), Role::PreCandidate);
+    assert_eq!(node.role(), RaftRole::PreCandidate);
     node
 }
 
@@ -207,7 +207,7 @@ pub(super) fn candidate() -> Consensus {
     let mut node = pre_candidate();
     node.step(id(2), message(PRE_VOTE_RESPONSE, 3)).unwrap();
     flush(&mut node);
-    assert_eq!((node.role(), node.term()), (Role::Candidate, 3));
+    assert_eq!((node.role(), node.term()), (RaftRole::Candidate, 3));
     node
 }
 
@@ -219,7 +219,7 @@ pub(super) fn leader() -> Consensus {
     let ack = RaftMessage { index: 6, ..message(APPEND_RESPONSE, 3) };
     node.step(id(2), ack).unwrap();
     flush(&mut node);
-    assert_eq!((node.role(), node.commit()), (Role::Leader, 6));
+    assert_eq!((node.role(), node.commit()), (RaftRole::Leader, 6));
     node
 }
 
@@ -371,7 +371,7 @@ impl Cluster {
     pub(super) fn elect(&mut self, node: u64) {
         self.node(node).campaign().unwrap();
         self.settle();
-        assert_eq!(self.node(node).role(), Role::Leader);
+        assert_eq!(self.node(node).role(), RaftRole::Leader);
         assert!(self.node(node).committed_in_term());
     }
 
@@ -397,7 +397,7 @@ impl Cluster {
 
     /// Returns the leader with the highest term.
     pub(super) fn lead(&self) -> Option<u64> {
-        let leads = |(_, member): &(&u64, &Member)| member.consensus.role() == Role::Leader;
+        let leads = |(_, member): &(&u64, &Member)| member.consensus.role() == RaftRole::Leader;
         self.members
             .iter()
             .filter(leads)

@@ -25,7 +25,7 @@ fn in_every_role(make: impl Fn(u64) -> RaftMessage) -> Vec<Result<(), Rejected>>
         while node.drain().is_some() {
             node.persisted();
         }
-        let panicked = matches!(node.ended(), Some(Ended::Panicked { .. }));
+        let panicked = matches!(node.ended(), Some(ConsensusFault::Panicked { .. }));
         assert!(!panicked, "{:?}", node.ended());
         result
     };
@@ -37,7 +37,7 @@ fn in_every_role(make: impl Fn(u64) -> RaftMessage) -> Vec<Result<(), Rejected>>
 fn a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
     let mut node = follower();
     node.step(id(2), heartbeat(2, 6)).unwrap_err();
-    let expected = Ended::LogLost { leader: id(2), commit: 6, last_index: 5 };
+    let expected = ConsensusFault::LogLost { leader: id(2), commit: 6, last_index: 5 };
     assert_eq!(node.ended(), Some(&expected));
     assert!(expected.to_string().contains("rejoin empty under a new id"));
     // A stopped node never votes, acknowledges, proposes or reads again.
@@ -64,7 +64,7 @@ fn an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
         node.step(id(3), message).unwrap_err();
         let ended = node.ended();
         assert!(
-            matches!(ended, Some(Ended::Divergence(Divergence::Committed { .. }))),
+            matches!(ended, Some(ConsensusFault::Divergence(SafetyViolation::Committed { .. }))),
             "{ended:?}"
         );
     }
@@ -253,7 +253,7 @@ fn the_term_before_the_first_entry_is_kept() {
 fn the_last_belt_catches_a_panic_and_ends_the_node() {
     let mut node = leader();
     node.call("a test", |_| panic!("boom {}", 1));
-    let expected = Ended::Panicked { during: "a test", message: "boom 1".into() };
+    let expected = ConsensusFault::Panicked { during: "a test", message: "boom 1".into() };
     assert_eq!(node.ended(), Some(&expected));
     assert!(expected.to_string().contains("restart the member"));
     assert!(node.drain().is_none());

@@ -14,7 +14,7 @@
 //! the candidate's last entry.
 
 use super::*;
-use crate::wire::Promise;
+use crate::wire::DurablePromise;
 
 /// Lets `peer` acknowledge the whole log of the leader of term 3.
 fn acknowledge_all(node: &mut Consensus, peer: u64) {
@@ -101,7 +101,7 @@ fn a_peer_that_has_never_responded_does_not_keep_up_with_a_leader_that_was_just_
         node.step(id(2), received).unwrap();
         flush(&mut node);
     }
-    assert_eq!(node.role(), Role::Leader);
+    assert_eq!(node.role(), RaftRole::Leader);
     assert!(!node.keeps_up(id(3)));
 }
 
@@ -122,7 +122,7 @@ fn a_message_promises_only_what_its_sender_has_made_durable() {
     // A vote of 0 or an index of 0 promises nothing about that part. The sender is member 2, so its
     // vote request shows a vote for itself, and its grant one for this node. A pre-vote names a
     // term that its sender has not entered.
-    let promise = |vote, index| Some(Promise { term: 3, vote, index });
+    let promise = |vote, index| Some(DurablePromise { term: 3, vote, index });
     for (received, expected) in [
         (vote_request(PRE_VOTE, 3, 9, 2), None),
         (message(PRE_VOTE_RESPONSE, 3), None),

@@ -130,7 +130,7 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
     let mut node = follower();
     let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(b"\xff"));
     node.apply_membership_entry(&entry).unwrap_err();
-    assert!(matches!(node.ended(), Some(Ended::Corrupt { .. })));
+    assert!(matches!(node.ended(), Some(ConsensusFault::Corrupt { .. })));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn v_a_pre_vote_of_another_campaign_does_not_count() {
         let mut node = pre_candidate();
         let result = node.step(id(2), message(PRE_VOTE_RESPONSE, term));
         assert_eq!(result, Err(Rejected::Ignored(Ignored::Stale)));
-        assert_eq!(node.role(), Role::PreCandidate);
+        assert_eq!(node.role(), RaftRole::PreCandidate);
     }
 }
 
@@ -149,7 +149,7 @@ fn v_votes_of_non_members_do_not_count() {
     let mut node = candidate();
     let result = node.step(id(9), message(VOTE_RESPONSE, 3));
     assert_eq!(result, Err(Rejected::Ignored(Ignored::NotAMember)));
-    assert_eq!(node.role(), Role::Candidate);
+    assert_eq!(node.role(), RaftRole::Candidate);
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn v_only_the_leader_of_its_term_checks_an_acknowledgement_against_its_log() {
     follower().step(id(3), ack(2)).unwrap();
     let mut node = leader();
     node.step(id(3), ack(4)).unwrap();
-    assert_eq!((node.role(), node.term()), (Role::Follower, 4));
+    assert_eq!((node.role(), node.term()), (RaftRole::Follower, 4));
 }
 
 #[test]

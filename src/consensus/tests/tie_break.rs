@@ -71,10 +71,10 @@ fn a_winner_waits_for_its_writes_and_demotes_its_partner_first() {
     winner.propose(Bytes::from("in flight")).unwrap();
     winner.set_won_offer(OFFER);
     // The winner steps down, and can be elected only once its entry is durable.
-    assert_eq!((winner.break_tie(), winner.role()), (None, Role::Follower));
+    assert_eq!((winner.break_tie(), winner.role()), (None, RaftRole::Follower));
     flush(winner);
 
-    assert_eq!((winner.break_tie(), winner.role()), (Some(id(2)), Role::Leader));
+    assert_eq!((winner.break_tie(), winner.role()), (Some(id(2)), RaftRole::Leader));
     assert_eq!(winner.break_tie(), None, "a win is used once");
     let change = MembershipChange::Promote(id(3));
     assert_eq!(winner.check_change(change), Err(ChangeError::TieBreak));
@@ -96,7 +96,7 @@ fn a_winner_that_is_deposed_before_the_demotion_needs_its_partner_or_its_win_aga
     // An ordinary campaign needs the partner's vote again. Only `break_tie`, which checks the log,
     // may do without it.
     winner.campaign().unwrap();
-    assert_eq!(winner.role(), Role::PreCandidate, "it has elected itself without a check");
+    assert_eq!(winner.role(), RaftRole::PreCandidate, "it has elected itself without a check");
     flush(winner);
     assert_eq!(winner.break_tie(), Some(id(1)));
 }

@@ -36,7 +36,7 @@ fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     for _ in 0..100 {
         node.tick();
     }
-    assert_eq!(node.role(), Role::Follower);
+    assert_eq!(node.role(), RaftRole::Follower);
     assert_eq!(node.campaign(), Err(CampaignError::MayNotVote));
     // The old leader still assumes the truncated tail, so its commit is beyond the node's log. The
     // node knows of the truncation, and does not treat that as an error.
@@ -60,7 +60,7 @@ fn without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     for _ in 0..20 {
         node.tick();
     }
-    assert_eq!(node.role(), Role::PreCandidate);
+    assert_eq!(node.role(), RaftRole::PreCandidate);
     node.step(id(2), vote_request(VOTE, 9, 99, 8)).unwrap();
     assert_eq!((node.term(), node.vote()), (9, 2));
 }

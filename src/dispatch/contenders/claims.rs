@@ -11,7 +11,7 @@
 //! runner is *dirty*, which makes the next `Runners::pump` perform its actions and publish its
 //! state.
 
-use super::{ArmedWatch, Runner, Runners, refusals::Refusal};
+use super::{ArmedWatch, Runner, Runners, refusals::RefusedAction};
 use crate::{
     client::ownership::Standing,
     dispatch::routes::{Routes, WatchOwner},
@@ -55,7 +55,7 @@ impl Runner {
         claim: Claim,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
-    ) -> Option<Refusal> {
+    ) -> Option<RefusedAction> {
         let filter = Filter::Node(claim.path.clone());
         let from = claim.as_of;
         let (id, status) = match endpoint.track_claim(claim) {

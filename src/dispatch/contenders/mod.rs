@@ -40,7 +40,7 @@ use self::{
     joins::{JoinStage, Joins},
     machine::Machine,
     queues::Queues,
-    refusals::Refusal,
+    refusals::RefusedAction,
     sweep::Sweep,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub(super) struct Runners {
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
     /// The refusals to handle at the next tick.
-    refusals: Vec<(u64, Refusal)>,
+    refusals: Vec<(u64, RefusedAction)>,
     /// The runners that become dirty at the next tick. They wait for a renewal of their session, or
     /// for the rate limit to allow a watch.
     due_at_tick: BTreeSet<u64>,
@@ -236,7 +236,7 @@ impl Runners {
 
     /// Handles a request that a remote client's link has accepted, and its member has refused.
     pub(super) fn refused(&mut self, id: u64, kind: RequestKind, error: SubmitError) {
-        if let Some(refusal) = Refusal::of_request(kind, error) {
+        if let Some(refusal) = RefusedAction::of_request(kind, error) {
             self.refusals.push((id, refusal));
             self.in_flight.remove(&id);
         }
@@ -559,7 +559,7 @@ impl Runner {
         action: Action,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
-    ) -> Option<Refusal> {
+    ) -> Option<RefusedAction> {
         match action {
             Action::Submit(txn) => {
                 let session = self.machine.session().expect("only contenders write");
@@ -572,7 +572,7 @@ impl Runner {
                         routes.expect(ticket, Some(write), waiter);
                         None
                     }
-                    Err(error) => Refusal::of_request(RequestKind::Submit, error),
+                    Err(error) => RefusedAction::of_request(RequestKind::Submit, error),
                 }
             }
             Action::List { path, after, at_least } => {
@@ -622,7 +622,7 @@ impl Runner {
         kind: RequestKind,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
-    ) -> Option<Refusal> {
+    ) -> Option<RefusedAction> {
         let caller = match &self.machine {
             // On a member, a contender lists its queue outside its session. `at_least` already
             // covers its own create. In the session, the listing would also wait for the writes of
@@ -642,7 +642,7 @@ impl Runner {
                 routes.expect(ticket, None, Waiter::Runner(self.id, kind));
                 None
             }
-            Err(error) => Refusal::of_request(kind, error),
+            Err(error) => RefusedAction::of_request(kind, error),
         }
     }
 
@@ -658,14 +658,19 @@ impl Runner {
     }
 
     /// Returns the refusal of a watch, unless the watch is armed again at the next tick.
-    fn watch_refused(&mut self, filter: Filter, from: Zxid, error: SubmitError) -> Option<Refusal> {
+    fn watch_refused(
+        &mut self,
+        filter: Filter,
+        from: Zxid,
+        error: SubmitError,
+    ) -> Option<RefusedAction> {
         // An ordinary refusal makes the machine read again before it watches. That read would use
         // up the next request that the rate limit allows, and the watch would be refused again.
         if matches!(error, SubmitError::RateLimited { .. }) {
             self.rate_limited.push((filter, from));
             return None;
         }
-        Some(Refusal::of_watch(filter, error))
+        Some(RefusedAction::of_watch(filter, error))
     }
 
     /// Publishes the runner's state to its handle.

@@ -17,7 +17,7 @@ use crate::{
 
 /// An action that the endpoint has refused, and that has therefore had no effect.
 #[derive(Debug)]
-pub(super) struct Refusal {
+pub(super) struct RefusedAction {
     /// The input that tells the machine of the failure, and so makes it try again.
     retry: Input,
     error: SubmitError,
@@ -25,7 +25,7 @@ pub(super) struct Refusal {
     is_fatal: bool,
 }
 
-impl Refusal {
+impl RefusedAction {
     /// Describes a refused request. Returns `None` for a periodic check (see `sweep`), which is
     /// repeated anyway.
     pub(super) fn of_request(request: RequestKind, error: SubmitError) -> Option<Self> {
@@ -67,7 +67,7 @@ impl Runners {
     pub(super) fn handle_refusal(
         &mut self,
         id: u64,
-        Refusal { retry, error, is_fatal }: Refusal,
+        RefusedAction { retry, error, is_fatal }: RefusedAction,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {

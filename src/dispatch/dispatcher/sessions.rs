@@ -22,7 +22,7 @@ use crate::{
     dispatch::{
         ids::ConnectionId,
         routes::{Routed, Waiter},
-        sessions::{Owner, first_keep_alive},
+        sessions::{SessionOwner, first_keep_alive},
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
@@ -178,7 +178,8 @@ impl Dispatcher {
         // If this client already owns the session, forget that first. It would otherwise be told
         // that its session has moved.
         self.routes.sessions.release(attachment.session, client);
-        let previous_owner = self.routes.sessions.attach(attachment, Owner::Connection(client));
+        let previous_owner =
+            self.routes.sessions.attach(attachment, SessionOwner::Connection(client));
         self.report_detached(attachment.session, previous_owner, Detach::Moved, endpoint);
     }
 
@@ -191,7 +192,7 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         match self.routes.sessions.owner(session, epoch) {
-            Some(Owner::Handle(handle)) => {
+            Some(SessionOwner::Handle(handle)) => {
                 // With the option `fast_takeover`, the session asks for a shorter TTL, which this
                 // renewal may have granted. `check_shortening` adopts that TTL, or warns if the
                 // cluster keeps ignoring the request for it.
@@ -200,7 +201,7 @@ impl Dispatcher {
                     .sessions
                     .check_shortening(endpoint, session, self.now, || self.shared.logger());
             }
-            Some(&Owner::Connection(client)) => {
+            Some(&SessionOwner::Connection(client)) => {
                 // A session that has ended since is about to be detached.
                 let Some(ttl) = endpoint.session_ttl(session) else { return };
                 // `until` is the time of the keep-alive plus `reliable_ttl`, the part of the TTL
@@ -219,17 +220,17 @@ impl Dispatcher {
     pub(super) fn report_detached(
         &mut self,
         session: SessionId,
-        owner: Option<Owner>,
+        owner: Option<SessionOwner>,
         cause: Detach,
         endpoint: &mut dyn Endpoint,
     ) {
         match owner {
-            Some(Owner::Handle(handle)) => {
+            Some(SessionOwner::Handle(handle)) => {
                 handle.cell.end(cause);
                 // The session's contenders for locks and elections end with it.
                 self.runners.session_over(session, endpoint, &mut self.routes);
             }
-            Some(Owner::Connection(client)) => {
+            Some(SessionOwner::Connection(client)) => {
                 self.routes.route(client, Routed::Detached { session, cause });
             }
             None => {}
@@ -319,12 +320,12 @@ impl Dispatcher {
         until: Duration,
     ) {
         match self.routes.sessions.owner(session, epoch) {
-            Some(Owner::Handle(_)) => {
+            Some(SessionOwner::Handle(_)) => {
                 if let Some(cell) = self.routes.sessions.lease(session, lease) {
                     cell.expiry.renew(until, &self.shared.clock);
                 }
             }
-            Some(&Owner::Connection(client)) => {
+            Some(&SessionOwner::Connection(client)) => {
                 self.routes.route(client, Routed::LeaseRenewed { session, lease, until });
             }
             None => {}
@@ -333,7 +334,8 @@ impl Dispatcher {
 
     /// Tells the owner of a session that one of its additional leases has ended.
     pub(super) fn lease_ended(&mut self, session: SessionId, epoch: u64, lease: LeaseId) {
-        if let Some(&Owner::Connection(client)) = self.routes.sessions.owner(session, epoch) {
+        if let Some(&SessionOwner::Connection(client)) = self.routes.sessions.owner(session, epoch)
+        {
             self.routes.route(client, Routed::LeaseEnded { session, lease });
         }
         self.routes.sessions.lease_ended(session, epoch, lease);

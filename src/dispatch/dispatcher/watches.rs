@@ -17,7 +17,7 @@ use crate::{
         state::stream::{Delivery, Stream},
     },
     dispatch::{
-        ids::Protocol,
+        ids::ClientProtocol,
         routes::{Routed, Waiter, WatchOwner},
     },
     id::Zxid,
@@ -120,7 +120,7 @@ impl Dispatcher {
             WatchOwner::Connection(client, number) => {
                 // A remote client returns the credit itself. The clients of a gateway have no
                 // credit in their protocol.
-                if client.protocol == Protocol::Gateway {
+                if client.protocol == ClientProtocol::Gateway {
                     endpoint.credit(watch, event_count);
                 }
                 self.routes.route(client, Routed::Changes(number, changes));

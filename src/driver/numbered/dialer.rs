@@ -41,12 +41,12 @@ pub(super) struct Dialer {
     /// number. An entry is removed when that new id becomes a member.
     successors: SmallMap<u64, (NodeId, String)>,
     /// The ids that the transport has been told to dial.
-    links: SmallMap<NodeId, Link>,
+    links: SmallMap<NodeId, PeerAddresses>,
 }
 
 /// The addresses of one peer.
 #[derive(Debug)]
-struct Link {
+struct PeerAddresses {
     /// The result of [`Dialer::fallback_address`], which is usually from the configuration.
     given: String,
     /// The address in the replicated state.
@@ -127,7 +127,7 @@ impl Dialer {
                     now
                 }
             };
-            self.links.insert(id, Link { given, recorded, dialed_at, wanted_at: now });
+            self.links.insert(id, PeerAddresses { given, recorded, dialed_at, wanted_at: now });
         }
 
         // Stay connected to a removed member for a while, so that it learns of its removal. If its

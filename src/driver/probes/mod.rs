@@ -88,12 +88,12 @@ struct State {
     /// Whether the next turn asks the other voters for their reports.
     wants_reports: bool,
     /// The latest report of each voter.
-    reports: SmallMap<NodeId, Report>,
+    reports: SmallMap<NodeId, VoterAnswer>,
 }
 
 /// A voter's answer to the question whether it is up.
 #[derive(Debug)]
-struct Report {
+struct VoterAnswer {
     /// The time of the question, on the handles' clock.
     asked_at: Duration,
     /// The voters that have caught up, if the sender leads.
@@ -257,7 +257,7 @@ impl Probes {
         // boot is ignored, because its time is on another clock.
         let is_newer = reports.get(&id).is_none_or(|known| known.asked_at <= asked_at);
         if nonce == status.incarnation.boot.nonce && is_newer {
-            reports.insert(id, Report { asked_at, synced, stopping });
+            reports.insert(id, VoterAnswer { asked_at, synced, stopping });
             reports.retain(|id, _| status.members.contains_key(id));
         }
     }
@@ -306,7 +306,7 @@ impl Voters for Probes {
 
 impl State {
     /// Returns the report of the voter `id`, if it was requested at or after `since`.
-    fn report_since(&self, id: NodeId, since: Duration) -> Option<&Report> {
+    fn report_since(&self, id: NodeId, since: Duration) -> Option<&VoterAnswer> {
         self.reports.get(&id).filter(|report| report.asked_at >= since)
     }
 
@@ -325,7 +325,7 @@ impl State {
     /// the permission may thus stop at the same time, and is left out.
     fn synced_without_holder(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
         for id in stopping::voters(&self.status) {
-            if let Some(Report { synced: Some(synced), stopping, .. }) =
+            if let Some(VoterAnswer { synced: Some(synced), stopping, .. }) =
                 self.report_since(id, since)
             {
                 return Some(

@@ -16,7 +16,7 @@ pub(crate) struct SharedCheck<T>(Mutex<Option<Arc<Run<T>>>>);
 
 /// A handle that ends a run. If all clones are dropped first, the run ends without a result.
 #[derive(Clone)]
-pub(crate) struct Reporter<T>(Arc<Unfinished<T>>);
+pub(crate) struct CheckReporter<T>(Arc<Unfinished<T>>);
 
 #[derive(Debug)]
 struct Run<T> {
@@ -30,11 +30,11 @@ struct Unfinished<T>(Arc<Run<T>>);
 
 impl<T: Clone> SharedCheck<T> {
     /// Calls `start` unless a run is in progress, and returns the result of the run. That is `None`
-    /// if its [`Reporter`] was dropped without a report.
+    /// if its [`CheckReporter`] was dropped without a report.
     ///
     /// `start` is called before this returns, and may block. Dropping the future does not end the
     /// run.
-    pub(crate) fn run<F: FnOnce(Reporter<T>)>(
+    pub(crate) fn run<F: FnOnce(CheckReporter<T>)>(
         &self,
         start: F,
     ) -> impl Future<Output = Option<T>> + use<T, F> {
@@ -47,7 +47,7 @@ impl<T: Clone> SharedCheck<T> {
                 *latest = Some(Arc::clone(&run));
                 // `start` may block, which must not keep other callers from joining the run.
                 drop(latest);
-                start(Reporter(Arc::new(Unfinished(Arc::clone(&run)))));
+                start(CheckReporter(Arc::new(Unfinished(Arc::clone(&run)))));
                 run
             }
         };
@@ -61,7 +61,7 @@ impl<T> Default for SharedCheck<T> {
     }
 }
 
-impl<T> Reporter<T> {
+impl<T> CheckReporter<T> {
     pub(crate) fn report(self, result: T) {
         self.0.finish(Some(result));
     }

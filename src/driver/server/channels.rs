@@ -5,8 +5,9 @@
 //! packets into [`ConnectionEvent`]s, and the messages of a [`RemoteQueue`] into packets. The
 //! member gives each connection a *token*, which all of its later packets carry.
 //!
-//! A [`Channel`] retransmits and orders the packets of one connection, and a [`Backlog`] holds the
-//! messages that wait for it. The client's *nonce* identifies its request to open a channel.
+//! A [`Channel`] retransmits and orders the packets of one connection, and a [`ConnectionBacklog`]
+//! holds the messages that wait for it. The client's *nonce* identifies its request to open a
+//! channel.
 //!
 //! Invariants: a token is never reused, so a delayed packet cannot repeat a request. A connection
 //! that stays silent is closed. No requests are read from a client that does not read its
@@ -31,7 +32,8 @@ use crate::{
     mutant::Mutant,
     op::Identities,
     remote::{
-        Backlog, CLIENT_SILENCE_MAX, Channel, ClientMessage, ConnectionEvent, Packet, RemoteQueue,
+        CLIENT_SILENCE_MAX, Channel, ClientMessage, ConnectionBacklog, ConnectionEvent, Packet,
+        RemoteQueue,
     },
     wire::FRAME_BYTES_MAX,
 };
@@ -86,7 +88,7 @@ struct Connection {
     /// `None` until the client has sent the token back. A forged source address therefore receives
     /// only one small packet.
     channel: Option<Channel>,
-    backlog: Backlog,
+    backlog: ConnectionBacklog,
 }
 
 impl Channels {
@@ -284,7 +286,7 @@ impl Channels {
         debug_assert!(!self.connections.contains_key(&token), "token {token} is reused");
         self.next_token = token.wrapping_add(1);
         self.send(client.clone(), &Packet::Accept { nonce, bytes_max, token });
-        let backlog = Backlog::default();
+        let backlog = ConnectionBacklog::default();
         let connection =
             Connection { client, nonce, bytes_max, last_received: now, channel: None, backlog };
         self.connections.insert(token, connection);

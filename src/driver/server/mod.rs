@@ -23,7 +23,7 @@ use crate::{
     client::{NodeGone, call::Call},
     dispatch::{
         Dispatcher,
-        ids::{ConnectionId, Protocol},
+        ids::{ClientProtocol, ConnectionId},
         routes::{Routed, Routes},
     },
     driver::Transport,
@@ -118,10 +118,10 @@ impl Server {
                 }
             }
             match id.protocol {
-                Protocol::Gateway => {
+                ClientProtocol::Gateway => {
                     self.gateways.receive(id, routed, node, &mut dispatcher.routes)
                 }
-                Protocol::Remote => self.remote.receive(id, routed, node),
+                ClientProtocol::Remote => self.remote.receive(id, routed, node),
             }
         }
     }
@@ -170,8 +170,8 @@ impl Server {
 
     fn is_connected(&self, id: ConnectionId) -> bool {
         match id.protocol {
-            Protocol::Gateway => self.gateways.is_connected(id),
-            Protocol::Remote => self.remote.is_connected(id),
+            ClientProtocol::Gateway => self.gateways.is_connected(id),
+            ClientProtocol::Remote => self.remote.is_connected(id),
         }
     }
 

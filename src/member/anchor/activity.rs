@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use super::{Facts, Record, Standing, State};
+use super::{Facts, InstanceStanding, Record, State};
 use crate::{client::state::services::ScheduleCounts, id::Lineage, time::Downtime};
 
 /// One instance's knowledge of the active time. Wall-clock times are durations since the Unix
@@ -80,7 +80,7 @@ impl Activity {
             return;
         }
         self.is_leaving = is_leaving;
-        let Standing::Member(member) = &facts.standing else { return };
+        let InstanceStanding::Member(member) = &facts.standing else { return };
         if member.status.check_ready().is_err() {
             return;
         }

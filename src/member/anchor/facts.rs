@@ -10,7 +10,7 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use super::{Call, Record};
+use super::{AnchorCall, Record};
 use crate::{
     consensus::OfferId,
     id::{Lineage, NodeId},
@@ -21,7 +21,7 @@ use crate::{
 /// The instance's knowledge from other sources than its anchor.
 #[derive(Debug)]
 pub(in crate::member) struct Facts<'a> {
-    pub(in crate::member) standing: Standing<'a>,
+    pub(in crate::member) standing: InstanceStanding<'a>,
     /// The address at which others reach this instance.
     pub(in crate::member) address: String,
     /// The other instances with an anchor that were heard recently. They may use another anchor.
@@ -40,13 +40,13 @@ pub(in crate::member) struct Facts<'a> {
 
 /// The state of the instance, as far as the protocol distinguishes it.
 #[derive(Debug)]
-pub(in crate::member) enum Standing<'a> {
+pub(in crate::member) enum InstanceStanding<'a> {
     /// The node is starting or stopping, so nothing can be decided.
     InTransition,
     /// No node runs. `former` is the last cluster of which the instance was a member.
     Outside { former: Option<Lineage> },
     /// The store has the data of a member, and its node has not started yet.
-    Restarting(&'a StoreFacts),
+    Restarting(&'a UnstartedStore),
     /// The node waits to be added to this cluster.
     Joining(Lineage),
     /// The node has the data of a member.
@@ -55,7 +55,7 @@ pub(in crate::member) enum Standing<'a> {
 
 /// The contents of a store whose node has not started yet.
 #[derive(Debug)]
-pub(in crate::member) struct StoreFacts {
+pub(in crate::member) struct UnstartedStore {
     pub(in crate::member) id: NodeId,
     pub(in crate::member) lineage: Lineage,
     pub(in crate::member) predecessors: Vec<Lineage>,
@@ -139,7 +139,7 @@ pub(in crate::member) enum Step {
 pub(in crate::member) struct Decision {
     pub(in crate::member) step: Option<Step>,
     /// The read or the compare-and-set to send to the anchor.
-    pub(in crate::member) call: Option<Call>,
+    pub(in crate::member) call: Option<AnchorCall>,
     /// A request of the node for which the record has been renewed. The node may serve for the time
     /// that the request names.
     pub(in crate::member) granted: Option<PermitRequest>,
@@ -172,14 +172,14 @@ impl Decision {
 
 /// The quality of an instance's data. The instance with the highest rank continues in a rescue.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Rank {
+pub(super) struct DataRank {
     /// The position of the data's lineage in the record, which lists the newest first. It is
     /// reversed so that a newer lineage ranks higher, whatever the length of its log.
     recency: Reverse<usize>,
     log_end: LogPosition,
 }
 
-impl Rank {
+impl DataRank {
     /// Ranks data by its lineage and the end of its log. Returns `None` unless the data is of the
     /// record's cluster, or of a predecessor whose tree that cluster has inherited.
     pub(super) fn of(record: &Record, (lineage, log_end): (Lineage, LogPosition)) -> Option<Self> {
@@ -193,7 +193,7 @@ impl Facts<'_> {
     /// commits. The `anchored` part of a peer's introduction names that leader and the peer's data.
     pub(super) fn leader_of(&self, lineage: Option<Lineage>) -> Option<NodeId> {
         let lineage = lineage?;
-        if let Standing::Member(MemberFacts { status, .. }) = self.standing {
+        if let InstanceStanding::Member(MemberFacts { status, .. }) = self.standing {
             if status.lineage == lineage && status.working_leader().is_some() {
                 return status.leader;
             }
@@ -206,7 +206,7 @@ impl Facts<'_> {
 
     /// Returns the best rank among the peers. A peer that is still starting, and has not announced
     /// its data, counts with the best rank that it could have.
-    pub(super) fn best_possible_rank(&self, record: &Record) -> Option<Rank> {
+    pub(super) fn best_possible_rank(&self, record: &Record) -> Option<DataRank> {
         let mut best = self.best_peer(record).map(|(rank, _)| rank);
         let mut lineages = self.restarting.clone();
         // A peer that is still reading its directory may have data of the record's own cluster,
@@ -217,16 +217,16 @@ impl Facts<'_> {
         for lineage in lineages {
             // The end of the peer's log is unknown, so the best case is assumed.
             let longest = LogPosition { term: u64::MAX, index: u64::MAX };
-            best = best.max(Rank::of(record, (lineage, longest)));
+            best = best.max(DataRank::of(record, (lineage, longest)));
         }
         best
     }
 
     /// Returns the peer with the best data from which the cluster of `record` could continue.
-    pub(super) fn best_peer(&self, record: &Record) -> Option<(Rank, &Introduction)> {
+    pub(super) fn best_peer(&self, record: &Record) -> Option<(DataRank, &Introduction)> {
         let survivors = self.peers.iter().filter_map(|&peer| {
             let data = peer.anchored.as_ref()?.data?;
-            Some((Rank::of(record, data)?, peer))
+            Some((DataRank::of(record, data)?, peer))
         });
         survivors.max_by_key(|(rank, _)| *rank)
     }

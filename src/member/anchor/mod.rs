@@ -42,7 +42,7 @@ mod votes;
 use std::{future::Future, io};
 
 pub(super) use self::{
-    facts::{Facts, KeptData, MemberFacts, Standing, Step, StoreFacts, Successor},
+    facts::{Facts, InstanceStanding, KeptData, MemberFacts, Step, Successor, UnstartedStore},
     protocol::{OUTAGE_MARGIN, Protocol, SpaceShortage, running_record},
     task::{AnchorTask, OnReply, UnspawnedTask},
     votes::{ClusterView, MemberView},
@@ -50,7 +50,7 @@ pub(super) use self::{
 pub(crate) use self::{
     protocol::Patience,
     record::{Record, State},
-    register::{Call, Reply, Request},
+    register::{AnchorCall, AnchorReply, AnchorRequest},
     votes::{PROBATION, VOTERS},
 };
 

@@ -17,7 +17,7 @@
 //!   the record has a shorter wait.
 //!
 //! Each turn first brings the state up to date in the `track_*` methods, and then makes one
-//! decision, by the instance's [`Standing`].
+//! decision, by the instance's [`InstanceStanding`].
 //!
 //! In a node's `Status`, `working_leader()` is the leader unless that seems unable to commit,
 //! `recovery` is `Some` under automatic recovery, and `tie` is `Some` while this member is one of
@@ -27,8 +27,8 @@
 //! The record also has an *offer*, which one of two voters can claim in order to go on alone, an
 //! *invitation*, which pauses the renewals for new applicants, and the *position* of each schedule,
 //! which says how far that has run. A *closed* record is that of a cluster whose last member has
-//! stopped in an orderly way, and a *blank* one stands in for a missing record. `Relation` says
-//! whether the record describes this instance's cluster as running (`Current`) or marked
+//! stopped in an orderly way, and a *blank* one stands in for a missing record. `RecordRelation`
+//! says whether the record describes this instance's cluster as running (`Current`) or marked
 //! (`Rescuing`), as closed or succeeded (`Replaced`), or names a predecessor or no cluster
 //! (`Outdated`), or a cluster that knows nothing of this one (`Unrelated`).
 
@@ -47,22 +47,23 @@ use std::{iter, time::Duration};
 
 pub(crate) use self::departure::Patience;
 use self::{
-    departure::Departure, idling::Idling, outage::Outages, renewal::Renewals, tie_break::Claims,
+    departure::Departure, idling::Idling, outage::Outages, renewal::Renewals,
+    tie_break::OfferClaims,
 };
 pub(in crate::member) use self::{founding::SpaceShortage, renewal::OUTAGE_MARGIN};
 use super::{
     activity::Activity,
-    facts::{Decision, Facts, KeptData, MemberFacts, Rank, Standing, Step},
-    record::{Offer, Record, Relation, State},
-    register::{Reading, Register, Reply},
-    rescue::Rescue,
+    facts::{DataRank, Decision, Facts, InstanceStanding, KeptData, MemberFacts, Step},
+    record::{Offer, Record, RecordRelation, State},
+    register::{AnchorReply, Reading, Register},
+    rescue::AnchoredRescue,
 };
 use crate::{
     config::RecoveryWait,
     consensus::Commit,
     id::Lineage,
     member::{
-        introduction::{LogPosition, Stage},
+        introduction::{InstanceStage, LogPosition},
         rescue::RescueError,
         rescue_request::{Requester, RescueRequest},
         settings::Settings,
@@ -91,7 +92,7 @@ pub(in crate::member) struct Protocol {
     /// The state with which a cluster outlasts an outage of the anchor.
     outages: Outages,
     /// The attempts of one of two voters to go on without the other.
-    claims: Claims,
+    claims: OfferClaims,
     /// Whether the last turn has found that this process must still become an applicant.
     wants_to_apply: bool,
     /// The last time at which an instance with better data than this one was heard.
@@ -134,7 +135,7 @@ pub(in crate::member) struct Protocol {
     /// tree it was taken.
     survey: Option<(Lineage, Survey)>,
     /// An operator's request that this instance has received.
-    rescue: Option<Rescue>,
+    rescue: Option<AnchoredRescue>,
 }
 
 impl Protocol {
@@ -148,7 +149,7 @@ impl Protocol {
             own_wait: settings.recover_after(),
             renewals: Renewals::default(),
             outages: Outages::new(settings.outage()),
-            claims: Claims::default(),
+            claims: OfferClaims::default(),
             wants_to_apply: false,
             better_data_heard_at: None,
             is_recovering: false,
@@ -172,7 +173,7 @@ impl Protocol {
     }
 
     /// Handles the reply to the call with this number.
-    pub(in crate::member) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
+    pub(in crate::member) fn receive(&mut self, number: u64, reply: AnchorReply, now: Duration) {
         self.renewals.receive(number, &reply, now);
         self.idling.receive(number, &reply);
         self.register.receive(number, reply, now);
@@ -213,7 +214,7 @@ impl Protocol {
         let request = RescueRequest::new(allows_empty, requester);
         match &mut self.rescue {
             Some(rescue) => rescue.request.merge(request),
-            None => self.rescue = Some(Rescue::new(request, self.never_found, now)),
+            None => self.rescue = Some(AnchoredRescue::new(request, self.never_found, now)),
         }
     }
 
@@ -248,23 +249,23 @@ impl Protocol {
         self.wants_to_apply = false;
 
         let mut decision = match &facts.standing {
-            Standing::InTransition => Decision::default(),
-            Standing::Outside { former } => self.decide_as_outsider(*former, facts),
-            Standing::Restarting(store) => self.decide_as_restarted(store, facts),
-            Standing::Joining(lineage) => self.decide_as_applicant(*lineage, facts),
-            Standing::Member(member) => self.decide_as_member(member, facts),
+            InstanceStanding::InTransition => Decision::default(),
+            InstanceStanding::Outside { former } => self.decide_as_outsider(*former, facts),
+            InstanceStanding::Restarting(store) => self.decide_as_restarted(store, facts),
+            InstanceStanding::Joining(lineage) => self.decide_as_applicant(*lineage, facts),
+            InstanceStanding::Member(member) => self.decide_as_member(member, facts),
         };
 
         // A failing anchor or a rescue explains a wait better than the last record does.
         if let Some(reason) = &mut decision.waiting {
             if let Some(error) = self.register.error() {
                 *reason = format!("waiting for the anchor, which cannot be used: {error}");
-            } else if self.rescue.as_ref().is_some_and(Rescue::is_checking) {
+            } else if self.rescue.as_ref().is_some_and(AnchoredRescue::is_checking) {
                 *reason = "rescuing: checking that the cluster is dead".to_owned();
             }
         } else if let Some(error) = self.register.error() {
             let effect = match &facts.standing {
-                Standing::Member(member) if member.status.recover_after.is_some() => {
+                InstanceStanding::Member(member) if member.status.recover_after.is_some() => {
                     "the cluster may have to pause"
                 }
                 _ => "new instances may have to wait",
@@ -349,14 +350,14 @@ impl Protocol {
             return decision;
         }
         match relation {
-            Relation::Replaced => {
+            RecordRelation::Replaced => {
                 if !Mutant::IgnoresSuccessor.active() {
                     return Decision::step(Step::Retire);
                 }
             }
             // The record is missing, blank or that of a predecessor. The member writes its own even
             // without a leader, or an empty cluster could take the place of its data.
-            Relation::Outdated => {
+            RecordRelation::Outdated => {
                 if Mutant::RestoresOffer.active() {
                     own.offer = status.tie.map(|id| Offer { id, winner: None });
                 }
@@ -367,7 +368,7 @@ impl Protocol {
             }
             // The record names an unrelated cluster, but this one works, and so is not given up. An
             // operator must choose.
-            Relation::Unrelated if has_leader && !is_vacant => {
+            RecordRelation::Unrelated if has_leader && !is_vacant => {
                 return Decision {
                     warning: Some(self.split_brain_message()),
                     ..Decision::default()
@@ -375,15 +376,17 @@ impl Protocol {
             }
             // The renewal of a working cluster also cancels a mark, and replaces an unrelated
             // vacant record.
-            Relation::Current | Relation::Rescuing | Relation::Unrelated if has_leader => {
+            RecordRelation::Current | RecordRelation::Rescuing | RecordRelation::Unrelated
+                if has_leader =>
+            {
                 self.renew(own, status, facts);
             }
             // In the remaining cases, this member has no leader. Here, the last voter was idle and
             // has stopped renewing the record, which can then be replaced without a mark.
-            Relation::Current if self.is_idle_cluster_gone(facts) => {
+            RecordRelation::Current if self.is_idle_cluster_gone(facts) => {
                 return self.try_to_found(facts);
             }
-            Relation::Current => {
+            RecordRelation::Current => {
                 self.mark_if_abandoned(facts);
                 // Members that have all moved can find each other only through the record.
                 self.add_own_address(facts);
@@ -392,8 +395,8 @@ impl Protocol {
                     return Decision { warning, ..Decision::wait(self.lost_quorum_message()) };
                 }
             }
-            Relation::Rescuing => return self.try_to_found(facts),
-            Relation::Unrelated if member.is_isolated => {
+            RecordRelation::Rescuing => return self.try_to_found(facts),
+            RecordRelation::Unrelated if member.is_isolated => {
                 // This member's cluster has long had no quorum, and the record names another. The
                 // member retires as soon as it can found or join a cluster instead.
                 if is_vacant || self.joinable_cluster(None, facts).is_some() {
@@ -403,7 +406,7 @@ impl Protocol {
                 return Decision::wait(self.split_brain_message());
             }
             // An election may still bring the leader back.
-            Relation::Unrelated => {}
+            RecordRelation::Unrelated => {}
         }
         Decision::default()
     }
@@ -411,15 +414,15 @@ impl Protocol {
     /// Decides for an instance whose node waits to be added to the cluster `lineage`.
     fn decide_as_applicant(&mut self, lineage: Lineage, facts: &Facts<'_>) -> Decision {
         // The instance can stop at once, because it is not a voter: the leader promotes a learner
-        // only after the learner's probes have reported `Stage::Member`.
+        // only after the learner's probes have reported `InstanceStage::Member`.
         if self.departure.is_some() {
             return Decision::step(Step::Stop);
         }
         match self.relation(&[lineage]) {
-            Some(Relation::Replaced) => Decision::step(Step::Retire),
+            Some(RecordRelation::Replaced) => Decision::step(Step::Retire),
             _ if facts.leader_of(Some(lineage)).is_some() => Decision::default(),
             // The cluster has no leader, but the anchor allows no founding yet.
-            None | Some(Relation::Current) if !self.is_idle_cluster_gone(facts) => {
+            None | Some(RecordRelation::Current) if !self.is_idle_cluster_gone(facts) => {
                 self.mark_if_abandoned(facts);
                 Decision::wait(self.lost_quorum_message())
             }
@@ -502,7 +505,7 @@ impl Protocol {
     fn account_for_kept_data(&mut self, facts: &Facts<'_>) -> Option<Decision> {
         let mut own = self.kept.as_ref()?.record.clone();
         match self.relation(&own.lineages) {
-            Some(Relation::Replaced | Relation::Unrelated) => {
+            Some(RecordRelation::Replaced | RecordRelation::Unrelated) => {
                 // The cluster after a closed one starts with an empty tree, so the data is of no
                 // use.
                 if self.is_closed() || own.state == State::Closed {
@@ -518,12 +521,12 @@ impl Protocol {
             }
             // The record knows nothing of the kept cluster. Unless this survivor writes that
             // cluster back, an empty one could be founded in its place.
-            Some(Relation::Outdated) => {
+            Some(RecordRelation::Outdated) => {
                 own.members = vec![facts.address.clone()];
                 self.register.replace(own);
                 Some(Decision::wait(READING))
             }
-            None | Some(Relation::Current | Relation::Rescuing) => None,
+            None | Some(RecordRelation::Current | RecordRelation::Rescuing) => None,
         }
     }
 
@@ -615,7 +618,9 @@ impl Protocol {
         // Applicants stay in the record until they have become members.
         for &nonce in &record.applicants {
             let has_joined = facts.peers.iter().any(|peer| {
-                peer.stage == Stage::Member && peer.nonce == nonce && peer.lineage == own.lineage()
+                peer.stage == InstanceStage::Member
+                    && peer.nonce == nonce
+                    && peer.lineage == own.lineage()
             });
             if nonce != self.nonce && !has_joined {
                 own.applicants.push(nonce);
@@ -654,7 +659,7 @@ impl Protocol {
 
     /// Returns the time between two reads of the record, which also paces the writes.
     fn read_interval(&self, facts: &Facts<'_>) -> Duration {
-        let Standing::Member(member) = &facts.standing else { return POLL_INTERVAL };
+        let InstanceStanding::Member(member) = &facts.standing else { return POLL_INTERVAL };
         let status = member.status;
         // A member without a leader, or in a rescue or an idle state, must notice changes promptly.
         let is_in_trouble = status.working_leader().is_none() || status.tie.is_some();
@@ -682,21 +687,21 @@ impl Protocol {
 
     /// Returns what the anchor says about a cluster, or `None` if it has not been read. `lineages`
     /// has the lineage of that cluster, followed by those of its predecessors.
-    fn relation(&self, lineages: &[Lineage]) -> Option<Relation> {
+    fn relation(&self, lineages: &[Lineage]) -> Option<RecordRelation> {
         match &self.register.reading()?.record {
             Some(record) => Some(record.relation(lineages)),
-            None => Some(Relation::Outdated),
+            None => Some(RecordRelation::Outdated),
         }
     }
 
     /// Returns the rank of this instance's data, if the cluster of `record` could continue from it.
     /// More recent data ranks higher.
-    fn own_rank(&self, record: &Record, facts: &Facts<'_>) -> Option<Rank> {
+    fn own_rank(&self, record: &Record, facts: &Facts<'_>) -> Option<DataRank> {
         let status = match &facts.standing {
-            Standing::Member(member) => Some(member.status),
+            InstanceStanding::Member(member) => Some(member.status),
             _ => None,
         };
-        Rank::of(record, self.data(status)?)
+        DataRank::of(record, self.data(status)?)
     }
 
     /// Tells the operator what happens next, now that the record's cluster has no leader.

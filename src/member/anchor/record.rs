@@ -107,7 +107,7 @@ pub(crate) enum State {
 
 /// What a record says about one particular cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Relation {
+pub(super) enum RecordRelation {
     /// The record is blank, or describes a predecessor of the cluster.
     Outdated,
     /// The record describes the cluster as being founded or running.
@@ -219,20 +219,20 @@ impl Record {
 
     /// Returns what the record says about a cluster. `lineages` has the lineage of that cluster,
     /// followed by those of its predecessors.
-    pub(super) fn relation(&self, lineages: &[Lineage]) -> Relation {
+    pub(super) fn relation(&self, lineages: &[Lineage]) -> RecordRelation {
         let (own, predecessors) = lineages.split_first().expect("a cluster has a lineage");
         // The first position is the record's own cluster, and any later one a predecessor.
         let position = self.lineages.iter().position(|lineage| lineage == own);
         match (position, self.state) {
-            (_, State::Blank) => Relation::Outdated,
-            (Some(0), State::Founding | State::Running) => Relation::Current,
-            (Some(0), State::Rescuing { .. }) => Relation::Rescuing,
-            (Some(_), _) => Relation::Replaced,
+            (_, State::Blank) => RecordRelation::Outdated,
+            (Some(0), State::Founding | State::Running) => RecordRelation::Current,
+            (Some(0), State::Rescuing { .. }) => RecordRelation::Rescuing,
+            (Some(_), _) => RecordRelation::Replaced,
             // The record names no cluster, or one that this cluster has replaced.
             (None, _) if self.lineage().is_none_or(|other| predecessors.contains(&other)) => {
-                Relation::Outdated
+                RecordRelation::Outdated
             }
-            (None, _) => Relation::Unrelated,
+            (None, _) => RecordRelation::Unrelated,
         }
     }
 

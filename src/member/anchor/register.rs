@@ -1,5 +1,6 @@
 //! The anchor as a compare-and-set register: the schedule of one instance's reads and writes, and
-//! their latest result. This file does no I/O. It returns each [`Call`], and gets the [`Reply`].
+//! their latest result. This file does no I/O. It returns each [`AnchorCall`], and gets the
+//! [`AnchorReply`].
 //!
 //! One call is in flight at a time. Each read allows one write, so the interval of the reads also
 //! limits the writes. A *turn* is one round of the caller's decisions, which `next_call` ends.
@@ -21,22 +22,22 @@ use crate::{consensus::Commit, id::Lineage, mutant::Mutant};
 
 /// A call to the anchor. It cancels the previous one, if that is still running.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Call {
+pub(crate) struct AnchorCall {
     /// Identifies the call in its reply.
     pub(crate) number: u64,
-    pub(crate) request: Request,
+    pub(crate) request: AnchorRequest,
 }
 
 /// A method of [`Anchor`](super::Anchor), with its arguments.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Request {
+pub(crate) enum AnchorRequest {
     Read,
     Replace { old: Option<String>, new: String },
 }
 
-/// The result of a [`Request`].
+/// The result of a [`AnchorRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Reply {
+pub(crate) enum AnchorReply {
     Read(Option<String>),
     Replaced(bool),
     Failed(String),
@@ -109,9 +110,9 @@ pub(super) struct Register {
     /// The time at which jobs could last run, which each write enters in the record.
     pub(super) activity: Activity,
     /// The write that this turn has decided on.
-    planned_write: Option<Request>,
+    planned_write: Option<AnchorRequest>,
     /// The call in flight, and its deadline.
-    in_flight: Option<(Call, Duration)>,
+    in_flight: Option<(AnchorCall, Duration)>,
     /// The number of calls so far, which is also the number of the latest one.
     last_call_number: u64,
     /// The time at which the last read was sent.
@@ -150,7 +151,7 @@ impl Register {
     }
 
     /// Handles the reply to call `number`, unless that call has been given up.
-    pub(super) fn receive(&mut self, number: u64, reply: Reply, now: Duration) {
+    pub(super) fn receive(&mut self, number: u64, reply: AnchorReply, now: Duration) {
         // After a pause of this process, the reply may no longer describe the record.
         self.expire(now);
         let Some((call, deadline)) = self.in_flight.take_if(|(call, _)| call.number == number)
@@ -158,15 +159,15 @@ impl Register {
             return;
         };
         match (call.request, reply) {
-            (request, Reply::Failed(why)) => {
+            (request, AnchorReply::Failed(why)) => {
                 self.fail(&request, why, now);
                 return;
             }
-            (_, Reply::Read(text)) => {
+            (_, AnchorReply::Read(text)) => {
                 let is_own_write = false;
                 self.observe(text, is_own_write, now);
             }
-            (Request::Replace { new, .. }, Reply::Replaced(true)) => {
+            (AnchorRequest::Replace { new, .. }, AnchorReply::Replaced(true)) => {
                 self.write_error = None;
                 self.write_failed_at = None;
                 let is_own_write = true;
@@ -174,7 +175,7 @@ impl Register {
             }
             // Another instance has written first, or the anchor does not know whether the write
             // took effect, which it also reports as `false`.
-            (_, Reply::Replaced(_)) => {
+            (_, AnchorReply::Replaced(_)) => {
                 self.write_error = None;
                 // A random delay keeps the same writers from colliding again.
                 let slots = 1 + (self.random_number() % RETRY_SLOTS) as u32;
@@ -257,7 +258,8 @@ impl Register {
         }
         record.active_at = self.activity.time_for(record.state);
         let old = self.reading.as_ref().and_then(|reading| reading.text.clone());
-        self.planned_write = Some(Request::Replace { old, new: record.to_text(&self.cluster) });
+        self.planned_write =
+            Some(AnchorRequest::Replace { old, new: record.to_text(&self.cluster) });
         true
     }
 
@@ -283,7 +285,7 @@ impl Register {
     }
 
     /// Ends a turn. Returns its write, or a read if none has been sent for `interval`.
-    pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<Call> {
+    pub(super) fn next_call(&mut self, interval: Duration, now: Duration) -> Option<AnchorCall> {
         // The postponed write follows in the next turn, unless its read is too old. At a slow
         // anchor, the next read is due already, and would keep that write from being sent.
         if std::mem::take(&mut self.is_write_postponed) {
@@ -309,12 +311,12 @@ impl Register {
             None => {
                 self.last_read_at = now;
                 self.extra_read_at = Duration::MAX;
-                Request::Read
+                AnchorRequest::Read
             }
         };
 
         self.last_call_number += 1;
-        let call = Call { number: self.last_call_number, request };
+        let call = AnchorCall { number: self.last_call_number, request };
         self.next_turn_at = now + CALL_TIMEOUT;
         self.in_flight = Some((call.clone(), self.next_turn_at));
         Some(call)
@@ -458,13 +460,13 @@ impl Register {
     }
 
     /// Records that a call has failed or timed out.
-    fn fail(&mut self, request: &Request, why: String, now: Duration) {
+    fn fail(&mut self, request: &AnchorRequest, why: String, now: Duration) {
         // The message comes from a server, and ends up in logs and in files of one line per field.
         let why: String = why.chars().take(ERROR_CHARS_MAX).collect();
         let why = why.replace(char::is_control, " ");
         match request {
-            Request::Read => self.read_error = Some(why),
-            Request::Replace { .. } => {
+            AnchorRequest::Read => self.read_error = Some(why),
+            AnchorRequest::Replace { .. } => {
                 self.write_error = Some(why);
                 self.write_failed_at = Some(now);
                 // An anchor that only refuses writes keeps a cluster from renewing the record too,

@@ -28,7 +28,7 @@ use crate::{
 
 /// A rescue in progress, on the instance that has received the request.
 #[derive(Debug)]
-pub(super) struct Rescue {
+pub(super) struct AnchoredRescue {
     /// The argument of the request is whether the new cluster may start with an empty tree.
     pub(super) request: RescueRequest<bool>,
     /// Whether `Builder::never_found` forbids an empty tree without an operator, so that even a
@@ -44,7 +44,7 @@ pub(super) struct Rescue {
     survivor_seen_at: Option<Duration>,
 }
 
-impl Rescue {
+impl AnchoredRescue {
     pub(super) fn new(request: RescueRequest<bool>, never_found: bool, now: Duration) -> Self {
         Self {
             request,

@@ -18,11 +18,11 @@ use std::{
 use futures_lite::future::or;
 use parking_lot::Mutex;
 
-use super::{Anchor, Call, Reply, Request};
+use super::{Anchor, AnchorCall, AnchorReply, AnchorRequest};
 use crate::task::{Guarded, HostSignal, guarded, wake};
 
 /// Receives the number and the reply of each call that finishes.
-pub(in crate::member) type OnReply = Box<dyn Fn(u64, Reply) + Send + Sync>;
+pub(in crate::member) type OnReply = Box<dyn Fn(u64, AnchorReply) + Send + Sync>;
 
 /// An anchor whose future has not been spawned yet.
 pub(in crate::member) struct UnspawnedTask {
@@ -68,23 +68,23 @@ pub(in crate::member) struct AnchorTask {
 /// The latest command for the future. A new command replaces one that has not been taken yet.
 #[derive(Debug, Default)]
 struct Mailbox {
-    command: Option<Command>,
+    command: Option<TaskCommand>,
     waker: Option<Waker>,
 }
 
 #[derive(Debug)]
-enum Command {
-    Call(Call),
+enum TaskCommand {
+    Call(AnchorCall),
     Stop,
 }
 
 impl AnchorTask {
     /// Starts `call`, and drops the previous one if that is still running.
-    pub(in crate::member) fn call(&self, call: Call) {
-        self.send(Command::Call(call));
+    pub(in crate::member) fn call(&self, call: AnchorCall) {
+        self.send(TaskCommand::Call(call));
     }
 
-    fn send(&self, command: Command) {
+    fn send(&self, command: TaskCommand) {
         let mut mailbox = self.mailbox.lock();
         mailbox.command = Some(command);
         let waker = mailbox.waker.take();
@@ -98,26 +98,29 @@ impl AnchorTask {
 
 impl Drop for AnchorTask {
     fn drop(&mut self) {
-        self.send(Command::Stop);
+        self.send(TaskCommand::Stop);
     }
 }
 
 /// Makes the calls that arrive in the mailbox, until it is told to stop.
 async fn run(mut anchor: Guarded<impl Anchor>, mailbox: Arc<Mutex<Mailbox>>, on_reply: OnReply) {
     let mut command = next_command(&mailbox).await;
-    while let Command::Call(call) = command {
+    while let TaskCommand::Call(call) = command {
         let request = async {
             match &call.request {
-                Request::Read => anchor.read().await.map(Reply::Read),
-                Request::Replace { old, new } => {
-                    anchor.replace(old.as_deref(), new).await.map(Reply::Replaced)
+                AnchorRequest::Read => anchor.read().await.map(AnchorReply::Read),
+                AnchorRequest::Replace { old, new } => {
+                    anchor.replace(old.as_deref(), new).await.map(AnchorReply::Replaced)
                 }
             }
         };
         let work = async {
             let result = without_panic(request).await;
             let result = result.map_err(Guarded::new);
-            on_reply(call.number, result.unwrap_or_else(|error| Reply::Failed(error.to_string())));
+            on_reply(
+                call.number,
+                result.unwrap_or_else(|error| AnchorReply::Failed(error.to_string())),
+            );
             // `work` never completes, so only the next command ends the `or` below.
             std::future::pending().await
         };
@@ -129,7 +132,9 @@ async fn run(mut anchor: Guarded<impl Anchor>, mailbox: Arc<Mutex<Mailbox>>, on_
 /// Turns a panic into an error, because the member could otherwise never reach its anchor again.
 /// Using the anchor after a panic is sound, because it has to cope with a call that is dropped
 /// halfway in any case.
-async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Result<Reply> {
+async fn without_panic(
+    call: impl Future<Output = io::Result<AnchorReply>>,
+) -> io::Result<AnchorReply> {
     let mut call = Guarded::new(Box::pin(call));
     poll_fn(|context| {
         let mut poll = None;
@@ -140,7 +145,7 @@ async fn without_panic(call: impl Future<Output = io::Result<Reply>>) -> io::Res
 }
 
 /// Waits for a command, and takes it from the mailbox.
-async fn next_command(mailbox: &Mutex<Mailbox>) -> Command {
+async fn next_command(mailbox: &Mutex<Mailbox>) -> TaskCommand {
     poll_fn(|context| {
         let mut mailbox = mailbox.lock();
         mailbox.waker = Some(context.waker().clone());

@@ -10,7 +10,9 @@
 
 use std::time::Duration;
 
-use crate::{config::ANCHORED_TTL_MAX, id::NodeId, member::reconcile::Change, mutant::Mutant};
+use crate::{
+    config::ANCHORED_TTL_MAX, id::NodeId, member::reconcile::ClusterChange, mutant::Mutant,
+};
 
 /// The leader's view of its cluster.
 #[derive(Clone, Debug)]
@@ -54,7 +56,7 @@ impl MemberView {
 
 impl ClusterView {
     /// Returns the changes that the cluster needs now, the most urgent first.
-    pub(in crate::member) fn changes(&self) -> Vec<Change> {
+    pub(in crate::member) fn changes(&self) -> Vec<ClusterChange> {
         let mut changes = Vec::new();
         changes.extend(self.demote_absent_voter());
         changes.extend(self.promote());
@@ -62,16 +64,16 @@ impl ClusterView {
         changes.extend(self.demote_surplus_voter());
         for learner in self.members.iter().filter(|member| !member.is_voter) {
             if learner.leaves || learner.absent_for >= LEARNER_ABSENCE_MAX {
-                changes.push(Change::Remove(learner.id));
+                changes.push(ClusterChange::Remove(learner.id));
             }
         }
-        changes.extend(self.applicants.iter().map(|id| Change::Add(*id)));
+        changes.extend(self.applicants.iter().map(|id| ClusterChange::Add(*id)));
         changes
     }
 
     /// Demotes an absent voter before its replacement is promoted. In the opposite order, a failure
     /// of the replacement would leave only two of four voters up, which are no quorum.
-    fn demote_absent_voter(&self) -> Option<Change> {
+    fn demote_absent_voter(&self) -> Option<ClusterChange> {
         let absent = self.voters().find(|voter| voter.absent_for >= VOTER_ABSENCE_MAX)?;
         // The absent voter is in the way if there are too many voters, or if a voter wants to
         // leave. Of three voters, a healthy one could not leave while another is absent, because
@@ -84,13 +86,13 @@ impl ClusterView {
         let prevents_tie_break = self.breaks_ties && !Mutant::KeepsDeadThirdVoter.active();
         let is_useless = (is_replaceable || prevents_tie_break) && !Mutant::DeadVoterStays.active();
         if is_in_the_way || is_useless {
-            return Some(Change::Demote(absent.id));
+            return Some(ClusterChange::Demote(absent.id));
         }
         None
     }
 
     /// Fills a vacancy, or adds a fourth voter in place of one that leaves or shares its machine.
-    fn promote(&self) -> Option<Change> {
+    fn promote(&self) -> Option<ClusterChange> {
         let candidate = self.candidate()?;
         let voters = self.voters().count();
         if voters == 1 && !self.may_share_sole_vote(candidate) {
@@ -101,14 +103,14 @@ impl ClusterView {
             return None;
         }
         if voters < VOTERS {
-            return Some(Change::Promote(candidate.id));
+            return Some(ClusterChange::Promote(candidate.id));
         }
         // The candidate has a machine of its own, while two voters share one.
         let spreads_votes = candidate.machine.is_some()
             && self.neighbors(candidate) == 0
             && self.voters().any(|voter| self.neighbors(voter) > 0);
         if spreads_votes || self.voters().any(|voter| voter.leaves) {
-            return Some(Change::Promote(candidate.id));
+            return Some(ClusterChange::Promote(candidate.id));
         }
         None
     }
@@ -128,25 +130,27 @@ impl ClusterView {
     }
 
     /// Removes a voter that leaves, even if no other instance takes its vote.
-    fn release_leaving_voter(&self) -> Option<Change> {
+    fn release_leaving_voter(&self) -> Option<ClusterChange> {
         let leaving = self.voters().filter(|voter| voter.leaves);
         // Unhealthy voters go first, because the quorum needs the healthy ones. The leader goes
         // last, because it must hand over before it can be removed.
         let voter = leaving.min_by_key(|voter| (voter.id == self.leader, voter.is_healthy))?;
         if voter.id != self.leader {
-            return Some(Change::Remove(voter.id));
+            return Some(ClusterChange::Remove(voter.id));
         }
         let successor = self.voters().find(|voter| voter.is_available())?;
-        Some(Change::HandOver(successor.id))
+        Some(ClusterChange::HandOver(successor.id))
     }
 
     /// Demotes a follower if there are too many voters, preferably one that shares its machine.
-    fn demote_surplus_voter(&self) -> Option<Change> {
+    fn demote_surplus_voter(&self) -> Option<ClusterChange> {
         if self.voters().filter(|voter| voter.is_available()).count() <= VOTERS {
             return None;
         }
         let followers = self.voters().filter(|voter| voter.id != self.leader);
-        followers.max_by_key(|voter| self.neighbors(voter)).map(|voter| Change::Demote(voter.id))
+        followers
+            .max_by_key(|voter| self.neighbors(voter))
+            .map(|voter| ClusterChange::Demote(voter.id))
     }
 
     /// Returns the learner that gets the next vote: the one with the fewest voters on its machine.
@@ -235,12 +239,12 @@ mod tests {
             let at =
                 cluster.members.iter().position(|member| member.id == change.member()).unwrap();
             match change {
-                Change::HandOver(id) => cluster.leader = id,
-                Change::Remove(_) => drop(cluster.members.remove(at)),
-                _ => cluster.members[at].is_voter = matches!(change, Change::Promote(_)),
+                ClusterChange::HandOver(id) => cluster.leader = id,
+                ClusterChange::Remove(_) => drop(cluster.members.remove(at)),
+                _ => cluster.members[at].is_voter = matches!(change, ClusterChange::Promote(_)),
             }
             assert!(has_quorum(&cluster) && cluster.voters().count() <= 4, "{cluster:?}");
-            if matches!(change, Change::Promote(_)) {
+            if matches!(change, ClusterChange::Promote(_)) {
                 assert!(cluster.voters().all(|voter| voter.is_healthy), "{cluster:?}");
             }
         }
@@ -300,7 +304,7 @@ mod tests {
             (vec![member(1, 2), young(member(2, 1))], true),
             (vec![member(1, 0), member(2, 1)], true),
         ] {
-            let promotion = Change::Promote(members[1].id);
+            let promotion = ClusterChange::Promote(members[1].id);
             let cluster = view(members);
             assert_eq!(cluster.changes().contains(&promotion), promotes, "{cluster:?}");
             assert!(ClusterView { breaks_ties: true, ..cluster }.changes().contains(&promotion));
@@ -313,10 +317,13 @@ mod tests {
         // (kind 0) or leaves (kind 2).
         let full = MemberView { is_unreliable: true, ..member(2, 7) };
         assert_eq!(view(vec![member(1, 0), full]).changes(), []);
-        assert_eq!(view(vec![member(1, 2), full]).changes(), [Change::Promote(full.id)]);
+        assert_eq!(view(vec![member(1, 2), full]).changes(), [ClusterChange::Promote(full.id)]);
         // A reliable learner is preferred, even on the leader's machine.
         let other = member(3, 1);
-        assert_eq!(view(vec![member(1, 2), full, other]).changes(), [Change::Promote(other.id)]);
+        assert_eq!(
+            view(vec![member(1, 2), full, other]).changes(),
+            [ClusterChange::Promote(other.id)]
+        );
     }
 
     #[test]
@@ -343,7 +350,7 @@ mod tests {
             on(1, member(4, 1)),
             on(3, member(5, 1)),
         ];
-        let expected = Change::Promote(members[4].id);
+        let expected = ClusterChange::Promote(members[4].id);
         let cluster = view(members);
         assert_eq!(cluster.changes()[0], expected);
     }

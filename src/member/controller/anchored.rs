@@ -19,11 +19,13 @@ use crate::{
     driver::probes::stopping::voters,
     id::Lineage,
     member::{
-        anchor::{Facts, MemberFacts, Protocol, Reply, Standing, Step, Successor, VOTERS},
+        anchor::{
+            AnchorReply, Facts, InstanceStanding, MemberFacts, Protocol, Step, Successor, VOTERS,
+        },
         copy_check::Verdict,
         discovery::Cluster,
-        introduction::{Anchored, Introduction, Stage},
-        lifecycle::{Event, Lifecycle},
+        introduction::{Anchored, InstanceStage, Introduction},
+        lifecycle::{Lifecycle, LifecycleEvent},
     },
     node::{Role, Status, bootstrap_check::RECENT},
     release::Release,
@@ -31,7 +33,7 @@ use crate::{
 
 impl Controller {
     /// Handles the reply to a [`TransportAction::CallAnchor`].
-    pub(crate) fn anchor_replied(&mut self, number: u64, reply: Reply, now: Duration) {
+    pub(crate) fn anchor_replied(&mut self, number: u64, reply: AnchorReply, now: Duration) {
         let nonce = self.settings.nonce;
         let Some(anchor) = &mut self.anchor else { return };
         let had_applied = anchor.lists_applicant(nonce);
@@ -109,7 +111,7 @@ impl Controller {
             Step::Resume => actions.push(Action::Resume),
             // The node has not started, so there is none to stop first.
             Step::Retire if self.is_verifying() => actions.push(Action::RetireStore),
-            Step::Retire => self.transition(Event::Superseded),
+            Step::Retire => self.transition(LifecycleEvent::Superseded),
             Step::Stop => self.stop_after_leaving(),
             Step::RequestPermit(needs) => actions.push(Action::RequestPermit(needs)),
             Step::BreakTie { offer, boot_nonce } => {
@@ -254,23 +256,23 @@ impl Controller {
     /// Collects the inputs of the protocol's turn. `addresses` are those in the record.
     fn facts(&self, addresses: &[String], now: Duration) -> Facts<'_> {
         let standing = match (&self.lifecycle, self.member_status()) {
-            (_, Some(status)) => Standing::Member(self.member_facts(status, now)),
+            (_, Some(status)) => InstanceStanding::Member(self.member_facts(status, now)),
             (Lifecycle::Verifying(check), _)
                 if check.verdict(&self.peers, &self.directory, now) == Verdict::Start =>
             {
-                Standing::Restarting(&check.store)
+                InstanceStanding::Restarting(&check.store)
             }
-            (Lifecycle::Joining(Some(lineage)), _) => Standing::Joining(*lineage),
+            (Lifecycle::Joining(Some(lineage)), _) => InstanceStanding::Joining(*lineage),
             // The delay before a rejoin must not hold up an instance that is leaving.
             (Lifecycle::Discovering(since), _) if now >= *since || self.is_leaving => {
-                Standing::Outside { former: self.directory.lineage() }
+                InstanceStanding::Outside { former: self.directory.lineage() }
             }
-            _ => Standing::InTransition,
+            _ => InstanceStanding::InTransition,
         };
         let recent = self.peers.heard_since(now.saturating_sub(RECENT));
         let mut seeds = self.settings.seeds.iter().map(String::as_str);
         let mut restarting = Vec::new();
-        for peer in self.peers.recent(Stage::Joining, now) {
+        for peer in self.peers.recent(InstanceStage::Joining, now) {
             // An instance that still checks whether its store is a copy tells only its id and its
             // lineage, and so is recognized by the missing `anchored` part.
             if peer.anchored.is_none() {
@@ -284,8 +286,9 @@ impl Controller {
             standing,
             address: self.location().address,
             peers,
-            seed_with_data: seeds
-                .find(|seed| self.peers.responders(seed).any(|peer| peer.stage == Stage::Member)),
+            seed_with_data: seeds.find(|seed| {
+                self.peers.responders(seed).any(|peer| peer.stage == InstanceStage::Member)
+            }),
             now,
         }
     }

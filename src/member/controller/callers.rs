@@ -14,13 +14,13 @@ use super::Controller;
 use crate::{
     config::MEMBERS_MAX,
     id::Lineage,
-    member::introduction::{Introduction, Stage},
+    member::introduction::{InstanceStage, Introduction},
     mutant::Mutant,
 };
 
 /// The clusters that an instance without data has met.
 #[derive(Debug, Default)]
-pub(super) struct Callers {
+pub(super) struct MetClusters {
     /// The lineages of the clusters to which the configuration has led. `None` stands for the
     /// members that name no lineage, as those of release 0.2.
     configured: BTreeSet<Option<Lineage>>,
@@ -39,7 +39,7 @@ impl Controller {
         // too.
         self.note_proof(peer);
         if self.settings.addresses().any(|configured| configured == address) {
-            if peer.anchored.is_some() && peer.stage == Stage::Member {
+            if peer.anchored.is_some() && peer.stage == InstanceStage::Member {
                 self.callers.anchored_address = Some(address.to_owned());
             }
             self.allow_cluster_of(peer);
@@ -52,7 +52,7 @@ impl Controller {
         // A member of release 0.2 names no lineage, so its cluster was allowed under `None`. A
         // caller of a newer release belongs to that cluster if such a member lists it as a peer.
         let is_listed = self.peers.introductions().any(|known| {
-            known.stage == Stage::Member && known.lineage.is_none() && known.lists(peer.id)
+            known.stage == InstanceStage::Member && known.lineage.is_none() && known.lists(peer.id)
         });
         // A caller that has probed this instance's founder address is accepted too. That address
         // may have passed from a lost member to this instance. If no member responds at any other
@@ -94,7 +94,8 @@ impl Controller {
             return false;
         }
         // An instance that is verifying has data too: it checks that its store is no copy.
-        if peer.stage != Stage::Member || self.lifecycle.is_member() || self.is_verifying() {
+        if peer.stage != InstanceStage::Member || self.lifecycle.is_member() || self.is_verifying()
+        {
             return false;
         }
 
@@ -151,7 +152,7 @@ impl Controller {
     /// Permits this instance to join the cluster of `peer`, if that is a member without an anchor.
     /// The number of such clusters is bounded, because peers supply the lineages.
     fn allow_cluster_of(&mut self, peer: &Introduction) {
-        if peer.stage == Stage::Member
+        if peer.stage == InstanceStage::Member
             && peer.anchored.is_none()
             && self.callers.configured.len() < MEMBERS_MAX
         {

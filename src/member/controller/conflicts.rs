@@ -1,6 +1,6 @@
 //! Detection of other clusters with the same name, and of disagreements about the founders.
 //!
-//! Each turn starts a new [`Report`] from the latest introductions. Its warnings are for the
+//! Each turn starts a new [`TurnReport`] from the latest introductions. Its warnings are for the
 //! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
 //! (docs/design/identity.md, "Configured peers").
 //!
@@ -11,16 +11,16 @@
 
 use std::time::Duration;
 
-use super::{Controller, Report};
+use super::{Controller, TurnReport};
 use crate::{
     collections::{self, CollectOrdered},
     member::{
         discovery::list,
-        introduction::{Introduction, Stage},
+        introduction::{InstanceStage, Introduction},
         own_address::DNS_CACHE_MAX,
         peers::Peers,
     },
-    node::{Conflict, Status, bootstrap_check::Wait},
+    node::{Conflict, Status, bootstrap_check::BootstrapWait},
 };
 
 /// Returns a member of a cluster that has replaced this one in a rescue. A peer's `succeeded` lists
@@ -31,7 +31,7 @@ pub(super) fn member_of_successor<'a>(
     now: Duration,
 ) -> Option<&'a Introduction> {
     let status = status?;
-    peers.recent(Stage::Member, now).find(|peer| {
+    peers.recent(InstanceStage::Member, now).find(|peer| {
         // In release 0.2, a client could write a cluster's own lineage into the list of those that
         // it has replaced, so a member of this cluster does not count.
         let is_outsider = match peer.lineage {
@@ -44,8 +44,8 @@ pub(super) fn member_of_successor<'a>(
 
 impl Controller {
     /// Returns a report with the warnings and the conflict that follow from the latest probes.
-    pub(super) fn conflict_report(&self, now: Duration) -> Report {
-        let mut report = Report::default();
+    pub(super) fn conflict_report(&self, now: Duration) -> TurnReport {
+        let mut report = TurnReport::default();
         let Some(status) = self.status() else { return report };
         if !self.lifecycle.is_member() {
             return report;
@@ -57,7 +57,7 @@ impl Controller {
             return report;
         }
 
-        for peer in self.peers.recent(Stage::Member, now) {
+        for peer in self.peers.recent(InstanceStage::Member, now) {
             if self.is_foreign(peer, status) {
                 self.report_foreign_peer(peer, status, &mut report);
             }
@@ -73,7 +73,10 @@ impl Controller {
         // `DNS_CACHE_MAX`, a minute. The period is long, because a load balancer is probed rarely,
         // and may lead to one instance several times in a row.
         let shared = self.bootstrap_check.shared_names(now, DNS_CACHE_MAX);
-        report.for_node.warnings.extend(shared.map(|name| Wait::Shared(name.clone()).to_string()));
+        report
+            .for_node
+            .warnings
+            .extend(shared.map(|name| BootstrapWait::Shared(name.clone()).to_string()));
 
         collections::sort(&mut report.for_node.warnings);
         report.for_node.warnings.dedup();
@@ -81,7 +84,7 @@ impl Controller {
     }
 
     /// Adds the warning and the conflict that follow from `peer`, a member of another cluster.
-    fn report_foreign_peer(&self, peer: &Introduction, status: &Status, report: &mut Report) {
+    fn report_foreign_peer(&self, peer: &Introduction, status: &Status, report: &mut TurnReport) {
         let is_predecessor = self.is_predecessor(peer, status);
         let configured = self.configured_address(peer);
         let address = configured.unwrap_or(peer.location.name());
@@ -176,7 +179,7 @@ impl Controller {
             return warnings;
         }
         for peer in self.peers.introductions() {
-            let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
+            let is_member = peer.stage == InstanceStage::Member && peer.may_share(self.lineage());
             // A member that has only seeds lists no founders.
             let has_other_founders = !peer.founders.is_empty() && peer.founders != *founders;
             if !is_member || !has_other_founders || peer.location.name().is_empty() {

@@ -24,7 +24,7 @@ use crate::{
     member::{
         directory::Location,
         discovery,
-        introduction::{Introduction, LogPosition, PeerEntry, Stage},
+        introduction::{InstanceStage, Introduction, LogPosition, PeerEntry},
         lifecycle::Lifecycle,
         peers::{Responder, STILL_STARTING},
         rescue,
@@ -180,7 +180,7 @@ impl Controller {
     /// Returns the instances that ask this cluster to add them.
     pub(super) fn applicants(&self, now: Duration) -> impl Iterator<Item = NodeId> {
         self.peers
-            .recent(Stage::Joining, now)
+            .recent(InstanceStage::Joining, now)
             .filter(|peer| self.is_of_own_cluster(peer) && !peer.location.leaves)
             .filter_map(|peer| peer.id)
     }
@@ -196,7 +196,7 @@ impl Controller {
         let status = self.status().filter(|status| status.recover_after.is_none())?;
         let has_restarted_empty = |voter: &NodeId| {
             let name = self.directory.get(*voter).map(|location| location.name());
-            let mut empty = self.peers.recent(Stage::Joining, now);
+            let mut empty = self.peers.recent(InstanceStage::Joining, now);
             empty.any(|peer| peer.id != Some(*voter) && Some(peer.location.name()) == name)
         };
         let lost: Vec<NodeId> = silent.iter().copied().filter(has_restarted_empty).collect();
@@ -230,7 +230,11 @@ impl Controller {
             // This instance may be a copy. If its probes had its id and address, the cluster of the
             // original would take them for a move of that member.
             let nonce = self.settings.nonce;
-            return Introduction { nonce, stage: Stage::Joining, ..Introduction::default() };
+            return Introduction {
+                nonce,
+                stage: InstanceStage::Joining,
+                ..Introduction::default()
+            };
         }
 
         let status = self.status();
@@ -328,7 +332,7 @@ impl Controller {
         }
     }
 
-    fn stage(&self) -> Stage {
+    fn stage(&self) -> InstanceStage {
         // A peer in the stage `Joining` keeps the founders from bootstrapping. The option
         // `never_found`, which forbids this instance to bootstrap, therefore counts only on a
         // founder, or any other instance could prevent the founders' first start.
@@ -336,12 +340,14 @@ impl Controller {
         let may_bootstrap =
             self.anchor.is_none() && !is_forbidden && !self.bootstrap_check.has_met_cluster();
         match self.lifecycle {
-            Lifecycle::Discovering(_) if may_bootstrap => Stage::Empty,
-            Lifecycle::Bootstrapping => Stage::Bootstrapping,
-            Lifecycle::Active | Lifecycle::Rescuing(_) | Lifecycle::Replacing(_) => Stage::Member,
+            Lifecycle::Discovering(_) if may_bootstrap => InstanceStage::Empty,
+            Lifecycle::Bootstrapping => InstanceStage::Bootstrapping,
+            Lifecycle::Active | Lifecycle::Rescuing(_) | Lifecycle::Replacing(_) => {
+                InstanceStage::Member
+            }
             // In any other state, the instance has no data to offer, and must not count as an empty
             // founder.
-            _ => Stage::Joining,
+            _ => InstanceStage::Joining,
         }
     }
 
@@ -359,7 +365,7 @@ impl Controller {
         if self.is_of_own_cluster(&introduction) && !self.is_verifying() {
             // Only a member is believed about others. An instance without data may belong to
             // another environment, and so may the addresses that it passes on.
-            if introduction.stage == Stage::Member {
+            if introduction.stage == InstanceStage::Member {
                 if !introduction.founders.is_empty() {
                     self.learned_founders.clone_from(&introduction.founders);
                 }

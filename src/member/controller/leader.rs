@@ -30,8 +30,8 @@ use crate::{
     member::{
         anchor::{ClusterView, MemberView},
         directory::Location,
-        introduction::{Introduction, Stage},
-        reconcile::{Change, MemberState, Membership},
+        introduction::{InstanceStage, Introduction},
+        reconcile::{ClusterChange, ObservedMember, ObservedMembership},
     },
     node::{Role, Status, Waiting},
     release::Release,
@@ -50,9 +50,9 @@ pub(super) struct LeaderState {
     /// With an anchor, the uptime and the recent demotions of each member's process.
     track_records: TrackRecords,
     /// The change in flight, and the time at which it is given up.
-    pending: Option<(Change, Duration)>,
+    pending: Option<(ClusterChange, Duration)>,
     /// Changes that are skipped until the given time, so that they cannot block other changes.
-    delayed: SmallMap<Change, Duration>,
+    delayed: SmallMap<ClusterChange, Duration>,
 }
 
 impl LeaderState {
@@ -90,7 +90,7 @@ impl Controller {
         let Some((change, _)) = leader.pending.take() else { return };
         // A failed change is not repeated at once. Nor is a leadership transfer, which is reported
         // as done when it has only begun.
-        if !has_succeeded || matches!(change, Change::HandOver(_)) {
+        if !has_succeeded || matches!(change, ClusterChange::HandOver(_)) {
             leader.delayed.insert(change, now + RETRY_DELAY);
         }
     }
@@ -99,7 +99,7 @@ impl Controller {
     ///
     /// The status must be newer than the last change: two decisions that are based on the same
     /// membership could take away more votes than either intends.
-    pub(super) fn reconcile(&mut self, now: Duration) -> Option<Change> {
+    pub(super) fn reconcile(&mut self, now: Duration) -> Option<ClusterChange> {
         self.observe_members(now);
         if self.anchor.is_some() {
             self.update_track_records(now);
@@ -113,12 +113,12 @@ impl Controller {
         let changes = if let Some(anchor) = &self.anchor {
             // A leader that cannot use the anchor must hand over before anything else.
             let mut changes = self.handovers_for_anchor(status, now);
-            changes.extend(anchor.partner_beside_unused_win(status).map(Change::Demote));
+            changes.extend(anchor.partner_beside_unused_win(status).map(ClusterChange::Demote));
             changes.extend(self.anchored_cluster_view(status, leader, now).changes());
             // The last voter suspends its node while it waits for a successor. That node refuses a
             // handover, and the delay after a refusal would hold up the stop.
             if anchor.is_idling() {
-                changes.retain(|change| !matches!(change, Change::HandOver(_)));
+                changes.retain(|change| !matches!(change, ClusterChange::HandOver(_)));
             }
             changes
         } else {
@@ -174,7 +174,7 @@ impl Controller {
         status: &Status,
         leader: NodeId,
         own_location: &'a Location,
-    ) -> Membership<'a> {
+    ) -> ObservedMembership<'a> {
         let founders = self.founders_of_leader(leader);
         let mut members = Vec::new();
         for (&id, entry) in &status.members {
@@ -183,7 +183,7 @@ impl Controller {
             let claim = location.map(Location::name).filter(|name| founders.contains(*name));
             let is_alive = is_own || id == leader || self.introduction_of(id).is_some();
             let is_verified = is_alive && claim.is_some();
-            members.push(MemberState {
+            members.push(ObservedMember {
                 id,
                 is_voter: entry.voter,
                 is_synced: is_alive,
@@ -200,7 +200,7 @@ impl Controller {
             .filter(|member| member.is_voter)
             .filter_map(|voter| self.introduction_of(voter.id))
             .all(|voter| voter.founders.is_empty() || voter.founders == *founders);
-        Membership {
+        ObservedMembership {
             leader,
             members,
             applicants: Vec::new(),
@@ -320,7 +320,7 @@ impl Controller {
             let contact = self.introduction_of(id);
             // A learner gets no vote until it calls itself a member. Before that, it may stop
             // without asking to be removed.
-            let is_admitted = contact.is_some_and(|peer| peer.stage == Stage::Member);
+            let is_admitted = contact.is_some_and(|peer| peer.stage == InstanceStage::Member);
             // A learner that has crashed stays synced for a moment, but its connection closes.
             let may_vote = entry.voter || (is_admitted && self.links.connected.contains(&id));
             // The id of the machine lets the leader spread the votes over machines.
@@ -356,12 +356,12 @@ impl Controller {
         status: &Status,
         leader: &LeaderState,
         now: Duration,
-    ) -> Membership<'a> {
+    ) -> ObservedMembership<'a> {
         let mut members = Vec::new();
         for (&id, entry) in &status.members {
             let location = self.directory.get(id);
             let claim = location.map(Location::name).filter(|name| self.founders().contains(*name));
-            members.push(MemberState {
+            members.push(ObservedMember {
                 id,
                 is_voter: entry.voter,
                 is_synced: id == status.id || status.synced.contains(&id),
@@ -386,7 +386,7 @@ impl Controller {
                 Some(peer) => peer.founders.is_empty() || peer.founders == *self.founders(),
                 None => false,
             });
-        Membership {
+        ObservedMembership {
             leader: status.id,
             members,
             applicants: self

@@ -15,7 +15,7 @@ use crate::{
     collections::CollectOrdered,
     driver::probes::stopping::voters,
     id::NodeId,
-    member::{introduction::Stage, lifecycle::Lifecycle},
+    member::{introduction::InstanceStage, lifecycle::Lifecycle},
     node::{Role, Status, Waiting},
 };
 
@@ -33,7 +33,7 @@ impl Controller {
         peers.extend(self.copies.contested_ids());
         for peer in self.peers.introductions() {
             // Only members count, and not those that are known to have another lineage.
-            if peer.stage != Stage::Member || !peer.may_share(self.lineage()) {
+            if peer.stage != InstanceStage::Member || !peer.may_share(self.lineage()) {
                 continue;
             }
             // A peer that does not serve may need this member's state, or may have to learn that it

@@ -20,9 +20,9 @@ use crate::{
     collections::{CollectOrdered, SmallMap},
     id::NodeId,
     member::{
-        anchor::Call,
+        anchor::AnchorCall,
         directory::Location,
-        introduction::{Introduction, Stage},
+        introduction::{InstanceStage, Introduction},
         lifecycle::Lifecycle,
     },
     node::{Role, Status, bootstrap_check::search_interval},
@@ -51,7 +51,7 @@ pub(crate) enum TransportAction {
     /// Forget a member that is dialed or parked.
     Disconnect(NodeId),
     /// Make this call to the anchor, and report the result with [`Controller::anchor_replied`].
-    CallAnchor(Call),
+    CallAnchor(AnchorCall),
 }
 
 impl Controller {
@@ -147,7 +147,7 @@ impl Controller {
             let is_possible_member = possible_members.as_ref().is_none_or(|ids| ids.contains(&id));
             let had_link = self.dialed.contains_key(&id) || were_parked.contains_key(&id);
             let has_returned = is_former
-                && self.introduction_of(id).is_some_and(|peer| peer.stage == Stage::Member);
+                && self.introduction_of(id).is_some_and(|peer| peer.stage == InstanceStage::Member);
             if !is_possible_member && !had_link && !has_returned {
                 continue;
             }
@@ -313,7 +313,7 @@ impl Controller {
     /// Returns the id of `peer`, if it is a member of this cluster that is connected or parked.
     fn running_member_id(&self, peer: &Introduction) -> Option<NodeId> {
         let id = peer.id?;
-        let is_member = peer.stage == Stage::Member && peer.may_share(self.lineage());
+        let is_member = peer.stage == InstanceStage::Member && peer.may_share(self.lineage());
         let is_up = self.links.connected.contains(&id) || self.parked.contains_key(&id);
         if is_member && is_up { Some(id) } else { None }
     }

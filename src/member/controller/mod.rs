@@ -38,16 +38,16 @@ use std::{
 
 pub(crate) use self::links::{Links, TransportAction};
 pub(crate) use self::quorum::stop_request;
-use self::{callers::Callers, copies::Copies, leader::LeaderState};
+use self::{callers::MetClusters, copies::Copies, leader::LeaderState};
 use super::{
-    anchor::{Patience, Protocol, Record, StoreFacts},
+    anchor::{Patience, Protocol, Record, UnstartedStore},
     copy_check::CopyCheck,
     directory::{Directory, Location},
     discovery::{self, Cluster},
-    lifecycle::{Event, Lifecycle},
+    lifecycle::{Lifecycle, LifecycleEvent},
     own_address::OwnAddress,
     peers::Peers,
-    reconcile::Change,
+    reconcile::ClusterChange,
     repair::{Challenges, Repair},
     rescue::{ALLOW_EMPTY, Rescue, RescueError},
     rescue_request::Requester,
@@ -59,7 +59,7 @@ use crate::{
     mutant::Mutant,
     node::{
         OwnerReport, PermitNeeds, PermitRequest, Status, Waiting,
-        bootstrap_check::{BootstrapCheck, Permit},
+        bootstrap_check::{BootstrapApproval, BootstrapCheck},
     },
 };
 
@@ -68,9 +68,9 @@ use crate::{
 pub(super) enum Action {
     /// Pass this request to the transport.
     Transport(TransportAction),
-    /// Start a node that bootstraps the cluster under this id. The `Permit` is the approval of the
-    /// bootstrap check.
-    Bootstrap(NodeId, Permit),
+    /// Start a node that bootstraps the cluster under this id. The `BootstrapApproval` is the
+    /// approval of the bootstrap check.
+    Bootstrap(NodeId, BootstrapApproval),
     /// Record durably that a cluster exists.
     RememberCluster,
     /// Start the node, which has waited for the check that its store is not a copy.
@@ -84,7 +84,7 @@ pub(super) enum Action {
     /// Set the damaged store aside.
     ReplaceStore,
     /// Request a change, and report the result with [`Controller::change_finished`].
-    Change(Change),
+    Change(ClusterChange),
     /// Perform a linearizable read, and report the result with [`Controller::read_finished`].
     ConfirmQuorum,
     /// Ask the node for its longest TTL, which a rescue must wait out, and report it with
@@ -161,7 +161,7 @@ pub(crate) struct Controller {
     /// If the instance has an anchor, this decides in place of `bootstrap_check` and `callers`.
     anchor: Option<Protocol>,
     /// The clusters that this instance may join, and those that have only sent it probes.
-    callers: Callers,
+    callers: MetClusters,
     /// The processes that use the id of a running member.
     copies: Copies,
     /// Whether the data directory shows that the instance has met its cluster.
@@ -172,7 +172,7 @@ pub(crate) struct Controller {
     /// The founders that another member has last listed. An instance with only seeds uses these.
     learned_founders: BTreeSet<String>,
     /// The conclusions of the latest turn.
-    report: Report,
+    report: TurnReport,
 }
 
 /// The running node.
@@ -206,7 +206,7 @@ struct LocalNode {
 
 /// The conclusions of a turn, which the instance logs and passes to its handles and its node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Report {
+pub(super) struct TurnReport {
     /// The reason why the instance cannot serve, with the remedy.
     pub(super) waiting: Option<String>,
     /// The warnings, and the other conclusions that the node needs.
@@ -250,13 +250,13 @@ impl Controller {
             previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
             parked: BTreeMap::new(),
-            callers: Callers::default(),
+            callers: MetClusters::default(),
             copies: Copies::default(),
             remembers_cluster: false,
             next_probe_at: Duration::MAX,
             is_leaving: false,
             learned_founders: BTreeSet::new(),
-            report: Report { waiting: Some(STARTING.to_owned()), ..Report::default() },
+            report: TurnReport { waiting: Some(STARTING.to_owned()), ..TurnReport::default() },
         }
     }
 
@@ -268,7 +268,7 @@ impl Controller {
         &mut self.directory
     }
 
-    pub(super) fn report(&self) -> &Report {
+    pub(super) fn report(&self) -> &TurnReport {
         &self.report
     }
 
@@ -356,9 +356,9 @@ impl Controller {
 
     /// Records that the store has the data of a member. Returns whether its node must wait for
     /// [`Action::Resume`].
-    pub(super) fn store_found(&mut self, store: StoreFacts, now: Duration) -> bool {
+    pub(super) fn store_found(&mut self, store: UnstartedStore, now: Duration) -> bool {
         if let Some(check) = CopyCheck::new(store, &self.settings, &self.directory, now) {
-            self.transition(Event::StoreFound(check));
+            self.transition(LifecycleEvent::StoreFound(check));
         }
         self.is_verifying()
     }
@@ -375,13 +375,13 @@ impl Controller {
         // The instance forgets which founder address it had before the restart, because that
         // address belonged to the old store.
         self.own_address.remember(None, since);
-        self.transition(Event::StoreAbsent(since));
+        self.transition(LifecycleEvent::StoreAbsent(since));
     }
 
     /// Records that the store is unusable. The instance then asks for permission to replace it.
     pub(super) fn store_damaged(&mut self, cause: String, now: Duration) {
         self.node = None;
-        self.transition(Event::DamageFound(Repair::new(cause, self.settings.nonce, now)));
+        self.transition(LifecycleEvent::DamageFound(Repair::new(cause, self.settings.nonce, now)));
     }
 
     /// Returns `false` if no other member can exist from which this instance could restore its
@@ -436,10 +436,10 @@ impl Controller {
         self.parked.clear();
 
         self.transition(match start {
-            NodeStart::Bootstrap => Event::BootstrapStarted,
-            NodeStart::Join(lineage) => Event::JoinStarted(lineage),
-            NodeStart::Resume => Event::Admitted,
-            NodeStart::Rescue => Event::RescueCompleted,
+            NodeStart::Bootstrap => LifecycleEvent::BootstrapStarted,
+            NodeStart::Join(lineage) => LifecycleEvent::JoinStarted(lineage),
+            NodeStart::Resume => LifecycleEvent::Admitted,
+            NodeStart::Rescue => LifecycleEvent::RescueCompleted,
         });
     }
 
@@ -448,7 +448,7 @@ impl Controller {
         if let Some(anchor) = &mut self.anchor {
             anchor.abort_rescue(RescueError::Ended { why: reason.clone() });
         }
-        self.transition(Event::Stopped { reason, has_left });
+        self.transition(LifecycleEvent::Stopped { reason, has_left });
     }
 
     /// Records that the instance has stopped, and is no longer a member.
@@ -525,7 +525,9 @@ impl Controller {
             }
             // Without an anchor, the lifecycle handles the rescue. It also refuses the request if
             // the instance has stopped.
-            _ => self.transition(Event::RescueRequested(Rescue::new(lost, requester, now))),
+            _ => {
+                self.transition(LifecycleEvent::RescueRequested(Rescue::new(lost, requester, now)))
+            }
         }
     }
 
@@ -625,7 +627,7 @@ impl Controller {
     }
 
     /// Applies `event` to the lifecycle, and makes all probes due so that peers learn of it.
-    fn transition(&mut self, event: Event) {
+    fn transition(&mut self, event: LifecycleEvent) {
         self.lifecycle.apply(event);
         self.probe_all_soon();
     }

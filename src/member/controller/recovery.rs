@@ -12,7 +12,7 @@ use super::Controller;
 use crate::{
     config::RecoveryWait,
     driver::probes::stopping::voters,
-    member::{introduction::Stage, reconcile::Change},
+    member::{introduction::InstanceStage, reconcile::ClusterChange},
     node::{Status, Waiting},
     release::Release,
 };
@@ -78,7 +78,11 @@ impl Controller {
 
     /// Returns the handovers to the voters that can use the anchor, if this leader cannot. Without
     /// a handover, a recovery would end all sessions.
-    pub(super) fn handovers_for_anchor(&self, status: &Status, now: Duration) -> Vec<Change> {
+    pub(super) fn handovers_for_anchor(
+        &self,
+        status: &Status,
+        now: Duration,
+    ) -> Vec<ClusterChange> {
         let mut changes = Vec::new();
         let Some(since) = self.anchor.as_ref().and_then(|anchor| anchor.handover_due_since(now))
         else {
@@ -93,15 +97,15 @@ impl Controller {
                 continue;
             }
             if member.voter {
-                changes.push(Change::HandOver(id));
+                changes.push(ClusterChange::HandOver(id));
             } else if voters(status).count() == 1
-                && peer.stage == Stage::Member
+                && peer.stage == InstanceStage::Member
                 && !peer.location.leaves
             {
                 // The leader is the only voter, and can hand over only to another voter. This
                 // learner has not asked to be removed (`leaves`), and is promoted at once, because
                 // the cluster would pause during the usual wait for a promotion.
-                changes.push(Change::Promote(id));
+                changes.push(ClusterChange::Promote(id));
             }
         }
         changes

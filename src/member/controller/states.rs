@@ -12,12 +12,14 @@
 //! | `Active` | retires if isolated beside a successor | retires if the record has a successor |
 //!
 //! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
-//! that replaces them. A *lineage* identifies one history of a cluster. `Event::Superseded` stops
-//! the node and sets its store aside, after which the instance looks for its cluster again.
+//! that replaces them. A *lineage* identifies one history of a cluster.
+//! `LifecycleEvent::Superseded` stops the node and sets its store aside, after which the instance
+//! looks for its cluster again.
 //!
-//! The *bootstrap check* decides whether empty founders may start a cluster. It returns a `Wait`
-//! with its objection if they may not. A *stranger* is a member of a cluster that the configuration
-//! does not lead to. A node is *isolated* while the voters that it reaches are no quorum.
+//! The *bootstrap check* decides whether empty founders may start a cluster. It returns a
+//! `BootstrapWait` with its objection if they may not. A *stranger* is a member of a cluster that
+//! the configuration does not lead to. A node is *isolated* while the voters that it reaches are no
+//! quorum.
 
 use std::time::Duration;
 
@@ -27,12 +29,12 @@ use crate::{
     member::{
         copy_check::Verdict,
         discovery::{self, Decision, Discovery, find_cluster},
-        introduction::Stage,
-        lifecycle::{Event, Lifecycle},
+        introduction::InstanceStage,
+        lifecycle::{Lifecycle, LifecycleEvent},
         rescue::SurvivorView,
     },
     mutant::Mutant,
-    node::bootstrap_check::{self, Wait},
+    node::bootstrap_check::{self, BootstrapWait},
 };
 
 impl Controller {
@@ -42,7 +44,7 @@ impl Controller {
         let belongs = self.status().is_some_and(|status| status.belongs);
         match &self.lifecycle {
             Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
-                self.transition(Event::Admitted);
+                self.transition(LifecycleEvent::Admitted);
             }
             // The anchor decides which cluster is the right one, whatever peers say.
             _ if self.anchor.is_some() => {}
@@ -58,10 +60,10 @@ impl Controller {
     fn advance_bootstrap(&mut self, now: Duration) {
         let has_other_cluster = self
             .peers
-            .recent(Stage::Member, now)
+            .recent(InstanceStage::Member, now)
             .any(|peer| peer.lineage.is_some() && !peer.lists(self.id()));
         if has_other_cluster {
-            self.transition(Event::Superseded);
+            self.transition(LifecycleEvent::Superseded);
         }
     }
 
@@ -70,13 +72,15 @@ impl Controller {
         // An error means that members of two different clusters answer.
         let found = find_cluster(&self.settings, &self.peers, now).map(|cluster| cluster?.lineage);
         match (target, found) {
-            (None, Ok(Some(lineage))) => self.transition(Event::ClusterFound(Some(lineage))),
+            (None, Ok(Some(lineage))) => {
+                self.transition(LifecycleEvent::ClusterFound(Some(lineage)))
+            }
             // There are two clusters, and this instance has named no lineage in its probes. Both
             // could therefore add its id, so the node gives up that id.
-            (None, Err(_)) => self.transition(Event::Superseded),
+            (None, Err(_)) => self.transition(LifecycleEvent::Superseded),
             // The first cluster may have added this id, so the second needs another.
             (Some(first), Ok(Some(second))) if first != second => {
-                self.transition(Event::Superseded);
+                self.transition(LifecycleEvent::Superseded);
             }
             _ => {}
         }
@@ -89,7 +93,7 @@ impl Controller {
         let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
         if is_isolated && conflicts::member_of_successor(&self.peers, self.status(), now).is_some()
         {
-            self.transition(Event::Superseded);
+            self.transition(LifecycleEvent::Superseded);
         }
     }
 
@@ -104,10 +108,10 @@ impl Controller {
             SurvivorView { status, directory: &self.directory, peers: &self.peers, successor };
         match rescue.poll(&survivor, now) {
             Ok(false) => {}
-            Ok(true) => self.transition(Event::RescueApproved),
+            Ok(true) => self.transition(LifecycleEvent::RescueApproved),
             Err(error) => {
                 node.refused_rescue = Some(error.clone());
-                self.transition(Event::RescueRefused(error));
+                self.transition(LifecycleEvent::RescueRefused(error));
             }
         }
     }
@@ -131,7 +135,7 @@ impl Controller {
             // `Unknown`, which prevents a bootstrap only while such connections keep coming.
             if let Some(source) = self.links.misdirected_from {
                 let name = discovery::name(&source.to_string());
-                self.bootstrap_check.contacted(&name, bootstrap_check::Report::Unknown, now);
+                self.bootstrap_check.contacted(&name, bootstrap_check::ReportedState::Unknown, now);
             }
         }
 
@@ -148,7 +152,7 @@ impl Controller {
             && match self.bootstrap_check.decide(now) {
                 // A silent founder needs no suspension, because the node waits for that founder in
                 // its own handshake with the other founders.
-                Ok(_) | Err(Wait::SilentFounders(_)) => false,
+                Ok(_) | Err(BootstrapWait::SilentFounders(_)) => false,
                 Err(_) => true,
             };
     }
@@ -195,10 +199,10 @@ impl Controller {
                 // The check has met a cluster with data. That is usually the one being
                 // bootstrapped, so the node's own reason for waiting is reported, unless a stranger
                 // has called.
-                Err(Wait::HasMet(_)) => {
+                Err(BootstrapWait::HasMet(_)) => {
                     self.waits_for_stranger().or_else(|| self.node_waiting(now))
                 }
-                Ok(_) | Err(Wait::SilentFounders(_)) => self.node_waiting(now),
+                Ok(_) | Err(BootstrapWait::SilentFounders(_)) => self.node_waiting(now),
                 Err(wait) => Some(self.discovery(now).explain(&wait)),
             },
             Lifecycle::Joining(_) => {

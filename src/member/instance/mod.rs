@@ -36,10 +36,10 @@ use slog::{Logger, info, warn};
 use self::{stores::Stores, surveys::Surveys};
 use super::{
     MemberError,
-    anchor::{Call, Request},
-    controller::{Action, Controller, Links, Report, STARTING, TransportAction},
+    anchor::{AnchorCall, AnchorRequest},
+    controller::{Action, Controller, Links, STARTING, TransportAction, TurnReport},
     data_dir::{DataDir, JOINS, MEMBERS, SURVIVOR},
-    reconcile::{Change, STAND_IN_SILENCE_MAX},
+    reconcile::{ClusterChange, STAND_IN_SILENCE_MAX},
     rescue_file::RescueFile,
     succession::Succession,
 };
@@ -91,7 +91,7 @@ pub(crate) struct Instance {
     /// Takes the requests of `quorate rescue` from the data directory.
     rescue_file: RescueFile,
     /// The report of the previous turn, whose contents have been logged.
-    last_report: Report,
+    last_report: TurnReport,
     /// The report that the current node has, or that is on its way there.
     sent_report: OwnerReport,
     /// The time at which the transient warning of the report is logged, if it has lasted.
@@ -126,7 +126,7 @@ struct Calls {
 
 /// The work that a turn leaves to the caller.
 #[derive(Debug, Default)]
-pub(crate) struct Output {
+pub(crate) struct InstanceOutput {
     pub(crate) transport: Vec<TransportAction>,
     /// A node to run from now on.
     pub(crate) host: Option<Host>,
@@ -160,7 +160,7 @@ impl Instance {
             stores: Stores::default(),
             calls: Calls::default(),
             rescue_file: RescueFile::default(),
-            last_report: Report::default(),
+            last_report: TurnReport::default(),
             sent_report: OwnerReport::default(),
             log_transient_at: None,
             saved_addresses_version: 0,
@@ -204,7 +204,7 @@ impl Instance {
         ended: Option<Ended>,
         links: Links,
         now: Duration,
-    ) -> Result<Output, MemberError> {
+    ) -> Result<InstanceOutput, MemberError> {
         let output = self.try_turn(ended, links, now);
         if let Err(error) = &output {
             // The node was removed, or its cluster was replaced (`Succeeded`). Either is returned
@@ -235,8 +235,8 @@ impl Instance {
         ended: Option<Ended>,
         links: Links,
         now: Duration,
-    ) -> Result<Output, MemberError> {
-        let mut output = Output::default();
+    ) -> Result<InstanceOutput, MemberError> {
+        let mut output = InstanceOutput::default();
         // The final state of a stopped node is taken first. `node_ended` below needs it, and the
         // pending calls are discarded before that.
         if let Some(Ok(state)) = finished(&mut self.calls.stop) {
@@ -293,12 +293,16 @@ impl Instance {
     fn execute(
         &mut self,
         action: Action,
-        output: &mut Output,
+        output: &mut InstanceOutput,
         now: Duration,
     ) -> Result<(), MemberError> {
         match action {
             Action::Transport(action) => {
-                if let TransportAction::CallAnchor(Call { request: Request::Read, .. }) = &action {
+                if let TransportAction::CallAnchor(AnchorCall {
+                    request: AnchorRequest::Read,
+                    ..
+                }) = &action
+                {
                     // A write may follow the read, and needs recent positions of the schedules.
                     self.begin_survey();
                 }
@@ -411,25 +415,25 @@ impl Instance {
     }
 
     /// Asks the node for a membership change.
-    fn request_change(&mut self, change: Change) {
+    fn request_change(&mut self, change: ClusterChange) {
         let address = self.controller.lock().name(change.member());
         info!(self.logger, "changing the membership"; "change" => ?change, "address" => address);
         // The node refuses promotions and demotions that were not announced, because the
         // controller would undo those of an application.
-        if let Change::Promote(id) | Change::Demote(id) = change {
+        if let ClusterChange::Promote(id) | ClusterChange::Demote(id) = change {
             self.tell_node(move |node| node.announce_role_change(id));
         }
         self.calls.change = Some(match change {
-            Change::Add(id) => self.client.add_learner(id),
-            Change::Promote(id) => self.client.promote(id),
-            Change::Demote(id) => self.client.demote(id),
-            Change::Remove(id) => self.client.remove(id),
-            Change::HandOver(id) => self.client.transfer_leader(id),
+            ClusterChange::Add(id) => self.client.add_learner(id),
+            ClusterChange::Promote(id) => self.client.promote(id),
+            ClusterChange::Demote(id) => self.client.demote(id),
+            ClusterChange::Remove(id) => self.client.remove(id),
+            ClusterChange::HandOver(id) => self.client.transfer_leader(id),
         });
     }
 
     /// Logs the changes in the report, and passes it on to the handles and the node.
-    fn publish(&mut self, report: Report, now: Duration) {
+    fn publish(&mut self, report: TurnReport, now: Duration) {
         if report.waiting != self.last_report.waiting {
             // `STARTING` is not logged, because it only fills the gaps between two other reasons,
             // and those gaps also occur in a shutdown.
@@ -463,7 +467,7 @@ impl Instance {
     /// Logs each new warning once. The report's *transient* warning is logged only if it lasts,
     /// because an ordinary update of the instances causes it too. An example is the warning that
     /// the voters differ from the founders.
-    fn log_warnings(&mut self, report: &Report, now: Duration) {
+    fn log_warnings(&mut self, report: &TurnReport, now: Duration) {
         if let Some(transient) = &report.transient_warning {
             debug_assert!(report.for_node.warnings.contains(transient));
         }

@@ -17,15 +17,16 @@ use crate::{
     id::NodeId,
     member::{
         MemberError,
-        anchor::StoreFacts,
+        anchor::UnstartedStore,
         controller::NodeStart,
-        data_dir::{DataDir, FOUNDING, JOINS, REPAIRS, RESCUED, Store},
+        data_dir::{DataDir, FOUNDING, InstanceStore, JOINS, REPAIRS, RESCUED},
         discovery,
         introduction::LogPosition,
         succession::RescuedState,
     },
     node::{
-        DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status, bootstrap_check::Permit,
+        DiskFault, Ended, LocalRecordError, OpenError, OwnerReport, Status,
+        bootstrap_check::BootstrapApproval,
     },
     wal::WalError,
 };
@@ -34,7 +35,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Stores {
     /// An open store without data, which no node uses yet.
-    blank: Option<Store>,
+    blank: Option<InstanceStore>,
     /// The node of an existing store, with its boot counter. It does not run until the controller
     /// has checked that the store is no copy, and that its cluster has not been replaced.
     unverified: Option<(Host, u64)>,
@@ -128,7 +129,7 @@ impl Instance {
         let status = host.node().status();
         let log_end = LogPosition::end_of(&status);
         let Status { id, lineage, predecessors, .. } = status;
-        let store = StoreFacts { id, lineage, predecessors, log_end };
+        let store = UnstartedStore { id, lineage, predecessors, log_end };
         let must_wait = self.controller.lock().store_found(store, now);
         self.stores.unverified = Some((host, boot));
         Ok(if must_wait { None } else { self.resume_verified(now) })
@@ -138,7 +139,7 @@ impl Instance {
     pub(super) fn bootstrap(
         &mut self,
         id: NodeId,
-        permit: &Permit,
+        permit: &BootstrapApproval,
         now: Duration,
     ) -> Result<Host, MemberError> {
         permit.log(&self.logger);
@@ -362,13 +363,13 @@ impl Instance {
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)
     }
 
-    fn create_store_with_random_id(&mut self) -> Result<Store, WalError> {
+    fn create_store_with_random_id(&mut self) -> Result<InstanceStore, WalError> {
         let id = self.dir.random_id()?;
         self.dir.create_store(id)
     }
 
     /// Returns the kind of configuration that the store was created with.
-    pub(super) fn config_for(&self, store: &Store) -> ConfigBuilder {
+    pub(super) fn config_for(&self, store: &InstanceStore) -> ConfigBuilder {
         if store.is_of_founder() != Some(true) {
             return Config::joining(self.dir.cluster, store.id);
         }
@@ -382,7 +383,7 @@ impl Instance {
     /// Creates the node for `store`, and tells the controller that it has started.
     pub(super) fn start_node(
         &mut self,
-        store: Store,
+        store: InstanceStore,
         config: ConfigBuilder,
         start: NodeStart,
         now: Duration,
@@ -395,11 +396,11 @@ impl Instance {
     /// Returns the node for `store`, and its boot counter.
     fn open_node(
         &mut self,
-        store: Store,
+        store: InstanceStore,
         config: ConfigBuilder,
         now: Duration,
     ) -> Result<(Host, u64), MemberError> {
-        let Store { log, restored, .. } = store;
+        let InstanceStore { log, restored, .. } = store;
         let boot = restored.boot.counter;
         self.stores.started_empty = !restored.has_state();
         self.stores.clear_repairs_at = Some(now + CLEAR_REPAIRS_AFTER);

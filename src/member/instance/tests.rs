@@ -26,9 +26,9 @@ use crate::{
     driver::{HostContext, Inbox, MemoryNetwork, probes::stopping::Remainder},
     id::{Boot, ClusterId, Lineage, NodeId, StoreId},
     member::{
-        anchor::{Record, Reply, Request, State},
+        anchor::{AnchorReply, AnchorRequest, Record, State},
         data_dir::{ANCHORED, FOUNDING, REPAIRS, RESCUED},
-        introduction::{Introduction, Stage},
+        introduction::{InstanceStage, Introduction},
         settings::{AnchorSettings, Settings},
         succession::RescuedState,
     },
@@ -180,13 +180,13 @@ impl Process {
             }
             TransportAction::CallAnchor(call) => {
                 let reply = match call.request {
-                    Request::Read => {
+                    AnchorRequest::Read => {
                         self.reads += 1;
-                        Reply::Read(self.record.clone())
+                        AnchorReply::Read(self.record.clone())
                     }
-                    Request::Replace { new, .. } => {
+                    AnchorRequest::Replace { new, .. } => {
                         self.record = Some(new);
-                        Reply::Replaced(true)
+                        AnchorReply::Replaced(true)
                     }
                 };
                 controller.anchor_replied(call.number, reply, self.now);
@@ -478,8 +478,11 @@ fn a_blank_store_is_used_to_join_and_replaced_if_the_peers_know_another() {
     drop(process.instance.dir.create_store(id).unwrap());
     let mut process = process.started();
     assert!(process.host.is_none());
-    process.responder =
-        Introduction { stage: Stage::Member, lineage: Some(OTHER), ..Introduction::default() };
+    process.responder = Introduction {
+        stage: InstanceStage::Member,
+        lineage: Some(OTHER),
+        ..Introduction::default()
+    };
     process.run_until(|process| process.host.is_some());
     assert_eq!(process.status().id, id);
 
@@ -539,7 +542,8 @@ fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     let mut process =
         Process::with_founders(&MemoryFs::new(), &founders, network.clone()).started();
     process.run_until(|process| process.host.is_some());
-    let joiner = Introduction { nonce: 9, stage: Stage::Joining, ..Introduction::default() };
+    let joiner =
+        Introduction { nonce: 9, stage: InstanceStage::Joining, ..Introduction::default() };
     let source = IpAddr::from([10, 0, 0, 7]);
     process.instance.controller.lock().respond(source, &joiner.encode(), process.now);
     process.turn();

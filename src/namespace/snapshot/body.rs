@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// The state decoded so far. Errors describe the problem with the current record.
-pub(super) struct Body {
+pub(super) struct SnapshotBody {
     pub(super) state: Frozen,
     /// The encoded members and the ids of removed members, which only the node interprets.
     pub(super) members: Bytes,
@@ -65,7 +65,7 @@ pub(super) struct Body {
     earlier: Option<Tree>,
 }
 
-impl Body {
+impl SnapshotBody {
     /// Validates the *head*, which is the first record. Returns a state that has only the head's
     /// values so far, and the head's canonical form.
     pub(super) fn new(

@@ -1,8 +1,9 @@
 //! Snapshot decoding from untrusted bytes.
 //!
-//! This module checks lengths, checksums and that the encoding is canonical; [`Body`] validates the
-//! content of the records. An encoding is *canonical* if the encoder would write the same bytes.
-//! Apart from the decoded state, the decoder buffers at most one record and one chunk of input.
+//! This module checks lengths, checksums and that the encoding is canonical; [`SnapshotBody`]
+//! validates the content of the records. An encoding is *canonical* if the encoder would write the
+//! same bytes. Apart from the decoded state, the decoder buffers at most one record and one chunk
+//! of input.
 
 use std::fmt;
 
@@ -15,7 +16,7 @@ use crate::{
         Namespace,
         snapshot::{
             HEAD_BYTES_MAX, SNAPSHOT_VERSION, SnapshotError,
-            body::{Body, Part},
+            body::{Part, SnapshotBody},
             record_bytes_max,
         },
         tree::Tree,
@@ -36,9 +37,9 @@ pub(crate) struct Decoder {
     /// The index of the next record, for errors.
     record: u64,
     /// `None` until the first record, the head, is decoded.
-    body: Option<Box<Body>>,
+    body: Option<Box<SnapshotBody>>,
     failed: Option<SnapshotError>,
-    /// A tree whose unchanged znodes the new tree shares. It moves to the `Body`.
+    /// A tree whose unchanged znodes the new tree shares. It moves to the `SnapshotBody`.
     earlier: Option<Tree>,
 }
 
@@ -121,7 +122,7 @@ impl Decoder {
                 });
             }
             // The digest does not cover the members, which are in the head. The last record
-            // therefore repeats the head's checksum, and `Body` compares it with this one.
+            // therefore repeats the head's checksum, and `SnapshotBody` compares it with this one.
             if self.record == 0 {
                 if let Some(body) = &mut self.body {
                     body.head_crc = crc32c::crc32c(&raw[start..]);
@@ -191,7 +192,8 @@ impl Decoder {
                 if let Some(expected) = self.cluster.filter(|&expected| expected != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
-                let (body, canonical) = Body::new(head, self.earlier.take()).map_err(at_record)?;
+                let (body, canonical) =
+                    SnapshotBody::new(head, self.earlier.take()).map_err(at_record)?;
                 self.body = Some(Box::new(body));
                 Kind::Head(canonical)
             }

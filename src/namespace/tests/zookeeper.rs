@@ -9,11 +9,11 @@
 //! take billions of writes.
 
 use super::*;
-use crate::op::{Acl, Body, Check, Guard, OpError, Step};
+use crate::op::{Acl, Check, Guard, OpError, Step, TxnBody};
 
 /// Returns a transaction whose create or set writes null data.
 fn null(op: Op) -> Txn {
-    Txn::with_body(Body::One(Step { op, null: true }))
+    Txn::with_body(TxnBody::One(Step { op, null: true }))
 }
 
 /// Returns a transaction of a ZooKeeper client, which sees only the low 32 bits of a counter.

@@ -11,9 +11,9 @@
 //! in their probes.
 //!
 //! An *answer* is the response of a process that the owner has asked. A *contact* is a report from
-//! any process, asked or not. An *objection* is a report other than `Report::Empty`. It delays the
-//! bootstrap for one *listening period*, except that `Report::Data` forbids the bootstrap for good
-//! unless this is a restore.
+//! any process, asked or not. An *objection* is a report other than `ReportedState::Empty`. It
+//! delays the bootstrap for one *listening period*, except that `ReportedState::Data` forbids the
+//! bootstrap for good unless this is a restore.
 //!
 //! Each founder has a *name* in the configuration, which can resolve to several addresses. A
 //! process is *empty* if it has no data of a cluster. All times are durations since a start that
@@ -49,11 +49,11 @@ pub(crate) struct BootstrapCheck {
     listens_since: Option<Duration>,
     /// The objection that is given as the reason to wait, and the time at which it was stored. It
     /// stands until one listening period after `objected_at`.
-    objection: Option<(Wait, Duration)>,
+    objection: Option<(BootstrapWait, Duration)>,
     /// The time of the latest objection, even if `objection` still has an earlier one.
     objected_at: Duration,
     /// The permanent reason to wait, once a cluster's data has been reported.
-    met_cluster: Option<Wait>,
+    met_cluster: Option<BootstrapWait>,
 }
 
 /// The settings that the decision depends on.
@@ -85,7 +85,7 @@ pub(crate) struct ProcessId(pub(crate) u128);
 
 /// The state that a process reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Report {
+pub(crate) enum ReportedState {
     /// It has no data, and lists the same founders or none.
     Empty,
     /// It has no data, and lists other founders. The text names them, if they are known.
@@ -100,7 +100,7 @@ pub(crate) enum Report {
 
 /// The permission to bootstrap a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Permit {
+pub(crate) struct BootstrapApproval {
     /// The founder that this process is.
     pub(crate) founder: Name,
     /// The names with an address that has never answered, for the warning in the log.
@@ -109,7 +109,7 @@ pub(crate) struct Permit {
 
 /// The reason why there is no permit. It displays with its remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Wait {
+pub(crate) enum BootstrapWait {
     /// This process has met a cluster, and can only join. The name is `None` after a restart.
     HasMet(Option<Name>),
     /// `never_found` is set.
@@ -139,7 +139,7 @@ pub(crate) enum Wait {
 #[derive(Debug, Default)]
 struct Founder {
     /// The process that has last answered under this name, and the time of that answer. `None` if
-    /// there was no answer yet, or the last one was not `Report::Empty`.
+    /// there was no answer yet, or the last one was not `ReportedState::Empty`.
     answer: Option<(ProcessId, Duration)>,
     /// The processes that have held the name, the latest last.
     holders: Vec<ProcessId>,
@@ -188,7 +188,7 @@ impl BootstrapCheck {
     /// Records that this process has met a cluster before its restart.
     pub(crate) fn remember_cluster(&mut self) {
         if !Mutant::ForgetsCluster.active() {
-            self.met_cluster = Some(Wait::HasMet(None));
+            self.met_cluster = Some(BootstrapWait::HasMet(None));
         }
     }
 
@@ -197,12 +197,13 @@ impl BootstrapCheck {
         &mut self,
         name: &Name,
         process: ProcessId,
-        report: Report,
+        report: ReportedState,
         now: Duration,
     ) {
         self.claimed(name, process, now);
         if let Some(founder) = self.founders.get_mut(name) {
-            founder.answer = if report == Report::Empty { Some((process, now)) } else { None };
+            founder.answer =
+                if report == ReportedState::Empty { Some((process, now)) } else { None };
             if process == self.own {
                 // The name leads here, so the members of an existing cluster can find this process
                 // from now on.
@@ -237,17 +238,17 @@ impl BootstrapCheck {
     }
 
     /// Records the report of any process, whether or not the configuration names it.
-    pub(crate) fn contacted(&mut self, name: &Name, report: Report, now: Duration) {
+    pub(crate) fn contacted(&mut self, name: &Name, report: ReportedState, now: Duration) {
         let objection = match report {
-            Report::Empty => return,
-            Report::OtherFounders(_) if Mutant::OtherFoundersIgnored.active() => return,
-            Report::Data if !self.options.is_restore => {
-                self.met_cluster = Some(Wait::HasMet(Some(name.clone())));
+            ReportedState::Empty => return,
+            ReportedState::OtherFounders(_) if Mutant::OtherFoundersIgnored.active() => return,
+            ReportedState::Data if !self.options.is_restore => {
+                self.met_cluster = Some(BootstrapWait::HasMet(Some(name.clone())));
                 return;
             }
-            Report::OtherFounders(list) => Wait::OtherFounders(name.clone(), list),
-            Report::OnlyJoins => Wait::OnlyJoins(name.clone()),
-            Report::Unknown | Report::Data => Wait::Contacted(name.clone()),
+            ReportedState::OtherFounders(list) => BootstrapWait::OtherFounders(name.clone(), list),
+            ReportedState::OnlyJoins => BootstrapWait::OnlyJoins(name.clone()),
+            ReportedState::Unknown | ReportedState::Data => BootstrapWait::Contacted(name.clone()),
         };
 
         // Only one objection is stored, but each delays the bootstrap for a whole period.
@@ -279,36 +280,36 @@ impl BootstrapCheck {
     }
 
     /// Returns the permit to bootstrap now, or the reason to wait.
-    pub(crate) fn decide(&self, now: Duration) -> Result<Permit, Wait> {
+    pub(crate) fn decide(&self, now: Duration) -> Result<BootstrapApproval, BootstrapWait> {
         let CheckOptions { period, found_at_once, never_found, is_restore } = self.options;
         if let Some(wait) = &self.met_cluster {
             return Err(wait.clone());
         }
         if never_found && !is_restore && !Mutant::FoundsThoughForbidden.active() {
-            return Err(Wait::Forbidden);
+            return Err(BootstrapWait::Forbidden);
         }
         if let Some(wait) = self.standing_objection(now) {
             return Err(wait.clone());
         }
         if let Some(name) = self.shared_names(now, RECENT).next() {
-            return Err(Wait::Shared(name.clone()));
+            return Err(BootstrapWait::Shared(name.clone()));
         }
 
         let founder = self.own_founder(now)?.clone();
         if !found_at_once {
             if let Some(name) = self.pending.first() {
                 if !Mutant::SkipsSlowSeed.active() {
-                    return Err(Wait::Pending(name.clone()));
+                    return Err(BootstrapWait::Pending(name.clone()));
                 }
             }
             let has_listened = self.listens_since.is_some_and(|since| now >= since + period);
             if !has_listened && !Mutant::SkipsListening.active() {
-                return Err(Wait::Listening(period));
+                return Err(BootstrapWait::Listening(period));
             }
         }
 
         debug_assert_eq!(self.check_permit(now), Ok(()));
-        Ok(Permit { founder, silent: self.silent.iter().cloned().collect() })
+        Ok(BootstrapApproval { founder, silent: self.silent.iter().cloned().collect() })
     }
 
     /// Returns whether a cluster's data has ever been reported. The owner must record that durably.
@@ -347,13 +348,13 @@ impl BootstrapCheck {
     }
 
     /// Returns the stored objection, unless nothing has objected for a listening period.
-    fn standing_objection(&self, now: Duration) -> Option<&Wait> {
+    fn standing_objection(&self, now: Duration) -> Option<&BootstrapWait> {
         let (wait, _) = self.objection.as_ref()?;
         if now < self.objected_at + self.options.period { Some(wait) } else { None }
     }
 
     /// Checks that each founder is a different process that answers, and returns this one's name.
-    fn own_founder(&self, now: Duration) -> Result<&Name, Wait> {
+    fn own_founder(&self, now: Duration) -> Result<&Name, BootstrapWait> {
         let mut silent = Vec::new();
         let mut answers: Vec<(&Name, ProcessId)> = Vec::new();
         for (name, founder) in &self.founders {
@@ -362,15 +363,15 @@ impl BootstrapCheck {
                 continue;
             };
             if let Some((alias, _)) = answers.iter().find(|(_, other)| *other == process) {
-                return Err(Wait::SameProcess((*alias).clone(), name.clone()));
+                return Err(BootstrapWait::SameProcess((*alias).clone(), name.clone()));
             }
             answers.push((name, process));
         }
         if !silent.is_empty() {
-            return Err(Wait::SilentFounders(silent));
+            return Err(BootstrapWait::SilentFounders(silent));
         }
         let own = answers.into_iter().find(|(_, process)| *process == self.own);
-        own.map(|(name, _)| name).ok_or(Wait::NotAFounder)
+        own.map(|(name, _)| name).ok_or(BootstrapWait::NotAFounder)
     }
 }
 
@@ -381,7 +382,7 @@ impl Founder {
     }
 }
 
-impl Permit {
+impl BootstrapApproval {
     /// Logs the bootstrap, as a warning if an address was silent.
     pub(crate) fn log(&self, logger: &Logger) {
         if self.silent.is_empty() {
@@ -404,7 +405,7 @@ impl fmt::Display for Name {
     }
 }
 
-impl fmt::Display for Wait {
+impl fmt::Display for BootstrapWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::HasMet(name) => write!(

@@ -31,12 +31,12 @@ pub(super) struct Callers {
     /// does not answer probes.
     reached_stores: BTreeSet<StoreId>,
     /// The first caller that has the data of a cluster, and had not been reached when it called.
-    first_caller: Option<Caller>,
+    first_caller: Option<CallingProcess>,
 }
 
 /// A process that has called. The message that explains this server's wait names it.
 #[derive(Debug)]
-struct Caller {
+struct CallingProcess {
     id: NodeId,
     store: StoreId,
     /// The address from which it has called, if the transport has reported that.
@@ -109,7 +109,7 @@ impl Admission {
         store: StoreId,
         source: Option<IpAddr>,
     ) {
-        let caller = Caller { id, store, source, tick: cx.tick };
+        let caller = CallingProcess { id, store, source, tick: cx.tick };
         let first = self.callers.first_caller.get_or_insert(caller);
         if first.store == store && source.is_some() {
             first.source = source;
@@ -200,7 +200,8 @@ impl Admission {
 
     /// Returns the wait of an empty server that has met only a cluster that it may not join.
     pub(in crate::node) fn waits_for_stranger(&self, cx: &Context<'_>) -> Option<Waiting> {
-        let Caller { id, source, tick: call_tick, .. } = self.callers.first_caller.as_ref()?;
+        let CallingProcess { id, source, tick: call_tick, .. } =
+            self.callers.first_caller.as_ref()?;
         // A server's own cluster often calls before the probes have reached it.
         let should_have_reached = cx.tick - call_tick >= cx.election_timeouts(REACH_ELECTIONS);
         if !self.joins_by_itself(cx)

@@ -23,10 +23,10 @@ use std::{collections::BTreeSet, mem, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    Action, Admission, Context, Identity,
+    Action, Admission, Context, StoreIdentity,
     bootstrap_check::{
-        BOOTSTRAP_TAG, BootstrapCheck, CheckOptions, Name, Permit, ProcessId, Report, Wait,
-        listening_period,
+        BOOTSTRAP_TAG, BootstrapApproval, BootstrapCheck, BootstrapWait, CheckOptions, Name,
+        ProcessId, ReportedState, listening_period,
     },
 };
 #[cfg(feature = "driver")]
@@ -45,7 +45,7 @@ use crate::{
 pub(super) struct Bootstrap {
     check: BootstrapCheck,
     /// The latest decision of the check.
-    decision: Result<Permit, Wait>,
+    decision: Result<BootstrapApproval, BootstrapWait>,
     /// Whether the owner of the node, which runs a check of its own, has withdrawn its permit.
     is_suspended: bool,
     /// The known non-founders that have answered a probe.
@@ -80,7 +80,7 @@ pub(crate) enum PresenceSource {
 }
 
 impl Bootstrap {
-    pub(super) fn new(config: &Config, identity: &Identity) -> Self {
+    pub(super) fn new(config: &Config, identity: &StoreIdentity) -> Self {
         let founders = config.founders.iter().flatten().copied();
         let options = CheckOptions {
             // The members of an existing cluster greet a missing member once per election timeout,
@@ -96,7 +96,7 @@ impl Bootstrap {
             check.remember_cluster();
         }
         // A node does not probe itself, so it enters its own answer.
-        check.answered(&Name::Member(config.id), own, Report::Empty, Duration::ZERO);
+        check.answered(&Name::Member(config.id), own, ReportedState::Empty, Duration::ZERO);
 
         Self {
             decision: check.decide(Duration::ZERO),
@@ -115,7 +115,7 @@ impl Bootstrap {
     }
 }
 
-impl Identity {
+impl StoreIdentity {
     /// Completes the bootstrap of a sole founder that has a permit without asking or listening.
     pub(in crate::node) fn found_alone_if_permitted(&mut self, config: &Config) {
         if Bootstrap::new(config, self).is_permitted() {
@@ -139,7 +139,7 @@ impl Admission {
             // The check wants a recent answer from every founder, including this one.
             let name = Name::Member(cx.config.id);
             let own = process_id(self.identity.own.store);
-            self.bootstrap.check.answered(&name, own, Report::Empty, uptime(cx));
+            self.bootstrap.check.answered(&name, own, ReportedState::Empty, uptime(cx));
             self.probe_known_members(cx, out);
             self.decide_bootstrap(cx);
         }
@@ -168,7 +168,7 @@ impl Admission {
         }
 
         if is_from_empty_founder(frame) {
-            self.report_to_check(cx, Some(from), from, store, Report::Empty);
+            self.report_to_check(cx, Some(from), from, store, ReportedState::Empty);
         }
         // The founder has lost its disk, or its id was started twice. The store that was seen first
         // keeps the id for as long as it sends frames.
@@ -207,9 +207,9 @@ impl Admission {
         // This is the store that the sender's log records for this member's id.
         let recorded_store = frame.body.hello().and_then(|hello| hello.receiver);
         let report = match recorded_store {
-            Some(_) => Report::Data,
-            None if is_empty_founder => Report::OtherFounders(None),
-            None => Report::Unknown,
+            Some(_) => ReportedState::Data,
+            None if is_empty_founder => ReportedState::OtherFounders(None),
+            None => ReportedState::Unknown,
         };
         self.report_to_check(cx, None, from, store, report);
         if let Some(recorded) = recorded_store {
@@ -249,18 +249,22 @@ impl Admission {
 
         let report = if probe.lineage != Lineage::NONE {
             // The sender has data. A cluster that this restore replaces must not delay it.
-            if cx.is_superseded_by_restore(probe) { Report::Empty } else { Report::Data }
+            if cx.is_superseded_by_restore(probe) {
+                ReportedState::Empty
+            } else {
+                ReportedState::Data
+            }
         } else if self.identity.is_of_backup() {
             // Only a process with data can delay a restore.
-            Report::Empty
+            ReportedState::Empty
         } else if probe.only_joins {
-            Report::OnlyJoins
+            ReportedState::OnlyJoins
         } else if probe.is_joining || self.identity.is_founder(from) {
-            Report::Empty
+            ReportedState::Empty
         } else {
             // The sender is an empty founder that this one does not list. A probe does not name
             // its founders.
-            Report::OtherFounders(None)
+            ReportedState::OtherFounders(None)
         };
         self.report_to_check(cx, asked, from, store, report);
     }
@@ -268,7 +272,7 @@ impl Admission {
     /// Records that `from` is a member of a cluster that knows this member's server.
     pub(super) fn note_existing_cluster(&mut self, cx: &Context<'_>, from: NodeId, store: StoreId) {
         if !self.has_state(cx) {
-            self.report_to_check(cx, None, from, store, Report::Data);
+            self.report_to_check(cx, None, from, store, ReportedState::Data);
         }
     }
 
@@ -277,7 +281,7 @@ impl Admission {
     /// would know. Such a contact delays the bootstrap for one listening period.
     pub(super) fn note_unverified_contact(&mut self, cx: &Context<'_>, from: NodeId) {
         if self.identity.awaits_bootstrap() && !self.identity.is_of_backup() {
-            self.bootstrap.check.contacted(&Name::Member(from), Report::Unknown, uptime(cx));
+            self.bootstrap.check.contacted(&Name::Member(from), ReportedState::Unknown, uptime(cx));
             self.decide_bootstrap(cx);
         }
     }
@@ -289,17 +293,21 @@ impl Admission {
         }
         let Err(wait) = &self.bootstrap.decision else { return None };
         match wait {
-            // In these two cases, `Identity::waiting` names the founders that are silent, which is
-            // more useful. `lacks_greeting` holds if another founder has sent no `Hello` yet.
-            Wait::SilentFounders(_) => None,
-            Wait::Listening(_) | Wait::Pending(_) if self.identity.lacks_greeting() => None,
-            // The founder listens for calls from the members of an existing cluster.
-            Wait::Listening(_) => Some(Waiting::Calls),
-            Wait::HasMet(Some(Name::Member(id))) | Wait::Contacted(Name::Member(id)) => {
-                Some(Waiting::LivingCluster(*id))
+            // In these two cases, `StoreIdentity::waiting` names the founders that are silent,
+            // which is more useful. `lacks_greeting` holds if another founder has sent no `Hello`
+            // yet.
+            BootstrapWait::SilentFounders(_) => None,
+            BootstrapWait::Listening(_) | BootstrapWait::Pending(_)
+                if self.identity.lacks_greeting() =>
+            {
+                None
             }
-            Wait::OtherFounders(Name::Member(id), _) => Some(Waiting::OtherBootstrap(*id)),
-            Wait::Shared(name) => Some(Waiting::Cluster(format!(
+            // The founder listens for calls from the members of an existing cluster.
+            BootstrapWait::Listening(_) => Some(Waiting::Calls),
+            BootstrapWait::HasMet(Some(Name::Member(id)))
+            | BootstrapWait::Contacted(Name::Member(id)) => Some(Waiting::LivingCluster(*id)),
+            BootstrapWait::OtherFounders(Name::Member(id), _) => Some(Waiting::OtherBootstrap(*id)),
+            BootstrapWait::Shared(name) => Some(Waiting::Cluster(format!(
                 "several processes answer as {name}, or at its address: give each founder an id \
                  and an address of its own, and not those of a load balancer or a shared DNS name"
             ))),
@@ -327,8 +335,8 @@ impl Admission {
 
     /// Returns `true` if this member has no data, and will never be part of a bootstrap.
     pub(super) fn only_joins(&self, cx: &Context<'_>) -> bool {
-        let is_forbidden_founder =
-            self.identity.awaits_bootstrap() && self.bootstrap.decision == Err(Wait::Forbidden);
+        let is_forbidden_founder = self.identity.awaits_bootstrap()
+            && self.bootstrap.decision == Err(BootstrapWait::Forbidden);
         !self.has_state(cx) && (self.identity.has_met_cluster() || is_forbidden_founder)
     }
 
@@ -345,14 +353,14 @@ impl Admission {
         asked: Option<NodeId>,
         from: NodeId,
         store: StoreId,
-        report: Report,
+        report: ReportedState,
     ) {
         let now = uptime(cx);
         let check = &mut self.bootstrap.check;
         if let Some(asked) = asked {
             // This only records which process holds the name. The process may have another id than
             // `asked`, so its report is entered under its own id below.
-            check.answered(&Name::Member(asked), process_id(store), Report::Empty, now);
+            check.answered(&Name::Member(asked), process_id(store), ReportedState::Empty, now);
         }
         check.contacted(&Name::Member(from), report, now);
 
@@ -400,7 +408,10 @@ impl Admission {
     fn log_new_objection(&self, config: &Config, previous_wait: Option<&Waiting>) {
         let is_routine = matches!(
             self.bootstrap.decision,
-            Ok(_) | Err(Wait::Listening(_) | Wait::Pending(_) | Wait::SilentFounders(_))
+            Ok(_)
+                | Err(BootstrapWait::Listening(_)
+                    | BootstrapWait::Pending(_)
+                    | BootstrapWait::SilentFounders(_))
         );
         if is_routine {
             return;

@@ -7,9 +7,9 @@
 //! Each member durably records (*pins*) the store and latest boot of every peer. A different store
 //! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
 //! not descend from the known boots, or lacks a term, vote or entry that an earlier boot has
-//! confirmed (a [`Promise`]). The `Hello` message carries the data for both checks, so peers ignore
-//! a new boot until they receive it. These pins are local. The store that the leader records for a
-//! member in the log takes precedence over them.
+//! confirmed (a [`DurablePromise`]). The `Hello` message carries the data for both checks, so peers
+//! ignore a new boot until they receive it. These pins are local. The store that the leader records
+//! for a member in the log takes precedence over them.
 //!
 //! A founder does not participate in Raft until it has seen that all founders have durably pinned
 //! each other (`founding`).
@@ -34,12 +34,12 @@ use crate::{
     proto,
     record::put_delimited,
     release::Release,
-    wire::{Hello, Opening, Openings, Pin, Promise, Refusal},
+    wire::{DurablePromise, Hello, Opening, Openings, Pin, Refusal},
 };
 
 /// A member's knowledge of its own store and of the stores of its peers.
 #[derive(Debug)]
-pub(crate) struct Identity {
+pub(crate) struct StoreIdentity {
     id: NodeId,
     /// The store and the boot of this member.
     pub(crate) own: Incarnation,
@@ -75,7 +75,7 @@ pub(crate) struct Identity {
     /// They may have joined after the end of this member's log.
     introduced_stores: SmallMap<NodeId, StoreId>,
     /// The durable state that each peer has confirmed since this member's boot began.
-    promises: SmallMap<NodeId, Promise>,
+    promises: SmallMap<NodeId, DurablePromise>,
     /// The last persisted value of `pins`.
     durable_pins: SmallMap<NodeId, Incarnation>,
     /// Founders that have reported the same stores as those pinned here.
@@ -188,7 +188,7 @@ pub enum LocalRecordError {
     },
 }
 
-impl Identity {
+impl StoreIdentity {
     /// Creates the identity of a new store. [`restore`](Self::restore) adds that of a used one.
     ///
     /// `bootstrap_crc` and `backup_crc` are the checksums of the bootstrap snapshot and of the
@@ -581,7 +581,7 @@ impl Identity {
     }
 
     /// Records the durable state that a peer's frame confirms.
-    pub(crate) fn record_promise(&mut self, from: NodeId, confirmed: Promise) {
+    pub(crate) fn record_promise(&mut self, from: NodeId, confirmed: DurablePromise) {
         let promise = self.promises.entry(from).or_default();
         if confirmed.term > promise.term {
             *promise = confirmed;
@@ -593,7 +593,7 @@ impl Identity {
     }
 
     /// Returns the state that a peer has confirmed as durable during this boot.
-    pub(crate) fn promise(&self, of: NodeId) -> Promise {
+    pub(crate) fn promise(&self, of: NodeId) -> DurablePromise {
         self.promises.get(&of).copied().unwrap_or_default()
     }
 
@@ -637,7 +637,7 @@ impl Identity {
             return None;
         }
         // A peer's pin is checked as if that peer had rejected this boot. A `Hello` has no promise.
-        self.check_rejection(Refusal::RolledBack, Some(*known), Promise::default())
+        self.check_rejection(Refusal::RolledBack, Some(*known), DurablePromise::default())
     }
 
     /// Returns a reason to stop if a peer's rejection applies to this boot.
@@ -647,7 +647,7 @@ impl Identity {
         &self,
         reason: Refusal,
         known: Option<Pin>,
-        promise: Promise,
+        promise: DurablePromise,
     ) -> Option<Ended> {
         let known = known.filter(|pin| pin.node == self.id).map(|pin| pin.incarnation);
         let id = self.id;
@@ -671,7 +671,7 @@ impl Identity {
                     return Some(Ended::RolledBack { id, store, known: known.boot, own });
                 }
                 if promise.is_lost(&self.opening) {
-                    let Promise { term, index, .. } = promise;
+                    let DurablePromise { term, index, .. } = promise;
                     return Some(Ended::Forgot { id, store, term, index });
                 }
                 None

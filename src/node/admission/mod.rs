@@ -65,7 +65,7 @@ use self::{
 pub use self::{configured::Conflict, identity::LocalRecordError};
 pub(super) use self::{
     context::Context,
-    identity::Identity,
+    identity::StoreIdentity,
     verdict::{Recipient, Verdict, removal_notice},
 };
 use crate::{
@@ -73,14 +73,14 @@ use crate::{
     id::{Incarnation, NodeId},
     node::{Ended, Waiting},
     release::Release,
-    wire::{Body, Promise},
+    wire::{Body, DurablePromise},
 };
 
 /// The state from which a member decides which peers it accepts, and which cluster it belongs to.
 #[derive(Debug)]
 pub(super) struct Admission {
     /// The pins, and the rest of the local record.
-    identity: Identity,
+    identity: StoreIdentity,
     /// The limit on responses to senders that are not verified.
     refusals: Refusals,
     /// The evidence on whether an empty founder may bootstrap.
@@ -112,7 +112,7 @@ pub(super) enum Action {
 
 impl Admission {
     /// Creates the state of a boot, from the identity that was loaded from its store.
-    pub(super) fn new(config: &Config, identity: Identity) -> Self {
+    pub(super) fn new(config: &Config, identity: StoreIdentity) -> Self {
         Self {
             bootstrap: Bootstrap::new(config, &identity),
             identity,
@@ -143,7 +143,7 @@ impl Admission {
 
     /// Records the durable state that a peer's Raft message confirms. A later boot of that peer is
     /// rejected if it lacks this state.
-    pub(super) fn record_promise(&mut self, from: NodeId, promise: Promise) {
+    pub(super) fn record_promise(&mut self, from: NodeId, promise: DurablePromise) {
         self.identity.record_promise(from, promise);
     }
 

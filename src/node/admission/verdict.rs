@@ -17,7 +17,7 @@ use crate::{
     mutant::Mutant,
     node::{Ended, StepError},
     release::Release,
-    wire::{Body, Frame, PeerProbe, Pin, Promise, Refusal},
+    wire::{Body, DurablePromise, Frame, PeerProbe, Pin, Refusal},
 };
 
 /// The addressee of a frame that has reached the right server.
@@ -181,7 +181,7 @@ impl Admission {
         frame: &Frame,
         reason: Refusal,
         known: Option<Pin>,
-        promise: Promise,
+        promise: DurablePromise,
         out: &mut Vec<Action>,
     ) {
         let from = frame.from;
@@ -332,7 +332,7 @@ impl Admission {
         reason: Refusal,
     ) -> Body {
         let mut known = None;
-        let mut promise = Promise::default();
+        let mut promise = DurablePromise::default();
         if let Some(Incarnation { store, boot }) = self.identity.latest_incarnation(from) {
             // The store in the log takes precedence over the pin.
             let store = cx.membership.store(from).unwrap_or(store);
@@ -363,7 +363,12 @@ impl Admission {
 /// Returns the message that tells a process that its id has been removed. `answers` is the boot
 /// nonce in the frame of that process, if there was one.
 pub(in crate::node) fn removal_notice(answers: Option<u64>) -> Body {
-    Body::Refused { reason: Refusal::Removed, known: None, promise: Promise::default(), answers }
+    Body::Refused {
+        reason: Refusal::Removed,
+        known: None,
+        promise: DurablePromise::default(),
+        answers,
+    }
 }
 
 /// The first release whose `Hello` names the boot to which it responds.

@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::{
     collections::CollectOrdered,
-    command::{Batch, Command, CommandError, KeepAlive},
+    command::{Command, CommandBatch, CommandError, KeepAlive},
     consensus::Rejected,
     id::NodeId,
     node::{
@@ -406,7 +406,7 @@ struct ForwardedCommands {
 impl ForwardedCommands {
     /// Validates and splits `commands`. Returns the reason if the frame must be rejected.
     fn parse(commands: &Bytes, entry_bytes_max: usize) -> Result<Self, String> {
-        let mut batch = Batch(commands.clone());
+        let mut batch = CommandBatch(commands.clone());
         let mut keep_alives = Vec::new();
         let mut parts = Vec::new();
         // The bytes of the current run, and the offset of the current command.

@@ -16,7 +16,7 @@ use std::{collections::VecDeque, iter, mem};
 use bytes::Bytes;
 
 use crate::{
-    command::{Batch, Command, CommandError, Entry},
+    command::{Command, CommandBatch, CommandError, Entry},
     cost::{self, Spent, Unit},
     flow::Stage,
     mutant::Mutant,
@@ -43,7 +43,7 @@ pub(in crate::node) struct Unapplied {
 #[derive(Debug)]
 struct Remainder {
     /// The commands that have not been decoded yet.
-    batch: Batch,
+    batch: CommandBatch,
     /// Whether the entry has changed the state, so that the members should compare their states
     /// again. An entry that only requests a comparison has not.
     has_changed: bool,
@@ -144,7 +144,7 @@ impl Node {
             // The rest of the entry must not be applied to the node itself, which would exceed the
             // budget of the turn. The copy notifies no watch and answers no request.
             let mut namespace = Namespace::from_frozen(source.frozen);
-            let mut batch = Batch(remainder.batch.0.clone());
+            let mut batch = CommandBatch(remainder.batch.0.clone());
             let decoded = self.unapplied.commands.iter().cloned();
             let commands = decoded.chain(iter::from_fn(|| batch.next_command()));
             // An invalid command has no effect, so `flatten` skips it.
@@ -239,7 +239,7 @@ impl Node {
             if self.ended.is_some() {
                 return None;
             }
-            return Some(Remainder { batch: Batch(Bytes::new()), has_changed: false });
+            return Some(Remainder { batch: CommandBatch(Bytes::new()), has_changed: false });
         }
 
         let Entry { commands, mut advance_us, mut wall_ms, .. } =

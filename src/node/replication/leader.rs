@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use crate::{
     collections::SmallMap,
-    command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
+    command::{Command, CommandBatch, Entry, KEEP_ALIVES_MAX, KeepAlive},
     config::Config,
     consensus::{Consensus, Replication},
     id::{LeaseId, NodeId, SessionId, StoreId},
@@ -32,7 +32,7 @@ use crate::{
         replication::{
             delays::Delays,
             gate::Gate,
-            pace::{self, Pace},
+            pace::{self, ProposalPace},
             reaper::Reaper,
         },
     },
@@ -63,7 +63,7 @@ pub(crate) struct Leadership {
     /// The number of batches at the front of `buffer` that do not wait for a slow member.
     urgent_count: usize,
     /// Decides whether the commands of clients wait for a slow member.
-    pace: Pace,
+    pace: ProposalPace,
     /// The number of ticks at which commands have waited for a slow member.
     paced_ticks: u64,
     /// The newest keep-alive of each session and lease since the last renewal.
@@ -385,7 +385,7 @@ impl Node {
         }
     }
 
-    /// Passes the progress of the followers to the [`Pace`].
+    /// Passes the progress of the followers to the [`ProposalPace`].
     fn update_pace(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
         let others = self.membership.members.keys().filter(|id| **id != self.config.id);
@@ -485,7 +485,7 @@ impl Node {
             if self.consensus.propose(entry.clone()).is_err() {
                 // The time that the entry carried is lost. The commands return to the front of the
                 // buffer, which keeps their order, and wait for capacity or for the next leader.
-                if let Ok(Entry { commands: Batch(commands), .. }) = Entry::decode(entry) {
+                if let Ok(Entry { commands: CommandBatch(commands), .. }) = Entry::decode(entry) {
                     leadership.push_urgent(commands);
                 }
                 return;

@@ -12,7 +12,7 @@ use crate::{
     id::NodeId,
     node::{
         Node,
-        snapshot::{schedule::Schedule, transfer::remove_matching},
+        snapshot::{schedule::SnapshotSchedule, transfer::remove_matching},
     },
 };
 
@@ -26,7 +26,7 @@ pub(in crate::node) struct AppliedLog {
     /// The last entry that this member's snapshot covers.
     pub(in crate::node) snapshot_index: u64,
     /// Decides when the next snapshot is due.
-    pub(in crate::node) schedule: Schedule,
+    pub(in crate::node) schedule: SnapshotSchedule,
     pub(in crate::node) tail: Tail,
 }
 
@@ -48,7 +48,7 @@ struct TailEntry {
 
 impl AppliedLog {
     /// Starts from a snapshot.
-    pub(in crate::node) fn new(snapshot_index: u64, schedule: Schedule) -> Self {
+    pub(in crate::node) fn new(snapshot_index: u64, schedule: SnapshotSchedule) -> Self {
         Self { applied: snapshot_index, snapshot_index, schedule, ..Self::default() }
     }
 
@@ -64,7 +64,7 @@ impl AppliedLog {
     /// Records that a snapshot from the leader has replaced the log.
     pub(in crate::node) fn snapshot_installed(&mut self, index: u64, bytes: usize, tick: u64) {
         self.snapshot_index = index;
-        self.schedule = Schedule::new(bytes, tick);
+        self.schedule = SnapshotSchedule::new(bytes, tick);
         self.tail = Tail::default();
     }
 

@@ -29,7 +29,7 @@ use crate::{
 
 /// The windows of a leader's followers, for one term.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ProposalPace {
     /// The recent entries that some follower lacks, oldest first.
     entries: VecDeque<Proposed>,
     /// The size of all entries that this leader has proposed.
@@ -52,7 +52,7 @@ pub(super) struct Pace {
 #[derive(Clone, Copy, Debug)]
 struct Proposed {
     index: u64,
-    /// The values of [`Pace::bytes`] before and after the entry.
+    /// The values of [`ProposalPace::bytes`] before and after the entry.
     start: u64,
     end: u64,
     /// The time of the proposal.
@@ -93,7 +93,7 @@ struct Holdup {
     is_reported: bool,
 }
 
-impl Pace {
+impl ProposalPace {
     /// Records an entry of `bytes` that was just proposed.
     pub(super) fn proposed(&mut self, index: u64, bytes: u64, now: Duration, config: &Config) {
         let start = self.bytes;
@@ -336,7 +336,7 @@ const ENTRY_AGE_MAX: Duration = Duration::from_secs(5);
 /// The time for which a follower counts as having clients. A session with the default TTL sends
 /// several keep-alives in it.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of entries that may precede a recorded one without being in [`Pace::entries`]
+/// The number of entries that may precede a recorded one without being in [`ProposalPace::entries`]
 /// themselves: the first entry of a new leader, and a membership change.
 const UNRECORDED_MAX: u64 = 2;
 

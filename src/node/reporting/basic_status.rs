@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use crate::{
-    consensus::Role,
+    consensus::RaftRole,
     id::{Incarnation, NodeId},
     node::Node,
     wire::{Body, RaftMessage},
@@ -40,7 +40,7 @@ impl Node {
         BasicStatus {
             term: self.consensus.term(),
             vote: self.consensus.vote(),
-            leads: self.consensus.role() == Role::Leader,
+            leads: self.consensus.role() == RaftRole::Leader,
             commit: self.consensus.commit(),
             applied: self.log.applied,
             last_index: self.consensus.last_index(),

@@ -48,7 +48,7 @@ pub(in crate::node) struct Mistakes {
     /// The time of the first tick that was refused since the last accepted one.
     refused_since: Option<Duration>,
     /// The mistakes that stay in the status after their last occurrence, at most one of each kind.
-    reports: Vec<Report>,
+    reports: Vec<LoggedMistake>,
     /// The earliest tick at which a lack of credit is logged again.
     next_credit_warning: u64,
     /// The current series of rejected messages. One sender suffices to name the mistake, so the
@@ -74,7 +74,7 @@ struct Rejections {
 
 /// A mistake that has occurred, and the ticks at which it was last seen and logged.
 #[derive(Debug)]
-struct Report {
+struct LoggedMistake {
     mistake: Mistake,
     /// The tick of the last occurrence.
     seen_tick: u64,
@@ -115,7 +115,7 @@ impl Node {
                 }
                 report.logged_tick = tick;
             }
-            None => reports.push(Report { mistake, seen_tick: tick, logged_tick: tick }),
+            None => reports.push(LoggedMistake { mistake, seen_tick: tick, logged_tick: tick }),
         }
         slog::warn!(self.config.logger, "{}", mistake);
     }

@@ -90,7 +90,7 @@ pub(crate) struct Lag {
 
 /// Entries that have not been committed within the limit.
 #[derive(Clone, Copy, Debug)]
-struct Stall {
+struct StuckEntries {
     /// The commit index. The stall has ended once that advances.
     commit: u64,
     /// The size of the largest of the entries.
@@ -115,10 +115,10 @@ pub(in crate::node) struct Freshness {
     /// The last time at which the commit index had advanced or covered the whole log.
     committed_at: Option<Duration>,
     /// The stall of the entries in this member's own log.
-    own_stall: Option<Stall>,
+    own_stall: Option<StuckEntries>,
     /// The stall that the leader has reported. The stalled entries may never reach this member, so
     /// its own log need not show it.
-    reported_stall: Option<Stall>,
+    reported_stall: Option<StuckEntries>,
 }
 
 /// The facts on which readiness depends, which both a node and its status have.
@@ -206,7 +206,7 @@ impl Node {
             // cause.
             let sizes = self.consensus.commands_after(commit).into_iter().map(|data| data.len());
             let bytes = sizes.max().unwrap_or(0) as u64;
-            *own_stall = Some(Stall { commit, bytes });
+            *own_stall = Some(StuckEntries { commit, bytes });
             // Only the leader logs the stall, so that it appears once for the cluster.
             if self.leadership.is_some() {
                 slog::warn!(self.config.logger, "{}", describe_unconfirmed(*limit, Some(bytes)));
@@ -278,7 +278,7 @@ impl Facts<'_> {
 impl Freshness {
     pub(in crate::node) fn new(config: &Config) -> Self {
         Self {
-            limit: config.election_timeout() * LAG_ELECTIONS,
+            limit: config.election_timeout() * FRESHNESS_ELECTIONS,
             current_at: None,
             has_been_current: false,
             read_indexes: VecDeque::new(),
@@ -307,7 +307,7 @@ impl Freshness {
 
     /// Records whether the leader's entries after `commit` have stalled.
     pub(in crate::node) fn leader_reported(&mut self, commit: u64, stalled_bytes: Option<u64>) {
-        self.reported_stall = stalled_bytes.map(|bytes| Stall { commit, bytes });
+        self.reported_stall = stalled_bytes.map(|bytes| StuckEntries { commit, bytes });
     }
 
     /// Records that the tree reflects the log up to `applied`.
@@ -389,7 +389,7 @@ fn describe_unconfirmed(limit: Duration, stalled_bytes: Option<u64>) -> String {
 /// without reads begins a read round only every two election timeouts, and the leader defers its
 /// response to its own next round. The time covers both of these intervals, two round trips and a
 /// commit.
-const LAG_ELECTIONS: u32 = 10;
+const FRESHNESS_ELECTIONS: u32 = 10;
 
 #[cfg(test)]
 mod tests {

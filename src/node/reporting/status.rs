@@ -708,7 +708,7 @@ impl Node {
     }
 
     pub(in crate::node) fn role(&self) -> Role {
-        use crate::consensus::Role as Raft;
+        use crate::consensus::RaftRole as Raft;
         // Raft has no role for learners. A member that has not been added yet counts as one too.
         let is_learner =
             !self.membership.members.get(&self.config.id).is_some_and(|member| member.voter);

@@ -27,16 +27,16 @@ use std::{
 
 use bytes::Bytes;
 
-pub(in crate::node) use self::window::Load;
+pub(in crate::node) use self::window::CommandLoad;
 use self::{
     outbox::{CommandKey, Sent},
     session_queue::SessionQueue,
-    window::Window,
+    window::CommandWindow,
 };
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
-    command::{Batch, Command},
+    command::{Command, CommandBatch},
     config::{Config, Limits},
     flow::{FairQueue, Flow, QueueTime},
     id::{LeaseId, SessionId, Zxid},
@@ -47,7 +47,7 @@ use crate::{
             capacity::{FlowUsage, check_bytes, check_count},
             keep_alives::KeepAlives,
         },
-        run_loop::clock::Clock,
+        run_loop::clock::NodeClock,
     },
     op::{OpError, Outcome},
     request::{Output, RequestError, Seq, SubmitError, Ticket, Unknown},
@@ -83,7 +83,7 @@ pub(crate) struct PendingCommands {
     /// session that has moved is not renewed until it is attached.
     unsent_attaches: BTreeSet<u64>,
     /// The limit on the commands that have been sent and have not appeared in the log.
-    window: Window,
+    window: CommandWindow,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
     /// The number of the newest frame that had a sessionless command which has been answered. An
@@ -129,8 +129,8 @@ pub(crate) struct PlainCommand {
 }
 
 impl PlainCommand {
-    fn load(&self) -> Load {
-        Load { bytes: self.command.len() as u64, work: self.work }
+    fn load(&self) -> CommandLoad {
+        CommandLoad { bytes: self.command.len() as u64, work: self.work }
     }
 }
 
@@ -217,7 +217,7 @@ impl PendingCommands {
         }
         self.count += 1;
         self.bytes += command.len();
-        let load = Load { bytes: command.len() as u64, work };
+        let load = CommandLoad { bytes: command.len() as u64, work };
         self.outbox.push(Flow::Session(session), load.cost(), CommandKey::Session { session, seq });
         queue.push(ticket, numbering, command, work, self.tick);
     }
@@ -327,7 +327,7 @@ impl PendingCommands {
     /// out. `timing` is `None` on the leader, which cannot lose its own commands.
     pub(crate) fn tick(
         &mut self,
-        clock: &Clock,
+        clock: &NodeClock,
         timing: Option<outbox::ResendTiming>,
         timeout_ticks: u64,
         zxid: Zxid,
@@ -511,7 +511,7 @@ impl PendingCommands {
             if plain.sent.is_none() || !matches!(plain.flow, Flow::Session(_)) {
                 continue;
             }
-            let command = Batch(plain.command.clone()).next_command();
+            let command = CommandBatch(plain.command.clone()).next_command();
             if let Some(Ok(Command::AttachSession { session, epoch, .. })) = command {
                 if epoch_of(session) == Some(epoch) {
                     in_doubt.push(ticket);

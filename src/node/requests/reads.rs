@@ -25,7 +25,7 @@ use std::{
 
 use crate::{
     config::Limits,
-    flow::{Admission, FairQueue, Flow},
+    flow::{FairQueue, Flow, FlowAdmission},
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
     namespace::PageReader,
@@ -33,7 +33,7 @@ use crate::{
         Node,
         requests::{
             capacity::{FlowUsage, check_count},
-            rounds::{Context, ReadRounds, RoundRequest},
+            rounds::{ReadRounds, RoundId, RoundRequest},
         },
     },
     request::{Consistency, Read, ReadOp, SubmitError, Ticket},
@@ -195,7 +195,7 @@ impl Node {
     /// the time at which the round began, or `None` if the round is not in flight.
     pub(in crate::node) fn confirm_round(
         &mut self,
-        context: Context,
+        context: RoundId,
         index: u64,
     ) -> Option<Duration> {
         let confirmed = self.reads.rounds.confirm(context, self.clock.tick)?;
@@ -384,7 +384,7 @@ impl Reads {
         if !has_budget {
             return None;
         }
-        self.deferred.pop(|_, _| Admission::Take)
+        self.deferred.pop(|_, _| FlowAdmission::Take)
     }
 
     /// Takes back the read that [`next_ready`](Self::next_ready) has just returned, to continue it

@@ -19,11 +19,11 @@ use crate::{
     config::{Config, MEMBERS_MAX},
     id::NodeId,
     mutant::Mutant,
-    node::{requests::reads::PendingRead, run_loop::clock::Clock},
+    node::{requests::reads::PendingRead, run_loop::clock::NodeClock},
 };
 
 /// The unique id of a round: the boot nonce and the number of the round.
-pub(in crate::node) type Context = [u8; 16];
+pub(in crate::node) type RoundId = [u8; 16];
 
 /// The round that is forming, and the rounds that await their confirmation.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(in crate::node) struct ReadRounds {
     /// The reads of the next round.
     forming: Vec<PendingRead>,
     /// The newest request of each follower, if this member is the leader.
-    forming_remote: SmallMap<NodeId, Context>,
+    forming_remote: SmallMap<NodeId, RoundId>,
     /// Whether a round is needed even if `forming` is empty.
     is_due: bool,
     /// The unconfirmed rounds. Invariant: in the order of their numbers. Checked by
@@ -61,13 +61,13 @@ struct Round {
     is_deferrable: bool,
     reads: Vec<PendingRead>,
     /// The requests of followers that this round answers, if this member is the leader.
-    remote: SmallMap<NodeId, Context>,
+    remote: SmallMap<NodeId, RoundId>,
 }
 
 /// The request that begins a round.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct RoundRequest {
-    pub(in crate::node) context: Context,
+    pub(in crate::node) context: RoundId,
     /// Whether no read waits for the round, so that the leader need not start one of its own.
     pub(in crate::node) is_deferrable: bool,
 }
@@ -80,7 +80,7 @@ pub(in crate::node) struct Confirmed {
     pub(in crate::node) began: Duration,
     pub(in crate::node) reads: Vec<PendingRead>,
     /// The followers to respond to.
-    pub(in crate::node) remote: SmallMap<NodeId, Context>,
+    pub(in crate::node) remote: SmallMap<NodeId, RoundId>,
 }
 
 impl ReadRounds {
@@ -138,7 +138,7 @@ impl ReadRounds {
     /// for one, for example to show that its tree is recent enough for readiness.
     pub(in crate::node) fn begin(
         &mut self,
-        clock: &Clock,
+        clock: &NodeClock,
         needs_confirmation: bool,
     ) -> Option<RoundRequest> {
         // On a short link the round in flight ends within its tick, and waiting for it makes
@@ -178,7 +178,7 @@ impl ReadRounds {
 
     /// Confirms the round with this context and all earlier ones. Returns `None` if none of them is
     /// in flight.
-    pub(in crate::node) fn confirm(&mut self, context: Context, tick: u64) -> Option<Confirmed> {
+    pub(in crate::node) fn confirm(&mut self, context: RoundId, tick: u64) -> Option<Confirmed> {
         let (nonce, number) = split_context(context);
         // A response to an earlier boot says nothing about the reads of this one, and a number that
         // was never used is invalid.
@@ -257,7 +257,7 @@ impl Round {
 }
 
 /// Records a follower's request, unless a later one of the same boot has overtaken it.
-fn keep_newest(requests: &mut SmallMap<NodeId, Context>, follower: NodeId, context: Context) {
+fn keep_newest(requests: &mut SmallMap<NodeId, RoundId>, follower: NodeId, context: RoundId) {
     let (nonce, number) = split_context(context);
     let kept = requests.entry(follower).or_insert(context);
     let (kept_nonce, kept_number) = split_context(*kept);
@@ -267,7 +267,7 @@ fn keep_newest(requests: &mut SmallMap<NodeId, Context>, follower: NodeId, conte
 }
 
 /// Returns the boot nonce and the number of a round.
-fn split_context(context: Context) -> (u64, u64) {
+fn split_context(context: RoundId) -> (u64, u64) {
     let both = u128::from_le_bytes(context);
     (both as u64, (both >> 64) as u64)
 }
@@ -275,8 +275,8 @@ fn split_context(context: Context) -> (u64, u64) {
 /// The interval between the rounds of a member without reads, in election timeouts.
 const IDLE_ELECTIONS: u64 = 2;
 /// The election timeouts for which a round without reads waits for its response. This is twice the
-/// lag that a ready member may have (`LAG_ELECTIONS`), so a later response could no longer show
-/// that the member is ready.
+/// lag that a ready member may have (`FRESHNESS_ELECTIONS`), so a later response could no longer
+/// show that the member is ready.
 const KEPT_ELECTIONS: u64 = 20;
 
 #[cfg(test)]
@@ -317,22 +317,22 @@ mod tests {
         ReadRounds::new(&config, NONCE)
     }
 
-    fn clock(tick: u64) -> Clock {
+    fn clock(tick: u64) -> NodeClock {
         let now = Now { mono: Duration::ZERO, wall_ms: 0 };
-        Clock { now, tick, last_index: 0, counted_until: now.mono }
+        NodeClock { now, tick, last_index: 0, counted_until: now.mono }
     }
 
-    fn context(nonce: u64, number: u64) -> Context {
+    fn context(nonce: u64, number: u64) -> RoundId {
         (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes()
     }
 
     /// Adds a request of `follower` for which a read waits.
-    fn ask(rounds: &mut ReadRounds, follower: u64, context: Context) {
+    fn ask(rounds: &mut ReadRounds, follower: u64, context: RoundId) {
         rounds.push_remote(id(follower), RoundRequest { context, is_deferrable: false });
     }
 
     /// Forces a round to begin at `tick`, and returns its context.
-    fn begin(rounds: &mut ReadRounds, tick: u64) -> Context {
+    fn begin(rounds: &mut ReadRounds, tick: u64) -> RoundId {
         rounds.repeat();
         rounds.begin(&clock(tick), false).expect("it is due").context
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    command::{Batch, Command},
+    command::{Command, CommandBatch},
     config::Limits,
     consensus::MembershipChange,
     flow::Flow,
@@ -428,7 +428,7 @@ fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
 }
 
 fn is_decodable(command: &Bytes) -> bool {
-    Batch(command.clone()).next_command().is_some_and(|decoded| decoded.is_ok())
+    CommandBatch(command.clone()).next_command().is_some_and(|decoded| decoded.is_ok())
 }
 
 /// The size of the buffer shared by consecutive commands, which tend to be freed together.

@@ -16,7 +16,7 @@ use crate::{
 
 /// The time as a node knows it.
 #[derive(Debug)]
-pub(in crate::node) struct Clock {
+pub(in crate::node) struct NodeClock {
     /// The time that the driver last reported. Invariant: `mono` never decreases. Asserted in
     /// `Node::tick`.
     pub(in crate::node) now: Now,
@@ -82,7 +82,7 @@ impl TickSchedule {
 /// other clock to compare it with. A loop that ticks at the default interval gets there in 50 s.
 const REPEATS_MAX: u64 = 1_000;
 
-impl Clock {
+impl NodeClock {
     /// Returns the number of ticks that were due between the last one and the one at `now`.
     pub(in crate::node) fn missed_ticks(&self, now: Now, tick_interval: Duration) -> u64 {
         let passed = now.mono.saturating_sub(self.now.mono);

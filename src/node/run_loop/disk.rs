@@ -35,7 +35,7 @@ use crate::{
 
 /// The writes that a node is preparing or waiting for, and the state of its disk.
 #[derive(Debug)]
-pub(in crate::node) struct Disk {
+pub(in crate::node) struct DiskWrites {
     /// The contents of the next write, apart from the Raft state.
     pub(in crate::node) next: Write,
     /// As reported by the driver.
@@ -94,7 +94,7 @@ pub(in crate::node) struct Effects {
     pub(in crate::node) install: Option<SnapshotMeta>,
 }
 
-impl Disk {
+impl DiskWrites {
     pub(in crate::node) fn new(owner: (NodeId, Boot), election_ticks: u32, next: Write) -> Self {
         Self {
             next,
@@ -361,9 +361,9 @@ mod tests {
     }
 
     /// Returns a disk with writes 1 and 2 in flight, and an election timeout of 10 ticks.
-    fn two_writes_in_flight() -> Disk {
+    fn two_writes_in_flight() -> DiskWrites {
         let owner = (NodeId::new(1).expect("not 0"), Boot { counter: 1, nonce: 1 });
-        let mut disk = Disk::new(owner, 10, Write::default());
+        let mut disk = DiskWrites::new(owner, 10, Write::default());
         for _ in 0..2 {
             disk.held = Some((Write::default(), effects()));
             // The write is issued at tick 0. Spending its token keeps the drop from being reported.
@@ -375,9 +375,9 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         // Each row has a part of the expected error, and the corruption that must cause it.
-        assert_detected::<Disk>(
+        assert_detected::<DiskWrites>(
             two_writes_in_flight,
-            Disk::check_invariants,
+            DiskWrites::check_invariants,
             &[
                 ("not consecutive", |disk| disk.in_flight.swap(0, 1)),
                 ("is 2 instead of 3", |disk| disk.last_write_number += 1),
@@ -388,9 +388,9 @@ mod tests {
 
     #[test]
     fn a_write_that_must_not_be_issued_is_detected() {
-        assert_detected::<Disk>(
+        assert_detected::<DiskWrites>(
             two_writes_in_flight,
-            Disk::check_next_write,
+            DiskWrites::check_next_write,
             &[
                 ("3 would follow write 1", |disk| disk.in_flight.swap(0, 1)),
                 ("behind a barrier", |disk| disk.in_flight[1].effects.barrier = true),

@@ -26,7 +26,7 @@ use crate::{
     node::replication::entries::Unapplied,
     node::{
         Node,
-        admission::{Admission, Identity, LocalRecordError},
+        admission::{Admission, LocalRecordError, StoreIdentity},
         cluster::fragments::Fragments,
         cluster::numbered::Addressing,
         cluster::order::Order,
@@ -44,13 +44,13 @@ use crate::{
             reads::Reads, watches::Watches,
         },
         run_loop::{
-            clock::{Clock, TickSchedule},
-            disk::Disk,
+            clock::{NodeClock, TickSchedule},
+            disk::DiskWrites,
             drain::Drain,
             ready::{Restored, RestoredSnapshot, SnapshotWrite, Write},
         },
-        snapshot::schedule::Schedule,
-        snapshot::transfer::{Local, SnapshotId, Source, Transfers, decode},
+        snapshot::schedule::SnapshotSchedule,
+        snapshot::transfer::{Local, SnapshotId, SnapshotSource, Transfers, decode},
         verification::{
             digests::{Digests, EntryDigest},
             integrity::Integrity,
@@ -172,7 +172,7 @@ impl Node {
         // Founders compare this checksum, so that they never start from different states.
         let bootstrap_crc = founding.as_ref().map_or(0, |founding| founding.crc);
         let founders = config.founders.clone();
-        let mut identity = Identity::new(config.id, own, bootstrap_crc, backup_crc, founders);
+        let mut identity = StoreIdentity::new(config.id, own, bootstrap_crc, backup_crc, founders);
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
         }
@@ -215,7 +215,7 @@ impl Node {
         };
         // The recovered entries count towards the next snapshot, or a member that restarts often
         // would never take one. The schedule of snapshots starts at tick 0.
-        let mut schedule = Schedule::new(snapshot_bytes, 0);
+        let mut schedule = SnapshotSchedule::new(snapshot_bytes, 0);
         schedule.growth.add(restored.entries.iter().filter(|entry| entry.index > snapshot.index));
         let log = RestoredLog {
             hard_state: restored.hard_state.or(next_write.hard_state).unwrap_or_default(),
@@ -268,7 +268,7 @@ impl Node {
     fn assemble(
         config: Config,
         consensus: Consensus,
-        identity: Identity,
+        identity: StoreIdentity,
         (namespace, membership, log): (Namespace, Membership, AppliedLog),
         next_write: Write,
     ) -> Self {
@@ -279,14 +279,14 @@ impl Node {
         // The disk accepts the completion of a write only if this member and this boot issued it.
         let owner = (config.id, identity.own.boot);
         Self {
-            clock: Clock {
+            clock: NodeClock {
                 now: Now { mono: Duration::ZERO, wall_ms: 0 },
                 tick: 0,
                 last_index: 0,
                 counted_until: Duration::ZERO,
             },
             tick_schedule: TickSchedule::default(),
-            disk: Disk::new(owner, config.election_ticks, next_write),
+            disk: DiskWrites::new(owner, config.election_ticks, next_write),
             log_end: LogEnd::default(),
             drain: Drain { is_due: true, ..Drain::default() },
             unapplied: Unapplied::default(),
@@ -358,7 +358,7 @@ fn initial_state(
     config: &Config,
     restored: &mut Restored,
     founding: Option<Founding>,
-    identity: &mut Identity,
+    identity: &mut StoreIdentity,
 ) -> Result<(Namespace, Membership, Write), OpenError> {
     let Some(snapshot) = &mut restored.snapshot else {
         let Some(Founding { namespace, membership, write, .. }) = founding else {
@@ -415,7 +415,7 @@ fn ignore_unused_bootstrap(restored: &mut Restored) {
 /// have contained a vote, so the term is advanced past it. Returns the hard state to persist.
 fn accept_cut_tail(
     config: &Config,
-    identity: &mut Identity,
+    identity: &mut StoreIdentity,
     restored: &mut Restored,
 ) -> Option<HardState> {
     slog::warn!(
@@ -447,7 +447,7 @@ impl Founding {
     /// come from a backup.
     fn is_stored(
         &self,
-        identity: &Identity,
+        identity: &StoreIdentity,
         namespace: &Namespace,
         membership: &Membership,
     ) -> bool {
@@ -460,7 +460,7 @@ impl Founding {
         let membership = Membership::founding(founders);
         let frozen = namespace.freeze();
         let cluster = config.cluster;
-        let source = Source { frozen, cluster, membership: membership.clone() };
+        let source = SnapshotSource { frozen, cluster, membership: membership.clone() };
         let SnapshotId { index, term } = FOUNDING;
         let mut local = Local::new(FOUNDING, &source, FOUNDING_CHUNK_BYTES);
         let mut snapshot = Vec::new();

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::{
     id::{Boot, NodeId, StoreId},
-    node::Backlog,
+    node::ReplayBacklog,
     record::put_delimited,
     request::Output,
     wire::{HardState, LogEntry, Pin},
@@ -238,7 +238,7 @@ pub struct Restored {
     /// [`WalOptions::stream_entries`](crate::wal::WalOptions::stream_entries).
     pub entries: Vec<LogEntry>,
     /// The entries between the snapshot and `entries`, if they were not loaded.
-    pub(crate) backlog: Option<Backlog>,
+    pub(crate) backlog: Option<ReplayBacklog>,
     /// The size of the largest record that the store accepts.
     pub(crate) record_bytes_max: usize,
     /// Whether a damaged last record, which may have been acknowledged, was truncated. If so, the

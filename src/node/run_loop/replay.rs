@@ -16,12 +16,12 @@ use crate::{
 ///
 /// It is a field of the public `Restored`, which must stay unwind-safe, cloneable and comparable
 /// although a function is none of these.
-pub(crate) struct Backlog(AssertUnwindSafe<Arc<ReadPieces>>);
+pub(crate) struct ReplayBacklog(AssertUnwindSafe<Arc<ReadPieces>>);
 
 /// A function that passes consecutive, non-empty pieces of the log to its argument.
 type ReadPieces = dyn Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync;
 
-impl Backlog {
+impl ReplayBacklog {
     #[cfg(feature = "wal")]
     pub(crate) fn new(
         read: impl Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync + 'static,
@@ -35,23 +35,23 @@ impl Backlog {
     }
 }
 
-impl Clone for Backlog {
+impl Clone for ReplayBacklog {
     fn clone(&self) -> Self {
         Self(AssertUnwindSafe(Arc::clone(&self.0)))
     }
 }
 
-impl PartialEq for Backlog {
+impl PartialEq for ReplayBacklog {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Backlog {}
+impl Eq for ReplayBacklog {}
 
-impl fmt::Debug for Backlog {
+impl fmt::Debug for ReplayBacklog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backlog").finish_non_exhaustive()
+        f.debug_struct("ReplayBacklog").finish_non_exhaustive()
     }
 }
 
@@ -62,7 +62,7 @@ impl Node {
     /// complete.
     pub(super) fn replay(
         &mut self,
-        backlog: &Backlog,
+        backlog: &ReplayBacklog,
         mut log: RestoredLog,
     ) -> Result<Consensus, OpenError> {
         let mut unapplied = Vec::new();

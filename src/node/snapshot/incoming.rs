@@ -24,7 +24,7 @@ use crate::{
 
 /// A snapshot that this member receives.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     /// The member from which the chunks are pulled.
     pub(crate) from: NodeId,
     pub(crate) id: SnapshotId,
@@ -69,7 +69,7 @@ pub(crate) enum Received {
     Corrupt(String),
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     pub(crate) fn new(from: NodeId, id: SnapshotId, decoder: Decoder, tick: u64) -> Self {
         Self {
             from,

@@ -10,18 +10,18 @@ use std::collections::VecDeque;
 use crate::invariant::{SCAN_MAX, ensure};
 use crate::{
     config::Config,
-    node::snapshot::transfer::{SnapshotId, Source, Stream},
+    node::snapshot::transfer::{SnapshotId, SnapshotSource, SnapshotStream},
     wire::Chunk,
 };
 
 /// A snapshot that is being sent to one peer.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingSnapshot {
     pub(crate) id: SnapshotId,
     /// The frozen state, from which `stream` is restarted if the receiver goes back.
-    source: Source,
+    source: SnapshotSource,
     /// The encoder of the chunks. It only moves forward.
-    stream: Stream,
+    stream: SnapshotStream,
     chunk_bytes: usize,
     election_ticks: u64,
     /// The offset of the last pull that was served.
@@ -31,7 +31,7 @@ pub(crate) struct Outgoing {
     chunks: VecDeque<Chunk>,
     /// How many of `chunks` have been sent since the last loss.
     in_flight: usize,
-    window: Window,
+    window: ChunkWindow,
     /// The last tick at which a new offset was pulled.
     progress_tick: u64,
     /// The last tick at which the snapshot was offered to the peer.
@@ -44,14 +44,14 @@ pub(crate) struct Outgoing {
 
 /// The number of chunks that may be in flight. It is adapted once per round trip.
 #[derive(Debug)]
-struct Window {
+struct ChunkWindow {
     chunks: usize,
     /// The offset of the chunk whose round trip is being timed, and the tick at which it was sent.
     timed: Option<(u64, u64)>,
 }
 
-impl Outgoing {
-    pub(crate) fn new(id: SnapshotId, source: Source, config: &Config, tick: u64) -> Self {
+impl OutgoingSnapshot {
+    pub(crate) fn new(id: SnapshotId, source: SnapshotSource, config: &Config, tick: u64) -> Self {
         let chunk_bytes = config.limits.snapshot_chunk_bytes;
         Self {
             id,
@@ -62,7 +62,7 @@ impl Outgoing {
             pulled_offset: None,
             chunks: VecDeque::new(),
             in_flight: 0,
-            window: Window::new(),
+            window: ChunkWindow::new(),
             progress_tick: tick,
             offered_tick: tick,
             is_awaited_by_raft: true,
@@ -84,7 +84,7 @@ impl Outgoing {
             }
             // The chunks in flight count as lost, and are sent again with the initial window.
             self.in_flight = 0;
-            self.window = Window::new();
+            self.window = ChunkWindow::new();
         }
 
         if !self.seek(offset) {
@@ -207,7 +207,7 @@ fn is_acknowledged(chunk: &Chunk, offset: u64) -> bool {
     chunk.crc.is_none() && chunk.offset + chunk.bytes.len() as u64 <= offset
 }
 
-impl Window {
+impl ChunkWindow {
     fn new() -> Self {
         Self { chunks: WINDOW_CHUNKS_MIN, timed: None }
     }
@@ -257,15 +257,15 @@ mod tests {
         let source = cluster.node(id(1)).snapshot_source();
         let valid = || {
             let snapshot = SnapshotId { index: 1, term: 1 };
-            let mut outgoing = Outgoing::new(snapshot, source.clone(), &config, 0);
+            let mut outgoing = OutgoingSnapshot::new(snapshot, source.clone(), &config, 0);
             // A pull of offset 0 at tick 0 puts the first window of chunks in flight.
             outgoing.pull(0, 0);
             outgoing
         };
         // Each row has a part of the expected error, and the corruption that must cause it.
-        assert_detected::<Outgoing>(
+        assert_detected::<OutgoingSnapshot>(
             valid,
-            Outgoing::check_invariants,
+            OutgoingSnapshot::check_invariants,
             &[
                 ("ends at", |outgoing| outgoing.chunks[0].offset += 1),
                 ("ends at", |outgoing| drop(outgoing.stream.next(16))),

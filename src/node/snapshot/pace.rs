@@ -7,7 +7,7 @@
 /// The schedule of a snapshot's chunks. Each tick *releases* some chunks, and the node's writes to
 /// its disk *take* them. `writes` is always the number of writes that the node has issued so far.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct ChunkPace {
     /// The rate while the log grows slowly.
     chunks_per_tick: usize,
     /// The chunks that have been released but not written, at most those of two ticks.
@@ -24,7 +24,7 @@ pub(crate) struct Pace {
     next_write: u64,
 }
 
-impl Pace {
+impl ChunkPace {
     pub(super) fn new(chunks_per_tick: usize, writes: u64) -> Self {
         Self { chunks_per_tick, writes_at_tick: writes, ..Self::default() }
     }
@@ -81,7 +81,7 @@ mod tests {
     /// Returns the chunks of each write in the last two of ten ticks, at 8 chunks per tick and with
     /// a log that does not grow. Those two ticks must therefore write 16 chunks.
     fn chunks(writes_per_tick: u64) -> Vec<usize> {
-        let mut pace = Pace::new(8, 0);
+        let mut pace = ChunkPace::new(8, 0);
         let mut all = Vec::new();
         for first in (0..10).map(|tick| tick * writes_per_tick) {
             pace.tick(first, 0);
@@ -103,7 +103,7 @@ mod tests {
         // The expected chunks of one tick are the normal rate, `LOG_FACTOR` times the log's growth,
         // `OUTPACING_CHUNKS_MAX`, and the log's growth itself.
         for (log_chunks, expected) in [(1, 8), (10, 40), (100, 128), (500, 500)] {
-            let mut pace = Pace::new(8, 0);
+            let mut pace = ChunkPace::new(8, 0);
             pace.tick(0, log_chunks);
             let written: usize = (0..1_000).map(|writes| pace.take(writes)).sum();
             assert_eq!(written, expected);

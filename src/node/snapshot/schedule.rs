@@ -31,7 +31,7 @@ impl Growth {
 
 /// The facts that determine when the next snapshot starts.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Schedule {
+pub(in crate::node) struct SnapshotSchedule {
     pub(in crate::node) growth: Growth,
     /// The size of the last snapshot.
     pub(in crate::node) snapshot_bytes: usize,
@@ -45,12 +45,12 @@ pub(in crate::node) struct Schedule {
 
 /// A voter's position among the voters, in the order of their ids.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rank {
+pub(super) struct VoterRank {
     pub(super) position: u64,
     pub(super) voters: u64,
 }
 
-impl Schedule {
+impl SnapshotSchedule {
     /// Starts from a snapshot of `snapshot_bytes` that was loaded or received at `tick`.
     pub(in crate::node) fn new(snapshot_bytes: usize, tick: u64) -> Self {
         Self { snapshot_bytes, started_tick: tick, ..Self::default() }
@@ -77,7 +77,7 @@ impl Schedule {
     pub(super) fn is_urgent(
         &self,
         config: &Config,
-        rank: Option<Rank>,
+        rank: Option<VoterRank>,
         is_disk_full: bool,
     ) -> bool {
         // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
@@ -99,7 +99,7 @@ impl Schedule {
     pub(super) fn poll_slot(
         &mut self,
         config: &Config,
-        rank: Option<Rank>,
+        rank: Option<VoterRank>,
         tick: u64,
         wall_ms: u64,
     ) -> bool {
@@ -110,7 +110,7 @@ impl Schedule {
             return false;
         }
         // A learner delays no commit, and a single voter has no other voter to alternate with.
-        let Some(Rank { position, voters }) = rank.filter(|rank| rank.voters > 1) else {
+        let Some(VoterRank { position, voters }) = rank.filter(|rank| rank.voters > 1) else {
             return true;
         };
 

@@ -22,11 +22,11 @@ use crate::{
         Ended, Node, StepError,
         run_loop::ready::SnapshotWrite,
         snapshot::{
-            incoming::{Incoming, Received},
-            outgoing::Outgoing,
-            pace::Pace,
-            schedule::{CHUNKS_PER_TICK, Rank},
-            transfer::{Local, SnapshotId, Source},
+            incoming::{IncomingSnapshot, Received},
+            outgoing::OutgoingSnapshot,
+            pace::ChunkPace,
+            schedule::{CHUNKS_PER_TICK, VoterRank},
+            transfer::{Local, SnapshotId, SnapshotSource},
         },
     },
     wire::{Body, Chunk, SnapshotMeta},
@@ -170,15 +170,15 @@ impl Node {
         // At the normal rate, a member that restarts often would never finish a snapshot.
         let is_starting = tick < STARTUP_ELECTIONS * u64::from(self.config.election_ticks);
         let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
-        local.pace = Pace::new(chunks_per_tick, self.disk.writes_issued());
+        local.pace = ChunkPace::new(chunks_per_tick, self.disk.writes_issued());
         self.transfers.local = Some(local);
     }
 
     /// Returns this member's position among the voters, if it is one.
-    fn rank(&self) -> Option<Rank> {
+    fn rank(&self) -> Option<VoterRank> {
         let voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         let position = voters.clone().position(|(id, _)| *id == self.config.id)?;
-        Some(Rank { position: position as u64, voters: voters.count() as u64 })
+        Some(VoterRank { position: position as u64, voters: voters.count() as u64 })
     }
 
     /// Writes the chunks of the local snapshot that are due, once the previous ones are written.
@@ -227,7 +227,8 @@ impl Node {
             }
             None if meta.index == self.log.applied && !is_within_entry => {
                 let id = SnapshotId { index: meta.index, term: meta.term };
-                let outgoing = Outgoing::new(id, self.snapshot_source(), &self.config, tick);
+                let outgoing =
+                    OutgoingSnapshot::new(id, self.snapshot_source(), &self.config, tick);
                 self.drain.garbage.add(self.transfers.outgoing.insert(to, outgoing));
                 id
             }
@@ -242,8 +243,8 @@ impl Node {
     }
 
     /// Returns an immutable copy of the present state, which shares its memory with the original.
-    pub(in crate::node) fn snapshot_source(&self) -> Source {
-        Source {
+    pub(in crate::node) fn snapshot_source(&self) -> SnapshotSource {
+        SnapshotSource {
             frozen: self.namespace.freeze(),
             cluster: self.config.cluster,
             membership: self.membership.clone(),
@@ -329,7 +330,7 @@ impl Node {
         self.disk.next.snapshot.push(SnapshotWrite::Begin { index, term });
         // The new tree shares its unchanged znodes with the present one, which saves memory.
         let decoder = Decoder::new(self.config.cluster).sharing(&self.namespace);
-        let mut incoming = Incoming::new(from, id, decoder, tick);
+        let mut incoming = IncomingSnapshot::new(from, id, decoder, tick);
         self.send(from, incoming.pull_from(from, tick));
         self.transfers.incoming = Some(incoming);
     }

@@ -23,7 +23,7 @@ use crate::{
     node::{
         cluster::membership::Membership,
         run_loop::ready::SnapshotWrite,
-        snapshot::{incoming::Incoming, outgoing::Outgoing, pace::Pace},
+        snapshot::{incoming::IncomingSnapshot, outgoing::OutgoingSnapshot, pace::ChunkPace},
     },
     wire::Chunk,
 };
@@ -40,8 +40,8 @@ pub(crate) struct SnapshotId {
 pub(crate) struct Local {
     pub(crate) id: SnapshotId,
     /// The schedule by which the chunks are spread over ticks.
-    pub(crate) pace: Pace,
-    stream: Stream,
+    pub(crate) pace: ChunkPace,
+    stream: SnapshotStream,
     /// Whether the write that creates the snapshot's file has been issued.
     has_begun: bool,
 }
@@ -73,14 +73,14 @@ pub struct Image {
 #[derive(Clone, Debug)]
 enum Content {
     /// The state of a member in this process, which is encoded on demand.
-    Frozen(Box<Source>),
+    Frozen(Box<SnapshotSource>),
     /// An encoded image received from a member.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only drivers receive one"))]
     Received { zxid: Zxid, lineage: Lineage, chunks: Arc<[Bytes]> },
 }
 
 impl Image {
-    pub(crate) fn new(index: u64, source: Source) -> Self {
+    pub(crate) fn new(index: u64, source: SnapshotSource) -> Self {
         Self { index, content: Content::Frozen(Box::new(source)) }
     }
 
@@ -204,7 +204,7 @@ impl fmt::Debug for Image {
 
 /// An iterator over the chunks of an [`Image`].
 enum ImageChunks {
-    Encoding(Box<Stream>),
+    Encoding(Box<SnapshotStream>),
     Received { chunks: Arc<[Bytes]>, position: usize },
 }
 
@@ -246,7 +246,7 @@ pub struct BackupSummary {
 
 /// A frozen state, and the metadata that a snapshot of it needs.
 #[derive(Clone, Debug)]
-pub(crate) struct Source {
+pub(crate) struct SnapshotSource {
     pub(crate) frozen: Frozen,
     pub(crate) cluster: ClusterId,
     pub(crate) membership: Membership,
@@ -254,7 +254,7 @@ pub(crate) struct Source {
 
 /// A sequential encoder for one snapshot.
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct SnapshotStream {
     encoder: Encoder,
     /// The next chunk. It is encoded in advance, so that the last chunk can be recognized.
     next: Option<Bytes>,
@@ -263,18 +263,18 @@ pub(super) struct Stream {
     crc: u32,
 }
 
-impl Source {
+impl SnapshotSource {
     /// Returns an encoder at the start of the snapshot, for chunks of about `chunk_bytes`.
-    pub(super) fn stream(&self, chunk_bytes: usize) -> Stream {
+    pub(super) fn stream(&self, chunk_bytes: usize) -> SnapshotStream {
         // `removed` has the ids of the former members.
         let (members, removed) = self.membership.encode();
         let mut encoder = Encoder::new(self.frozen.clone(), self.cluster, members, removed);
         let next = encoder.next_chunk(chunk_bytes);
-        Stream { encoder, next, offset: 0, crc: 0 }
+        SnapshotStream { encoder, next, offset: 0, crc: 0 }
     }
 }
 
-impl Stream {
+impl SnapshotStream {
     /// Returns the offset of the next chunk.
     pub(super) fn offset(&self) -> u64 {
         self.offset
@@ -294,9 +294,9 @@ impl Stream {
 }
 
 impl Local {
-    pub(crate) fn new(id: SnapshotId, source: &Source, chunk_bytes: usize) -> Self {
+    pub(crate) fn new(id: SnapshotId, source: &SnapshotSource, chunk_bytes: usize) -> Self {
         let stream = source.stream(chunk_bytes);
-        Self { id, pace: Pace::default(), stream, has_begun: false }
+        Self { id, pace: ChunkPace::default(), stream, has_begun: false }
     }
 
     /// Returns the number of bytes written so far.
@@ -342,10 +342,10 @@ pub(crate) fn decode(decoder: Decoder) -> Result<(Namespace, Membership), String
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     /// Transfers to members that lack entries which the log no longer has.
-    pub(crate) outgoing: SmallMap<NodeId, Outgoing>,
+    pub(crate) outgoing: SmallMap<NodeId, OutgoingSnapshot>,
     /// Transfers to quarantined members, which replace their diverged state with the copy.
-    pub(crate) to_quarantined: SmallMap<NodeId, Outgoing>,
-    pub(crate) incoming: Option<Incoming>,
+    pub(crate) to_quarantined: SmallMap<NodeId, OutgoingSnapshot>,
+    pub(crate) incoming: Option<IncomingSnapshot>,
     pub(crate) local: Option<Local>,
 }
 
@@ -386,9 +386,9 @@ impl Transfers {
 /// Removes and returns the transfers that match `is_over`, or `None` if there are none, which is
 /// the form that `garbage.add` takes.
 pub(crate) fn remove_matching(
-    from: &mut SmallMap<NodeId, Outgoing>,
-    is_over: impl Fn(&Outgoing) -> bool,
-) -> Option<Vec<Outgoing>> {
+    from: &mut SmallMap<NodeId, OutgoingSnapshot>,
+    is_over: impl Fn(&OutgoingSnapshot) -> bool,
+) -> Option<Vec<OutgoingSnapshot>> {
     let mut over = Vec::new();
     while let Some((&to, _)) = from.iter().find(|(_, outgoing)| is_over(outgoing)) {
         over.extend(from.remove(&to));

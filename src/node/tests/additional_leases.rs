@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     LeaseId, LeaseStat,
-    command::{Batch, Entry, KeepAlive},
+    command::{CommandBatch, Entry, KeepAlive},
 };
 
 /// A TTL with which a session outlasts the test without keep-alives.
@@ -320,7 +320,7 @@ fn piled_up_expiries_are_spread() {
             Err(_) => continue,
         };
         let before = ended.len();
-        while let Some(Ok(command)) = Batch::next_command(&mut commands) {
+        while let Some(Ok(command)) = CommandBatch::next_command(&mut commands) {
             if let Command::Expire { lease } = command {
                 ended.push(lease);
             }

@@ -7,7 +7,7 @@
 
 use super::*;
 use crate::{
-    command::Batch,
+    command::CommandBatch,
     wire::{Body, Forward},
 };
 
@@ -130,7 +130,7 @@ fn forwarded_bytes_that_are_no_commands_never_reach_the_log() {
     cluster.run(2);
     assert!(!cluster.exists(leader, "/good"));
     // The complete command is decodable, so the truncation caused its refusal.
-    assert!(Batch(good).next_command().is_some());
+    assert!(CommandBatch(good).next_command().is_some());
 }
 
 const LONGEST: usize = crate::Path::BYTES_MAX;

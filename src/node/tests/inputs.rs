@@ -113,7 +113,7 @@ fn raft_gets_no_input_while_a_write_is_held_back() {
 fn only_a_running_member_of_a_cluster_campaigns_on_request() {
     let mut unfounded = Cluster::new(3);
     unfounded.node(id(1)).campaign();
-    assert_eq!(unfounded.node(id(1)).consensus.role(), crate::consensus::Role::Follower);
+    assert_eq!(unfounded.node(id(1)).consensus.role(), crate::consensus::RaftRole::Follower);
 
     let (mut cluster, _, at) = elected();
     let node = cluster.node(at);

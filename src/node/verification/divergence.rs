@@ -37,8 +37,8 @@ use crate::{
     node::{
         Ended, Node, StepError,
         snapshot::{
-            incoming::{Incoming, Received},
-            outgoing::Outgoing,
+            incoming::{IncomingSnapshot, Received},
+            outgoing::OutgoingSnapshot,
             transfer::{SnapshotId, remove_matching},
         },
         verification::{
@@ -218,7 +218,8 @@ impl Node {
             {
                 let id = SnapshotId { index, term };
                 let cluster = self.config.cluster;
-                let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
+                let incoming =
+                    IncomingSnapshot::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
                 // Earlier votes were for the index of another copy. The new ones are requested now,
                 // so that they can arrive during the transfer.
@@ -341,7 +342,8 @@ impl Node {
         let id = SnapshotId { index, term };
         // A repeated request keeps the transfer in progress, unless the state has advanced since.
         if self.transfers.to_quarantined.get(&to).is_none_or(|transfer| transfer.id != id) {
-            let outgoing = Outgoing::new(id, self.snapshot_source(), &self.config, self.clock.tick);
+            let outgoing =
+                OutgoingSnapshot::new(id, self.snapshot_source(), &self.config, self.clock.tick);
             self.drain.garbage.add(self.transfers.to_quarantined.insert(to, outgoing));
         }
         self.send(to, Body::StateOffer { index, term });

@@ -18,7 +18,7 @@ use crate::{
     node::{
         cluster::membership::Membership,
         reporting::status::{Divergence, Mismatch},
-        snapshot::incoming::Incoming,
+        snapshot::incoming::IncomingSnapshot,
         verification::digests::{Digests, Minority, majority},
     },
     wire::{Body, MARKS_MAX},
@@ -96,7 +96,7 @@ pub(in crate::node) enum Phase {
     /// Requesting the state of a peer.
     RequestState,
     /// Receiving the peer's state.
-    Fetch(Box<Incoming>),
+    Fetch(Box<IncomingSnapshot>),
     /// Waiting for a majority of the voters in the received state to confirm its digest.
     Verify(Box<ReceivedState>),
 }

@@ -28,7 +28,7 @@ use thiserror::Error;
 
 pub(crate) use self::{client::ClientChannels, packet::Packet};
 use self::{
-    packet::{Ack, HEADER_BYTES, PACKET_BYTES_MAX, Segment, WINDOW},
+    packet::{Ack, FrameSegment, HEADER_BYTES, PACKET_BYTES_MAX, WINDOW},
     sender::Sender,
 };
 #[cfg(any(test, feature = "sim"))]
@@ -43,7 +43,7 @@ pub(crate) struct Channel {
     /// The first segment that has not been consumed.
     next: u64,
     /// The received segments from `next` on.
-    received: BTreeMap<u64, Segment>,
+    received: BTreeMap<u64, FrameSegment>,
     /// The consumed part of an incomplete frame.
     frame: Vec<u8>,
     /// Whether an acknowledgement must be sent, even if there is no segment to carry it.
@@ -70,7 +70,7 @@ impl Channel {
     }
 
     /// Processes the contents of a data packet.
-    pub(crate) fn receive(&mut self, ack: Ack, segment: Option<Segment>, now: Duration) {
+    pub(crate) fn receive(&mut self, ack: Ack, segment: Option<FrameSegment>, now: Duration) {
         self.sender.acknowledge(&ack, now);
         let Some(segment) = segment else { return };
         // A duplicate is acknowledged too, because the earlier acknowledgement may have been lost.
@@ -116,7 +116,7 @@ impl Channel {
         segments.into_iter().map(|segment| self.encode(ack, Some(segment))).collect()
     }
 
-    fn encode(&self, ack: Ack, segment: Option<Segment>) -> Bytes {
+    fn encode(&self, ack: Ack, segment: Option<FrameSegment>) -> Bytes {
         let packet = Packet::Data { token: self.token, ack, segment }.encode();
         let bytes_max = self.sender.segment_bytes + HEADER_BYTES;
         debug_assert!(packet.len() <= bytes_max, "a packet exceeds {bytes_max} bytes");

@@ -31,7 +31,7 @@ pub(crate) enum Packet {
     /// Either side has closed the channel, or the member does not know the token.
     Close { token: u64 },
     /// An acknowledgement, with or without a segment.
-    Data { token: u64, ack: Ack, segment: Option<Segment> },
+    Data { token: u64, ack: Ack, segment: Option<FrameSegment> },
 }
 
 /// The segments that a receiver has.
@@ -45,7 +45,7 @@ pub(crate) struct Ack {
 
 /// A part of a frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Segment {
+pub(crate) struct FrameSegment {
     pub(super) number: u64,
     pub(super) bytes: Bytes,
     pub(super) ends_frame: bool,
@@ -76,8 +76,8 @@ impl Packet {
             Self::Data { token, ack, segment } => {
                 out.put_u8(match segment {
                     None => ACK,
-                    Some(Segment { ends_frame: false, .. }) => DATA,
-                    Some(Segment { ends_frame: true, .. }) => LAST_DATA,
+                    Some(FrameSegment { ends_frame: false, .. }) => DATA,
+                    Some(FrameSegment { ends_frame: true, .. }) => LAST_DATA,
                 });
                 out.put_u64_le(*token);
                 out.put_u64_le(ack.next);
@@ -118,7 +118,7 @@ impl Packet {
             }
             DATA | LAST_DATA => {
                 let ack = Ack::decode(&mut rest)?;
-                let segment = Segment {
+                let segment = FrameSegment {
                     number: rest.try_get_u64_le().ok()?,
                     // Copied, because the message may keep a much larger buffer alive.
                     bytes: Bytes::copy_from_slice(rest),

@@ -11,7 +11,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::packet::{Ack, Segment, WINDOW};
+use super::packet::{Ack, FrameSegment, WINDOW};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{check_consecutive, ensure};
 
@@ -40,7 +40,7 @@ pub(super) struct Sender {
 /// A segment in the window.
 #[derive(Debug)]
 struct Sent {
-    segment: Segment,
+    segment: FrameSegment,
     state: State,
     /// The number of the segment's last transmission, or 0 before the first.
     transmission: u64,
@@ -150,7 +150,7 @@ impl Sender {
         &mut self,
         now: Duration,
         mut next_frame: impl FnMut() -> Option<Bytes>,
-    ) -> Vec<Segment> {
+    ) -> Vec<FrameSegment> {
         self.detect_losses(now);
         let in_flight = self.window.iter().filter(|sent| sent.state == State::InFlight).count();
         let room = self.congestion.limit.saturating_sub(in_flight);
@@ -193,7 +193,7 @@ impl Sender {
         let Some(mut rest) = self.unsent.take().or_else(next_frame) else { return false };
         let bytes = rest.split_to(rest.len().min(self.segment_bytes));
         self.window.push_back(Sent {
-            segment: Segment { number: self.next_number, bytes, ends_frame: rest.is_empty() },
+            segment: FrameSegment { number: self.next_number, bytes, ends_frame: rest.is_empty() },
             state: State::Due,
             transmission: 0,
             sent_at: Duration::ZERO,

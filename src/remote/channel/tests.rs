@@ -165,7 +165,7 @@ fn a_frame_above_the_limit_is_refused_before_it_is_complete() {
 
 #[test]
 fn packets_survive_encoding_and_damaged_ones_are_ignored() {
-    let segment = Segment { number: 9, bytes: "data".into(), ends_frame: true };
+    let segment = FrameSegment { number: 9, bytes: "data".into(), ends_frame: true };
     // This acknowledges all segments below the first number, and the first and the last of the 255
     // that may follow it.
     let ack = Ack::new(u64::MAX - 300, [u64::MAX - 299, u64::MAX - 45].into_iter());
@@ -193,7 +193,7 @@ fn packets_survive_encoding_and_damaged_ones_are_ignored() {
 fn broken_invariants_are_detected() {
     let valid = || {
         let mut channel = Channel::new(7, LIMIT, MILLISECOND);
-        let segment = Segment { number: 1, bytes: "a".into(), ends_frame: true };
+        let segment = FrameSegment { number: 1, bytes: "a".into(), ends_frame: true };
         channel.receive(Ack::default(), Some(segment), Duration::ZERO);
         channel
     };
@@ -214,7 +214,7 @@ fn broken_invariants_are_detected() {
 fn a_packet_above_the_size_limit_is_ignored() {
     for (excess, is_valid) in [(0, true), (1, false)] {
         let bytes = vec![0; PACKET_BYTES_MAX - HEADER_BYTES + excess].into();
-        let segment = Some(Segment { number: 0, bytes, ends_frame: true });
+        let segment = Some(FrameSegment { number: 0, bytes, ends_frame: true });
         let encoded = Packet::Data { token: 2, ack: Ack::default(), segment }.encode();
         assert_eq!(Packet::decode(&encoded).is_some(), is_valid);
     }

@@ -13,11 +13,11 @@ use crate::{
 
 /// The known addresses of members, each with its recent history.
 #[derive(Debug)]
-pub(super) struct Candidates(SmallMap<String, Candidate>);
+pub(super) struct CandidateAddresses(SmallMap<String, CandidateAddress>);
 
 /// The recent history of one address.
 #[derive(Debug, Default)]
-struct Candidate {
+struct CandidateAddress {
     /// Whether the application has given the address. Such an address is never forgotten.
     is_given: bool,
     /// Whether a member has reported the address as that of a voter.
@@ -27,7 +27,7 @@ struct Candidate {
     /// The number of failures since a member last served the client.
     failures: u32,
     /// The last of those failures, with its error message.
-    failure: Option<(Failure, String)>,
+    failure: Option<(DialFailure, String)>,
     /// The end of the backoff after the last failure.
     retry_at: Duration,
     /// The time until which the other addresses get their turn first.
@@ -36,7 +36,7 @@ struct Candidate {
 
 /// The way in which an address has failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Failure {
+pub(super) enum DialFailure {
     /// No connection was established.
     Unreachable,
     /// The member has closed the connection, or said that it cannot serve.
@@ -45,11 +45,11 @@ pub(super) enum Failure {
     Abandoned,
 }
 
-impl Candidates {
+impl CandidateAddresses {
     pub(super) fn new(given: Vec<String>) -> Self {
-        let candidates = given
-            .into_iter()
-            .map(|address| (address, Candidate { is_given: true, ..Candidate::default() }));
+        let candidates = given.into_iter().map(|address| {
+            (address, CandidateAddress { is_given: true, ..CandidateAddress::default() })
+        });
         Self(candidates.collect_small_map())
     }
 
@@ -100,7 +100,7 @@ impl Candidates {
     pub(super) fn fail(
         &mut self,
         address: &str,
-        failure: Failure,
+        failure: DialFailure,
         why: String,
         now: Duration,
         random: f64,
@@ -112,7 +112,7 @@ impl Candidates {
         // together do not retry together.
         let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
         candidate.retry_at = now.saturating_add(backoff);
-        if failure == Failure::Abandoned {
+        if failure == DialFailure::Abandoned {
             candidate.avoided_until = now.saturating_add(AVOIDANCE);
         }
         candidate.is_dialed = false;
@@ -151,17 +151,17 @@ impl Candidates {
     }
 
     /// Returns the entries of [`waiting`](Self::waiting) that may be dialed at `now`.
-    fn due(&self, now: Duration) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
+    fn due(&self, now: Duration) -> impl Iterator<Item = (&String, &CandidateAddress, Duration)> {
         self.waiting().filter(move |(_, _, due_at)| *due_at <= now)
     }
 
     /// Returns the addresses that may be dialed, each with the time from which it is due.
-    fn waiting(&self) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
+    fn waiting(&self) -> impl Iterator<Item = (&String, &CandidateAddress, Duration)> {
         // The preferred addresses and the others each have their own limit of sockets, so that
         // silent learners never hold up a voter.
         let preferred_have_room = self.has_room(true);
         let others_have_room = self.has_room(false);
-        let has_alternative = self.0.values().any(Candidate::may_serve);
+        let has_alternative = self.0.values().any(CandidateAddress::may_serve);
         self.0
             .iter()
             .filter(move |(_, candidate)| {
@@ -181,7 +181,7 @@ impl Candidates {
     }
 }
 
-impl Candidate {
+impl CandidateAddress {
     /// Returns the time from which the address may be dialed. `has_alternative` says whether any
     /// address [may serve](Self::may_serve) the client.
     fn due_at(&self, has_alternative: bool) -> Duration {
@@ -208,16 +208,16 @@ impl Candidate {
 
     /// Returns whether the address is untried, or has a member that may serve after an election.
     fn may_serve(&self) -> bool {
-        matches!(self.failure, None | Some((Failure::Declined, _)))
+        matches!(self.failure, None | Some((DialFailure::Declined, _)))
     }
 }
 
 /// The backoff after the first failure of an address, and the limit of its doubling.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The time for which an address is avoided after `Failure::Abandoned`. It covers an election or a
-/// distant handshake. It is limited because the other members may go on declining the client, while
-/// the avoided one has recovered.
+/// The time for which an address is avoided after `DialFailure::Abandoned`. It covers an election
+/// or a distant handshake. It is limited because the other members may go on declining the client,
+/// while the avoided one has recovered.
 const AVOIDANCE: Duration = Duration::from_secs(2);
 /// The number of sockets that may be open to preferred addresses, and also to the others.
 const DIALS_MAX: usize = 32;

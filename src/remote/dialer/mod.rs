@@ -24,14 +24,14 @@ use std::{collections::VecDeque, fmt, time::Duration};
 
 use slog::{Logger, debug, info, warn};
 
-use self::candidates::{Candidates, Failure};
+use self::candidates::{CandidateAddresses, DialFailure};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::ensure;
 use crate::{collections::SmallMap, mutant::Mutant, remote::Link};
 
 /// The search for a member that serves a link.
 pub(crate) struct Dialer {
-    candidates: Candidates,
+    candidates: CandidateAddresses,
     /// Returns a number from 0 to 1.
     random: Box<dyn FnMut() -> f64 + Send>,
     logger: Logger,
@@ -94,7 +94,7 @@ impl Dialer {
         random: impl FnMut() -> f64 + Send + 'static,
     ) -> Self {
         Self {
-            candidates: Candidates::new(given),
+            candidates: CandidateAddresses::new(given),
             random: Box::new(random),
             logger,
             sockets: SmallMap::new(),
@@ -134,9 +134,9 @@ impl Dialer {
         // If the link has already decided to leave this member, its reason is the more exact one.
         self.sync_with_link(link, now);
         if self.current == Some(id) {
-            self.end_connection(Failure::Declined, why.to_string(), link, now);
+            self.end_connection(DialFailure::Declined, why.to_string(), link, now);
         } else if self.sockets.contains_key(&id) {
-            self.record_failure(id, Failure::Unreachable, why.to_string(), link, now);
+            self.record_failure(id, DialFailure::Unreachable, why.to_string(), link, now);
             self.failed_dials += 1;
             // Warn after 1, 2, 4, ... rounds over all addresses, so that an outage logs little.
             let rounds = self.failed_dials / self.candidates.len();
@@ -234,7 +234,7 @@ impl Dialer {
         let Some(current) = self.current else { return };
         if let Some(why) = link.reason_to_leave().map(str::to_owned) {
             let failure =
-                if link.was_turned_away() { Failure::Declined } else { Failure::Abandoned };
+                if link.was_turned_away() { DialFailure::Declined } else { DialFailure::Abandoned };
             self.end_connection(failure, why, link, now);
             self.actions.push_back(DialAction::Close(current));
         } else if !self.is_settled && link.has_accepted_member() {
@@ -279,9 +279,15 @@ impl Dialer {
     }
 
     /// Disconnects the link from its socket, and starts the random pause before the next dial.
-    fn end_connection(&mut self, failure: Failure, why: String, link: &mut Link, now: Duration) {
+    fn end_connection(
+        &mut self,
+        failure: DialFailure,
+        why: String,
+        link: &mut Link,
+        now: Duration,
+    ) {
         let Some(id) = self.current.take() else { return };
-        self.was_declined_at_once = !self.is_settled && failure == Failure::Declined;
+        self.was_declined_at_once = !self.is_settled && failure == DialFailure::Declined;
         self.is_settled = false;
         self.pause = Some((now, (self.random)()));
         link.disconnected();
@@ -292,7 +298,7 @@ impl Dialer {
     fn record_failure(
         &mut self,
         id: SocketId,
-        failure: Failure,
+        failure: DialFailure,
         why: String,
         link: &mut Link,
         now: Duration,

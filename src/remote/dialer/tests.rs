@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use bytes::BytesMut;
 
-use super::{Candidates, DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
+use super::{CandidateAddresses, DialAction, Dialer, HANDSHAKE_TIMEOUT, Socket, SocketId};
 use crate::{
     Lineage,
     invariant::assert_detected,
@@ -356,7 +356,7 @@ fn the_member_in_use_stays_known_although_it_does_not_list_itself() {
 
 #[test]
 fn no_more_addresses_are_learned_beyond_a_limit_but_the_known_ones_are_updated() {
-    let mut candidates = Candidates::new(Vec::new());
+    let mut candidates = CandidateAddresses::new(Vec::new());
     let addresses = Vec::from_iter((0..1_100).map(|number| format!("member-{number}")));
     candidates.learn(ReportedAddresses { addresses, voters: 0, is_complete: false });
     assert_eq!(candidates.len(), 1_024);

@@ -56,7 +56,7 @@ use self::{
     liveness::Liveness,
     requests::Pending,
     rollback::RollbackCheck,
-    sessions::{Attempt, LinkSession, Reattachment, Takeover},
+    sessions::{LinkSession, Reattachment, SessionAttempt, SessionTakeover},
     watches::LinkWatch,
     windows::{ReceiveWindow, SendWindow},
 };
@@ -124,13 +124,13 @@ pub(crate) struct Link {
     /// The sessions whose requests are paced after a refusal, or were until recently.
     throttles: BTreeMap<SessionId, throttle::Throttle>,
     /// Open and attach requests in flight, by number.
-    attach_attempts: BTreeMap<u64, Attempt>,
+    attach_attempts: BTreeMap<u64, SessionAttempt>,
     /// The link's latest attempt to attach each of its sessions again.
     reattachments: BTreeMap<SessionId, Reattachment>,
     /// The application's latest attempt to take over each session from another client, until the
     /// result is known. It is kept apart from `sessions`, because it must outlive an attachment of
     /// that session that the link already has.
-    takeovers: BTreeMap<SessionId, Takeover>,
+    takeovers: BTreeMap<SessionId, SessionTakeover>,
     /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
     /// The watches and claims, by number.

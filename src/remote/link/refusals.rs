@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::{Link, LinkEvent, requests::Operation};
+use super::{Link, LinkEvent, requests::PendingOperation};
 use crate::{
     id::SessionId,
     request::{Detach, Disposition, Request, SubmitError, Ticket},
@@ -103,7 +103,7 @@ impl Link {
     fn report_refusal(&mut self, number: u64, error: SubmitError) {
         let Some(pending) = self.pending.get(&number) else { return };
         let is_close =
-            matches!(pending.operation, Operation::Request(Request::CloseSession { .. }));
+            matches!(pending.operation, PendingOperation::Request(Request::CloseSession { .. }));
         let sequence = pending.operation.sequence();
         if let Some((session, _)) = sequence {
             // A write that has timed out must be applied before any later one. That is impossible
@@ -136,7 +136,7 @@ impl Link {
                 continue;
             }
             match &mut pending.operation {
-                Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
+                PendingOperation::Request(Request::CloseSession { seq }) if close.is_none() => {
                     seq.seq = freed_seq;
                     close = Some(number);
                 }

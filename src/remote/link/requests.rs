@@ -35,7 +35,7 @@ use crate::{
 /// A request that has no response yet.
 #[derive(Debug)]
 pub(super) struct Pending {
-    pub(super) operation: Operation,
+    pub(super) operation: PendingOperation,
     pub(super) requested_at: Duration,
     /// The size of the transaction, or 0 for any other request.
     pub(super) bytes: usize,
@@ -69,22 +69,22 @@ impl Pending {
             // A retry needs a new secret, which is impossible if the application has chosen it.
             // With the same secret, a delayed copy of the first attempt could move the session back
             // to the old member.
-            Operation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
-            Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
+            PendingOperation::Request(Request::OpenSession { .. }) => self.has_generated_secret,
+            PendingOperation::Request(Request::Attach { .. }) | PendingOperation::Read(_) => true,
             // Only a sequence number keeps a repeated write from being applied twice.
-            Operation::Request(_) => self.operation.sequence().is_some(),
+            PendingOperation::Request(_) => self.operation.sequence().is_some(),
         }
     }
 }
 
 /// The content of a pending request.
 #[derive(Clone, Debug)]
-pub(super) enum Operation {
+pub(super) enum PendingOperation {
     Request(Request),
     Read(Read),
 }
 
-impl Operation {
+impl PendingOperation {
     /// Returns the session and sequence number, if this is a session's write.
     pub(super) fn sequence(&self) -> Option<(SessionId, u64)> {
         match self {
@@ -166,7 +166,7 @@ impl Link {
             Request::CloseSession { seq } => self.check_held(seq.session, seq.epoch)?,
             _ => {}
         }
-        self.accept(Operation::Request(request), bytes)
+        self.accept(PendingOperation::Request(request), bytes)
     }
 
     /// Returns the highest sequence number whose reply may be acknowledged. A later write can fail
@@ -194,7 +194,7 @@ impl Link {
                 return Err(SubmitError::Limit { limit: LimitName::PathBytes, value, max });
             }
         }
-        self.accept(Operation::Read(read), 0)
+        self.accept(PendingOperation::Read(read), 0)
     }
 
     /// Refuses a message that the connected member cannot decode.
@@ -238,7 +238,7 @@ impl Link {
     }
 
     /// Makes a checked request pending, and sends it if possible. Fails if too many are pending.
-    fn accept(&mut self, operation: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
+    fn accept(&mut self, operation: PendingOperation, bytes: usize) -> Result<Ticket, SubmitError> {
         if self.pending.len() >= PENDING_MAX {
             let max = PENDING_MAX as u64;
             return Err(SubmitError::Overloaded { what: "requests in flight", max });
@@ -259,7 +259,7 @@ impl Link {
             self.awaited_writes.insert((session, number));
         }
         self.pending_bytes += bytes;
-        if let Operation::Request(Request::CloseSession { seq }) = &operation {
+        if let PendingOperation::Request(Request::CloseSession { seq }) = &operation {
             self.mark_closing(seq.session, number);
         }
         let pending = Pending {
@@ -318,8 +318,8 @@ impl Link {
         }
 
         let what = match pending.operation.clone() {
-            Operation::Read(read) => ClientPayload::Read(self.make_monotonic(read)),
-            Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
+            PendingOperation::Read(read) => ClientPayload::Read(self.make_monotonic(read)),
+            PendingOperation::Request(Request::OpenSession { secret, ttl, identities }) => {
                 // Rule 1: a delayed copy of the previous attempt must not be mistaken for this one.
                 let is_retry = pending.was_sent && !Mutant::SecretKept.active();
                 let secret = if is_retry { self.generate_secret() } else { Some(secret) };
@@ -330,25 +330,25 @@ impl Link {
             }
             // The attach waits for a pending close of its session. It would otherwise overtake that
             // close, whose epoch would then be outdated.
-            Operation::Request(Request::Attach { session, .. })
+            PendingOperation::Request(Request::Attach { session, .. })
                 if self.sessions.get(&session).is_some_and(|own| own.close_request.is_some()) =>
             {
                 return;
             }
             // The application's attach takes the session from another client. That needs several
             // requests, which `take_over` sends itself.
-            Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
+            PendingOperation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_over(number, session, secret, epoch);
             }
             // Rule 7: a close waits until all earlier writes are answered, because it discards the
             // session's retained replies.
-            Operation::Request(Request::CloseSession { seq })
+            PendingOperation::Request(Request::CloseSession { seq })
                 if self.first_write_of(seq.session) != Some(number)
                     && !Mutant::ClosesFirst.active() =>
             {
                 return;
             }
-            Operation::Request(mut request) => {
+            PendingOperation::Request(mut request) => {
                 if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } =
                     &mut request
                 {
@@ -423,10 +423,10 @@ impl Link {
     /// Returns the position of a request in its session, if it is a session's write.
     pub(super) fn seq_mut(&mut self, number: u64) -> Option<&mut Seq> {
         match &mut self.pending.get_mut(&number)?.operation {
-            Operation::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
-                Some(seq)
-            }
-            Operation::Request(_) | Operation::Read(_) => None,
+            PendingOperation::Request(
+                Request::SessionTxn { seq, .. } | Request::CloseSession { seq },
+            ) => Some(seq),
+            PendingOperation::Request(_) | PendingOperation::Read(_) => None,
         }
     }
 
@@ -478,7 +478,7 @@ impl Link {
         let mut abandoned = Vec::new();
         for (&number, pending) in &self.pending {
             let is_waiting_read =
-                matches!(pending.operation, Operation::Read(_)) && !pending.in_flight;
+                matches!(pending.operation, PendingOperation::Read(_)) && !pending.in_flight;
             if is_waiting_read && is_abandoned(Ticket(number)) {
                 abandoned.push(number);
             }
@@ -513,10 +513,12 @@ impl Link {
         }
 
         let error = match pending.operation {
-            Operation::Read(_) => RequestError::TimedOut,
-            Operation::Request(_) if pending.was_sent => RequestError::Unknown(Unknown::TimedOut),
+            PendingOperation::Read(_) => RequestError::TimedOut,
+            PendingOperation::Request(_) if pending.was_sent => {
+                RequestError::Unknown(Unknown::TimedOut)
+            }
             // Unlike a timeout, this error tells the caller that the write has had no effect.
-            Operation::Request(_) => RequestError::NoLeader,
+            PendingOperation::Request(_) => RequestError::NoLeader,
         };
         // A page that is still on its way keeps its place among the pages in flight.
         let awaits_page = self.send_window.has_sent(number) && pending.operation.page().is_some();
@@ -532,11 +534,11 @@ impl Link {
         let ticket = Ticket(number);
         let zxid = self.seen_zxid;
         self.emit(match pending.operation {
-            Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
-            Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
+            PendingOperation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
+            PendingOperation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
                 Output::Session { ticket, result: Err(error) }
             }
-            Operation::Request(_) => Output::Reply { ticket, zxid, result: Err(error) },
+            PendingOperation::Request(_) => Output::Reply { ticket, zxid, result: Err(error) },
         });
     }
 
@@ -570,15 +572,17 @@ impl Link {
             // A session that has moved still exists, so its close has not succeeded.
             let has_ended = cause != Detach::Moved;
             self.emit(match pending.operation {
-                Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
+                PendingOperation::Read(_) => {
+                    Output::Read { ticket, zxid, result: Err(ended.into()) }
+                }
                 // The session has ended, which is what the close has asked for.
-                Operation::Request(Request::CloseSession { .. }) if has_ended => {
+                PendingOperation::Request(Request::CloseSession { .. }) if has_ended => {
                     Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
                 }
-                Operation::Request(_) if has_ended && !pending.was_sent => {
+                PendingOperation::Request(_) if has_ended && !pending.was_sent => {
                     Output::Reply { ticket, zxid, result: Err(ended.into()) }
                 }
-                Operation::Request(_) => {
+                PendingOperation::Request(_) => {
                     let result = Err(RequestError::Unknown(Unknown::SessionEnded));
                     Output::Reply { ticket, zxid, result }
                 }

@@ -10,7 +10,7 @@
 
 use super::{
     Link,
-    requests::{Operation, Pending},
+    requests::{Pending, PendingOperation},
 };
 use crate::{
     id::Zxid,
@@ -33,7 +33,7 @@ impl Link {
         };
         let ticket = Ticket(number);
         match (&pending.operation, result) {
-            (Operation::Read(_), Ok(Some(outcome))) => {
+            (PendingOperation::Read(_), Ok(Some(outcome))) => {
                 let Some(outcome) = read_outcome(outcome) else {
                     return self.leave("it sent an unexpected response");
                 };
@@ -41,22 +41,22 @@ impl Link {
                 self.remove_request(number);
                 self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
             }
-            (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
+            (PendingOperation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
                 // The member may only have detached the session, so the read waits. A later
                 // message, or the next connection, either ends the session or attaches it again.
                 self.mark_for_resend(number);
             }
-            (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
+            (PendingOperation::Request(Request::OpenSession { .. }), Err(error)) => {
                 // `attach_attempts` tracks the requests to open a session as well as those to
                 // attach one.
                 self.attach_attempts.remove(&number);
                 self.fail_request(number, error);
             }
             // A successful attach is answered with `Attached`, so any reply is a failure.
-            (Operation::Request(Request::Attach { .. }), result) => {
+            (PendingOperation::Request(Request::Attach { .. }), result) => {
                 self.attach_failed(number, result.err());
             }
-            (Operation::Request(_), result) if pending.operation.sequence().is_some() => {
+            (PendingOperation::Request(_), result) if pending.operation.sequence().is_some() => {
                 self.handle_write_reply(number, zxid, result);
             }
             (_, Err(error)) => {
@@ -67,12 +67,12 @@ impl Link {
                 self.fail_request(number, error);
             }
             // A write without a session, or a membership change.
-            (Operation::Request(_), Ok(outcome)) => {
+            (PendingOperation::Request(_), Ok(outcome)) => {
                 self.note_zxid(zxid);
                 self.remove_request(number);
                 self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
             }
-            (Operation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
+            (PendingOperation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
         }
     }
 
@@ -115,7 +115,7 @@ impl Link {
         if !pending.timeout_reported {
             self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
         }
-        if matches!(pending.operation, Operation::Request(Request::CloseSession { .. })) {
+        if matches!(pending.operation, PendingOperation::Request(Request::CloseSession { .. })) {
             return self.end_session(session, Detach::Closed);
         }
         // A close waits for all earlier responses, because it discards the retained replies.
@@ -135,7 +135,8 @@ impl Link {
         }
         // No caller waits for the response to a read that has timed out, or to a ping, which is the
         // link's own test of whether the member responds.
-        let Some(Pending { operation: Operation::Read(read), .. }) = self.pending.get(&number)
+        let Some(Pending { operation: PendingOperation::Read(read), .. }) =
+            self.pending.get(&number)
         else {
             return;
         };

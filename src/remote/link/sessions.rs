@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Link, keep_alives::KeptLease, requests::Operation};
+use super::{Link, keep_alives::KeptLease, requests::PendingOperation};
 use crate::{
     collections::CollectOrdered,
     id::{LeaseId, Secret, SessionId},
@@ -50,7 +50,7 @@ pub(super) struct LinkSession {
 
 /// An open or attach request in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt {
+pub(super) struct SessionAttempt {
     purpose: Purpose,
     secret: Secret,
     requested_at: Duration,
@@ -67,12 +67,12 @@ pub(super) struct Reattachment {
 /// An attempt to become the holder of a session. It is remembered after its call has timed out, so
 /// that a repeated call does not take this attempt for that of another client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Takeover {
+pub(super) struct SessionTakeover {
     epoch: u64,
     tried_at: Duration,
 }
 
-/// The reason for an [`Attempt`].
+/// The reason for an [`SessionAttempt`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Purpose {
     /// A call opens a session.
@@ -122,7 +122,8 @@ impl Link {
     }
 
     fn begin_attempt(&mut self, number: u64, purpose: Purpose, secret: Secret) {
-        self.attach_attempts.insert(number, Attempt { purpose, secret, requested_at: self.now });
+        self.attach_attempts
+            .insert(number, SessionAttempt { purpose, secret, requested_at: self.now });
     }
 
     /// Fails unless this client holds `session`. The session need not be attached to the current
@@ -220,7 +221,8 @@ impl Link {
 
     /// Handles a successful open or attach request, and sends all that has waited for the session.
     pub(super) fn handle_attached(&mut self, number: u64, attachment: Attachment) {
-        let Some(Attempt { purpose, secret, requested_at }) = self.attach_attempts.remove(&number)
+        let Some(SessionAttempt { purpose, secret, requested_at }) =
+            self.attach_attempts.remove(&number)
         else {
             // The caller no longer waits, so the session is left to expire.
             return;
@@ -263,7 +265,7 @@ impl Link {
             if let Some(call) = self.pending.get_mut(&number) {
                 let identities = Identities::none();
                 let attach = Request::Attach { session, secret, epoch, identities };
-                call.operation = Operation::Request(attach);
+                call.operation = PendingOperation::Request(attach);
                 self.continue_as_new_holder(number, session, epoch);
             }
         } else if self.remove_request(number).is_some() {
@@ -408,7 +410,7 @@ impl Link {
     /// Sends the requests to attach `session` that have waited for its close.
     fn send_attaches_of(&mut self, session: SessionId) {
         let attaches = self.pending.iter().filter(|(_, pending)| match pending.operation {
-            Operation::Request(Request::Attach { session: own, .. }) => own == session,
+            PendingOperation::Request(Request::Attach { session: own, .. }) => own == session,
             _ => false,
         });
         for number in attaches.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -434,7 +436,7 @@ impl Link {
 
     /// Remembers the epoch of the latest attempt to take over `session`.
     fn record_takeover(&mut self, session: SessionId, epoch: u64) {
-        self.takeovers.insert(session, Takeover { epoch, tried_at: self.now });
+        self.takeovers.insert(session, SessionTakeover { epoch, tried_at: self.now });
     }
 
     /// Forgets the takeovers that have timed out, and that no call has repeated.

@@ -35,7 +35,7 @@ pub(super) struct LinkWatch {
     /// The claim that this entry stands for, if any. See the module `claims`.
     pub(super) claim: Option<Claim>,
     /// The state of the content, if the watch belongs to a follower.
-    content: Option<Load>,
+    content: Option<FollowerLoading>,
     /// The newest zxid that the client had seen when it requested the content. Older content would
     /// move the follower back in time.
     content_floor: Zxid,
@@ -80,7 +80,7 @@ pub(super) enum Purpose {
 
 /// The progress of loading a follower's znodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Load {
+enum FollowerLoading {
     /// The znodes have not all arrived.
     Pending,
     /// The events from the time of the transfer have not all arrived.
@@ -91,7 +91,7 @@ enum Load {
 
 impl LinkWatch {
     fn needs_content(&self) -> bool {
-        self.content == Some(Load::Pending)
+        self.content == Some(FollowerLoading::Pending)
     }
 
     /// Returns whether the member may send edits in place of whole values. Only the follower of a
@@ -127,7 +127,7 @@ impl LinkWatch {
             self.failed_replays = FAILED_REPLAYS_MAX.min(self.failed_replays + 1);
         }
         if self.failed_replays == FAILED_REPLAYS_MAX && self.content.is_some() {
-            self.content = Some(Load::Pending);
+            self.content = Some(FollowerLoading::Pending);
         }
         self.disconnected();
     }
@@ -230,7 +230,7 @@ impl Link {
         match purpose {
             Purpose::Events => {}
             Purpose::Content => {
-                state.content = Some(Load::Pending);
+                state.content = Some(FollowerLoading::Pending);
                 // The progress notification shows that the follower has caught up.
                 state.wanted_progress = Some(Zxid::ZERO);
             }
@@ -303,7 +303,7 @@ impl Link {
     pub(super) fn reload_watch(&mut self, number: u64) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         let was_loading = watch.needs_content();
-        watch.content = Some(Load::Pending);
+        watch.content = Some(FollowerLoading::Pending);
         // A watch that is not requested gets the content with its next request, and one that is
         // loading gets it from the current transfer.
         if !was_loading && watch.is_requested {
@@ -421,7 +421,7 @@ impl Link {
             return;
         }
 
-        state.content = Some(Load::CatchingUp);
+        state.content = Some(FollowerLoading::CatchingUp);
         state.cursor = Some((zxid, lineage));
         let nodes = std::mem::take(&mut state.znodes);
         self.note_zxid(zxid);
@@ -493,8 +493,8 @@ impl Link {
         match state.content {
             // This notification comes from the old watch, which a reload is about to replace. It
             // does not show that the follower has caught up.
-            Some(Load::Pending) => return,
-            Some(_) => state.content = Some(Load::Done),
+            Some(FollowerLoading::Pending) => return,
+            Some(_) => state.content = Some(FollowerLoading::Done),
             None => {}
         }
         self.arming_watches.remove(&number);
@@ -544,8 +544,8 @@ impl Link {
             // A follower that has missed events is reloaded before any further response. If the
             // history runs out again during that reload, the watch ends, so that requests do not
             // wait forever.
-            WatchEnd::Compacted { .. } if watch.content == Some(Load::Done) => {
-                watch.content = Some(Load::Pending);
+            WatchEnd::Compacted { .. } if watch.content == Some(FollowerLoading::Done) => {
+                watch.content = Some(FollowerLoading::Pending);
                 watch.disconnected();
                 // While the watch lags, no request is sent. Otherwise responses may already be on
                 // their way, and only leaving the member discards them.

@@ -14,14 +14,14 @@ use std::{
     time::Duration,
 };
 
-use super::{Link, requests::Operation};
+use super::{Link, requests::PendingOperation};
 use crate::{
-    flow::{Admission, FairQueue, Flow, QueueTime, Source, Throughput},
+    flow::{FairQueue, Flow, FlowAdmission, QueueTime, Source, Throughput},
     id::SessionId,
     mutant::Mutant,
     namespace::outcome_bytes,
     op::Outcome,
-    remote::{ClientMessage, ClientPayload, ServerPayload, Traffic, server::UNANSWERED_MAX},
+    remote::{ClientMessage, ClientPayload, ServerPayload, TrafficClass, server::UNANSWERED_MAX},
     request::{Read, ReadOp, Request},
 };
 
@@ -130,20 +130,20 @@ impl SendWindow {
     }
 
     /// Decides whether a request of this flow and size may be sent now.
-    fn admission(&self, flow: Flow, bytes: u64) -> Admission {
+    fn admission(&self, flow: Flow, bytes: u64) -> FlowAdmission {
         let count = self.in_flight.len();
         let has_room = count < SHARED_COUNT_MAX && self.bytes < self.throughput.window();
         if has_room || Mutant::LinkSendsAll.active() {
-            return Admission::Take;
+            return FlowAdmission::Take;
         }
         // The window may be full of one busy flow's requests, which wait at the member. That must
         // not block the other flows, so a *light* flow, which has little in flight, may exceed the
         // window.
         let is_light = self.counts.get(&flow).is_none_or(|own| *own < LIGHT_COUNT_MAX);
         if is_light && count < COUNT_MAX && bytes <= LIGHT_BYTES_MAX {
-            Admission::Take
+            FlowAdmission::Take
         } else {
-            Admission::Park
+            FlowAdmission::Park
         }
     }
 
@@ -192,7 +192,7 @@ impl Link {
     fn next_from_outbox(&mut self) -> Option<ClientMessage> {
         while let Some(message) = self.outbox.pop_front() {
             // Keep-alives, attaches and control messages bypass the window.
-            if message.what.traffic() != Traffic::Windowed {
+            if message.what.traffic() != TrafficClass::Windowed {
                 return Some(message);
             }
             match self.flow_and_size(&message) {
@@ -210,7 +210,7 @@ impl Link {
                 Some((flow, bytes))
                     if self.send_window.waiting.is_empty()
                         && self.send_window.new_watches.is_empty()
-                        && self.send_window.admission(flow, bytes) == Admission::Take =>
+                        && self.send_window.admission(flow, bytes) == FlowAdmission::Take =>
                 {
                     return Some(message);
                 }
@@ -233,7 +233,7 @@ impl Link {
         }
         let next = waiting.pop(|_, message| match self.flow_and_size(message) {
             Some((flow, bytes)) => self.send_window.admission(flow, bytes),
-            None => Admission::Discard,
+            None => FlowAdmission::Discard,
         });
         self.send_window.waiting = waiting;
         next
@@ -255,7 +255,7 @@ impl Link {
     /// Records that a message has been put into a frame.
     pub(super) fn note_sent(&mut self, message: &ClientMessage) {
         let number = message.number;
-        if message.what.traffic() == Traffic::Windowed {
+        if message.what.traffic() == TrafficClass::Windowed {
             if let Some((flow, bytes)) = self.flow_and_size(message) {
                 let is_list = is_list(&message.what);
                 self.send_window.sent(number, Sent { flow, bytes, at: self.now, is_list });
@@ -318,7 +318,7 @@ impl Link {
             _ => {
                 let pending = self.pending.get(&message.number)?;
                 let flow = match &pending.operation {
-                    Operation::Request(Request::OpenSession { .. }) => {
+                    PendingOperation::Request(Request::OpenSession { .. }) => {
                         Flow::Openings(Source::Local)
                     }
                     operation => flow_of(operation.session()),

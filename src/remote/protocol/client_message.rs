@@ -13,7 +13,7 @@ use std::{num::NonZeroU32, time::Duration};
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
 
-use super::{ProtocolError, Records, codes};
+use super::{FrameItems, ProtocolError, codes};
 use crate::{
     command::{
         list_from_record, list_to_record, step_from_record, step_to_record, txn_from_record,
@@ -111,8 +111,8 @@ impl ClientMessage {
     }
 
     /// Decodes the messages in a frame.
-    pub(crate) fn all(frame: Bytes) -> Records<Self> {
-        Records { rest: frame, read: Self::decode_next }
+    pub(crate) fn all(frame: Bytes) -> FrameItems<Self> {
+        FrameItems { rest: frame, read: Self::decode_next }
     }
 
     /// Decodes the first message of `bytes`, and advances past it.

@@ -21,7 +21,7 @@ use thiserror::Error;
 pub(crate) use self::{
     client_message::{ClientMessage, ClientPayload},
     server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
-    traffic::Traffic,
+    traffic::TrafficClass,
 };
 
 /// An error in decoding a protocol message, with the word for the kind of message.
@@ -30,13 +30,13 @@ pub(crate) use self::{
 pub(crate) struct ProtocolError(&'static str);
 
 /// An iterator over the records of one frame.
-pub(crate) struct Records<T> {
+pub(crate) struct FrameItems<T> {
     rest: Bytes,
     /// Decodes one record, and advances past it.
     read: fn(&mut Bytes) -> Result<T, ProtocolError>,
 }
 
-impl<T> Iterator for Records<T> {
+impl<T> Iterator for FrameItems<T> {
     type Item = Result<T, ProtocolError>;
 
     fn next(&mut self) -> Option<Self::Item> {

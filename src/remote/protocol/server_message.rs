@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::{
-    ProtocolError, Records,
+    FrameItems, ProtocolError,
     client_message::{
         kind_code, kind_from_code, lineage_from_bytes, path_from_bytes, snapshot_from_record,
         snapshot_to_record, text_to_bytes,
@@ -143,8 +143,8 @@ impl ServerMessage {
     }
 
     /// Decodes the messages in a frame.
-    pub(crate) fn all(frame: Bytes) -> Records<Self> {
-        Records { rest: frame, read: Self::decode_next }
+    pub(crate) fn all(frame: Bytes) -> FrameItems<Self> {
+        FrameItems { rest: frame, read: Self::decode_next }
     }
 
     /// Decodes the first message of `bytes`, and advances past it.

@@ -13,7 +13,7 @@ use crate::request::Request;
 
 /// The class of a message from a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Traffic {
+pub(crate) enum TrafficClass {
     /// A request of the application. It waits for room in the link's window, and the member counts
     /// it until it has sent the [response](ServerPayload::is_counted_response).
     Windowed,
@@ -31,11 +31,13 @@ pub(crate) enum Traffic {
 impl ClientPayload {
     /// Returns the class of this message.
     #[deny(clippy::wildcard_enum_match_arm)]
-    pub(crate) fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> TrafficClass {
         match self {
             Self::Request(request) => match request {
-                Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. } => Traffic::Uncounted,
-                Request::Attach { .. } => Traffic::Urgent,
+                Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. } => {
+                    TrafficClass::Uncounted
+                }
+                Request::Attach { .. } => TrafficClass::Urgent,
                 Request::OpenSession { .. }
                 | Request::SessionTxn { .. }
                 | Request::Txn { .. }
@@ -46,15 +48,15 @@ impl ClientPayload {
                 | Request::Remove(_)
                 | Request::ForceRemove(_)
                 | Request::SetLimits(_)
-                | Request::FinishUpgrade => Traffic::Windowed,
+                | Request::FinishUpgrade => TrafficClass::Windowed,
             },
             Self::Read(_) | Self::Watch { is_claim: false, .. } | Self::Admin(_) => {
-                Traffic::Windowed
+                TrafficClass::Windowed
             }
             // If either side runs release 0.5, the link watches the znode of a claim instead of
             // sending a check, so a lease depends on this watch.
-            Self::Watch { is_claim: true, .. } => Traffic::Urgent,
-            Self::Claim(_) => Traffic::ClaimCheck,
+            Self::Watch { is_claim: true, .. } => TrafficClass::Urgent,
+            Self::Claim(_) => TrafficClass::ClaimCheck,
             Self::ReceiveWindowEnd(_)
             | Self::Shorten { .. }
             | Self::EndScan(_)
@@ -63,14 +65,14 @@ impl ClientPayload {
             | Self::Unwatch
             | Self::Login { .. }
             | Self::Name(_)
-            | Self::More => Traffic::Uncounted,
+            | Self::More => TrafficClass::Uncounted,
         }
     }
 }
 
 impl ServerPayload {
-    /// Returns whether this is the message after which a [windowed](Traffic::Windowed) or
-    /// [urgent](Traffic::Urgent) request no longer counts.
+    /// Returns whether this is the message after which a [windowed](TrafficClass::Windowed) or
+    /// [urgent](TrafficClass::Urgent) request no longer counts.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn is_counted_response(&self) -> bool {
         match self {

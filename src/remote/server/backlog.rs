@@ -1,10 +1,10 @@
 //! The messages that wait for one client, and the backpressure that follows from them
 //! (docs/design/flow-control.md, "From a member to a client").
 //!
-//! The transport passes each request to [`Backlog::received`] and each response to
-//! [`Backlog::push`], and builds its frames with [`Backlog::fill`]. A response waits in one of
-//! three queues, so that the confirmation of a keep-alive never waits behind data, and events and
-//! small responses need not wait behind large values.
+//! The transport passes each request to [`ConnectionBacklog::received`] and each response to
+//! [`ConnectionBacklog::push`], and builds its frames with [`ConnectionBacklog::fill`]. A response
+//! waits in one of three queues, so that the confirmation of a keep-alive never waits behind data,
+//! and events and small responses need not wait behind large values.
 //!
 //! The client's *window* is the total number of bytes that it has allowed the member to send. A
 //! *claim* is the znode by which a session holds a lock. Requests and watches are identified by the
@@ -23,7 +23,7 @@ use crate::{
     mutant::Mutant,
     op::{EventList, Outcome},
     remote::{
-        ClientMessage, ClientPayload, ServerMessage, ServerPayload, Traffic,
+        ClientMessage, ClientPayload, ServerMessage, ServerPayload, TrafficClass,
         edits::{Base, EditEncoder},
     },
     request::{ReadOutcome, Request},
@@ -32,7 +32,7 @@ use crate::{
 /// The messages that a member has yet to send on one connection, and the number of requests that it
 /// has yet to answer.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct ConnectionBacklog {
     /// The messages on which leases depend. They go first, whatever the window.
     control: VecDeque<ServerMessage>,
     /// The ordinary messages in the member's order, each with its share of `event_bytes`.
@@ -86,22 +86,22 @@ struct Parts {
     next: usize,
 }
 
-/// An entry of [`Backlog::values`].
+/// An entry of [`ConnectionBacklog::values`].
 #[derive(Debug)]
 struct Value {
     message: ServerMessage,
     session: Option<SessionId>,
-    /// The value of [`Backlog::ordered_sent`] at which all earlier events have been sent.
+    /// The value of [`ConnectionBacklog::ordered_sent`] at which all earlier events have been sent.
     after: u64,
 }
 
-impl Backlog {
+impl ConnectionBacklog {
     /// Counts a request from the client, and records what determines the queue of its responses.
     pub(crate) fn received(&mut self, message: &ClientMessage) {
         match message.what.traffic() {
-            Traffic::Windowed | Traffic::Urgent => self.unanswered += 1,
-            Traffic::ClaimCheck => self.unanswered_checks += 1,
-            Traffic::Uncounted => {}
+            TrafficClass::Windowed | TrafficClass::Urgent => self.unanswered += 1,
+            TrafficClass::ClaimCheck => self.unanswered_checks += 1,
+            TrafficClass::Uncounted => {}
         }
 
         let session = match &message.what {

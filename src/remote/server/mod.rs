@@ -13,6 +13,6 @@ mod outgoing;
 mod queue;
 
 pub(super) use backlog::UNANSWERED_MAX;
-pub(crate) use backlog::{Backlog, CLIENT_SILENCE_MAX};
+pub(crate) use backlog::{CLIENT_SILENCE_MAX, ConnectionBacklog};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use queue::{ConnectionEvent, RemoteQueue};

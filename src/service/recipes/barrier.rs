@@ -14,7 +14,7 @@ use std::{future::pending, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    Adoption, Attempt, WAIT, WAITERS, check_range,
+    Adoption, ClaimAttempt, WAIT, WAITERS, check_range,
     definition::{Definition, foreign},
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
     path::Path,
     request::{Consistency, Watch},
     service::operating::{BARRIER_MARKER, Part},
-    service::{Operation, Service, inner::Inner, meter::Meter, parse_path, writes::Origin},
+    service::{Operation, Service, inner::Inner, meter::Meter, parse_path, writes::WriteOrigin},
     task::Until,
 };
 
@@ -208,8 +208,8 @@ impl Participant {
     /// Submits an arrival. Returns the number of the round if this arrival completes it, and `None`
     /// if the barrier must be read again.
     async fn arrive(&mut self, inner: &Arc<Inner>, round: Round) -> Result<Option<u64>, Error> {
-        // An `Attempt` makes writes in the current session. A participant's znode has no data.
-        let attempt = Attempt::new(&self.service, Bytes::new()).await?;
+        // An `ClaimAttempt` makes writes in the current session. A participant's znode has no data.
+        let attempt = ClaimAttempt::new(&self.service, Bytes::new()).await?;
         // A repeated arrival reuses the name, so that the znode of an earlier session cannot be
         // counted beside the new one.
         let znode = match &self.arrival {
@@ -232,7 +232,7 @@ impl Participant {
                 // each further arrival until that expires.
                 if self.arrival.is_some() {
                     let delete = Op::Delete { path: znode, version: None };
-                    match inner.txn(Origin::Service, delete.into()).await {
+                    match inner.txn(WriteOrigin::Service, delete.into()).await {
                         Err(error) if !error.is_no_node() => return Err(error),
                         Ok(_) | Err(_) => {}
                     }
@@ -304,7 +304,7 @@ impl Participant {
 
     /// Returns the transaction of an arrival. It creates `znode` if further participants are
     /// missing, and otherwise deletes the znodes of all participants and starts the next round.
-    fn transaction(&self, attempt: &Attempt, znode: &Path, round: Round) -> Txn {
+    fn transaction(&self, attempt: &ClaimAttempt, znode: &Path, round: Round) -> Txn {
         let path = &self.definition.path;
         let mut checks = vec![
             Op::Exists { path: path.clone() },
@@ -369,7 +369,7 @@ impl Drop for Participant {
             let delete = Op::Delete { path: znode, version: None };
             // With this origin, the write is retried for as long as the session lasts. If an ACL
             // denies it, the arrival counts until the session ends, as it does after a crash.
-            drop(self.service.inner.txn(Origin::Claim(session), delete.into()));
+            drop(self.service.inner.txn(WriteOrigin::Claim(session), delete.into()));
         }
     }
 }

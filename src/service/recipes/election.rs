@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::ClaimRequest;
 use crate::{
     client::{Completion, Error, state::followed::Scope},
-    recipes::layout::{Role, sequence},
+    recipes::layout::{ContenderRole, sequence},
     service::{
         Candidate, Followed, Service, Term, WhileHeld,
         job::{JobCall, Kind},
@@ -217,8 +217,8 @@ impl Service {
     pub(super) fn candidacy(&self, path: &str, data: Bytes) -> ClaimRequest {
         ClaimRequest {
             data: guarded_bytes(data),
-            report_role: Some(reporter::Role::Leadership),
-            ..self.contender_request(path, Role::Candidate)
+            report_role: Some(reporter::ClaimRole::Leadership),
+            ..self.contender_request(path, ContenderRole::Candidate)
         }
     }
 }

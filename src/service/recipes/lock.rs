@@ -10,14 +10,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::{
-    Attempt, Claim, ClaimRequest, Recipe,
+    ClaimAttempt, ClaimRequest, Recipe, RecipeClaim,
     definition::{conflict, is_marker},
 };
 use crate::{
     client::Error,
     op::List,
     path::Path,
-    recipes::layout::{Role, sequence},
+    recipes::layout::{ContenderRole, sequence},
     request::Consistency,
     service::{
         HeldLock, Operation, Service, Term, WhileHeld,
@@ -94,7 +94,7 @@ impl Service {
     /// can set a timeout or data, and then [run](Lock::run) a job under it or
     /// [acquire](Lock::acquire) a guard.
     pub fn lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.contender_request(path.as_ref(), Role::Lock))
+        Lock(self.contender_request(path.as_ref(), ContenderRole::Lock))
     }
 
     /// Returns the lock at `path` with a zero [timeout](Lock::timeout). A job runs only if no other
@@ -130,7 +130,7 @@ impl Service {
     /// ```
     #[doc(alias = "RwLock", alias = "InterProcessReadWriteLock", alias = "shared_lock")]
     pub fn read_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.contender_request(path.as_ref(), Role::Reader))
+        Lock(self.contender_request(path.as_ref(), ContenderRole::Reader))
     }
 
     /// Returns the exclusive side of the [read-write lock](Self::read_lock) at `path`.
@@ -138,11 +138,11 @@ impl Service {
     /// Curator's `InterProcessReadWriteLock` does not see a plain [`lock`](Self::lock), so use this
     /// on a path that is shared with it.
     pub fn write_lock(&self, path: impl AsRef<str>) -> Lock {
-        Lock(self.contender_request(path.as_ref(), Role::Writer))
+        Lock(self.contender_request(path.as_ref(), ContenderRole::Writer))
     }
 
     /// Returns the request to contend at `path` in `role`.
-    pub(super) fn contender_request(&self, path: &str, role: Role) -> ClaimRequest {
+    pub(super) fn contender_request(&self, path: &str, role: ContenderRole) -> ClaimRequest {
         ClaimRequest::new(self, parse_path(path).map(|path| QueueRecipe { path, role }))
     }
 }
@@ -252,7 +252,7 @@ impl fmt::Debug for Lock {
     }
 }
 
-impl Attempt {
+impl ClaimAttempt {
     /// If this call has a timeout, waits until the znodes of this service's ended calls at `path`
     /// are deleted. They could otherwise make it give up on a free lock.
     pub(super) async fn await_releases(&self, path: &Path) {
@@ -267,12 +267,12 @@ impl Attempt {
 struct QueueRecipe {
     path: Path,
     /// The kind of contender, which decides the name of its znode and whom it waits for.
-    role: Role,
+    role: ContenderRole,
 }
 
 impl QueueRecipe {
     /// Returns whether an exclusive contender that joined now would have to wait.
-    async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
+    async fn is_taken(&self, attempt: &ClaimAttempt) -> Result<bool, Error> {
         let list =
             attempt.inner().client.list(List::of(self.path.clone()), Consistency::Linearizable);
         match list.await {
@@ -290,20 +290,23 @@ impl Recipe for QueueRecipe {
 
     fn label(&self) -> Option<&'static str> {
         Some(match self.role {
-            Role::Lock => "lock",
-            Role::Candidate => "election",
-            Role::Writer => "write_lock",
-            Role::Reader => "read_lock",
+            ContenderRole::Lock => "lock",
+            ContenderRole::Candidate => "election",
+            ContenderRole::Writer => "write_lock",
+            ContenderRole::Reader => "read_lock",
         })
     }
 
-    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
+    fn acquire<'a>(
+        &'a self,
+        attempt: &'a ClaimAttempt,
+    ) -> BoxFuture<'a, Result<RecipeClaim, Error>> {
         Box::pin(async move {
             attempt.await_releases(&self.path).await;
             // A call with a very short timeout first lists the queue, and fails without joining if
             // the lock is taken. A reader skips that: readers do not hold each other up, and a
             // listing for each would make a burst of them slow.
-            if self.role != Role::Reader {
+            if self.role != ContenderRole::Reader {
                 attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
 
@@ -318,7 +321,9 @@ impl Recipe for QueueRecipe {
             // that a conflict is reported before a long wait.
             let blocked = contender.blocked();
             let claim = match (&mut *contender).until(blocked).await {
-                Ok(held) => Some(Tracked::new(attempt.inner(), &self.path, Claim::from(held?))),
+                Ok(held) => {
+                    Some(Tracked::new(attempt.inner(), &self.path, RecipeClaim::from(held?)))
+                }
                 Err(_) => None,
             };
             match stored.await {

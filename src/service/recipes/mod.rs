@@ -1,11 +1,12 @@
 //! The recipes of a service (docs/design/recipes.md).
 //!
-//! A recipe that runs jobs implements [`Recipe`]: it gets a [`Claim`] in one session. Retries, new
-//! sessions, timeouts, cancellation, fencing and the release are the same for all of them.
+//! A recipe that runs jobs implements [`Recipe`]: it gets a [`RecipeClaim`] in one session.
+//! Retries, new sessions, timeouts, cancellation, fencing and the release are the same for all of
+//! them.
 //!
 //! - A [`ClaimRequest`] is one call of the application. It lasts until the call has its claim.
-//! - An [`Attempt`] is the part of that call that runs in one session, until an error.
-//! - A [`Claim`] is the ephemeral znodes that make the call a holder.
+//! - An [`ClaimAttempt`] is the part of that call that runs in one session, until an error.
+//! - A [`RecipeClaim`] is the ephemeral znodes that make the call a holder.
 //!
 //! A call is *blocked* while it waits for other holders, rather than for the cluster. A `Held` is
 //! the handle of one znode of a claim. The host tracks that znode, and deletes it when the handle
@@ -67,7 +68,7 @@ use super::{
     meter::{Counted, Meter, Metric},
     reporter,
     retry::{Retrier, Wait},
-    writes::{Origin, Plan, WithdrawOnDrop},
+    writes::{WithdrawOnDrop, WriteOrigin, WritePlan},
 };
 use crate::{
     client::{
@@ -76,11 +77,11 @@ use crate::{
     },
     op::{CreateMode, Op, Outcome, Txn},
     path::Path,
-    recipes::{contender::OwnZnode, layout::Role},
+    recipes::{contender::OwnZnode, layout::ContenderRole},
     task::Until,
 };
 
-/// The steps by which one kind of recipe acquires its [`Claim`].
+/// The steps by which one kind of recipe acquires its [`RecipeClaim`].
 pub(super) trait Recipe: Send + Sync {
     /// Returns the path that errors name.
     fn path(&self) -> &Path;
@@ -93,7 +94,10 @@ pub(super) trait Recipe: Send + Sync {
 
     /// Waits for a claim in the attempt's session. After a transient error it is called again.
     /// Dropping the future must leave no ephemeral znode behind.
-    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>>;
+    fn acquire<'a>(
+        &'a self,
+        attempt: &'a ClaimAttempt,
+    ) -> BoxFuture<'a, Result<RecipeClaim, Error>>;
 }
 
 /// A recipe, together with the options of one call.
@@ -108,7 +112,7 @@ pub(super) struct ClaimRequest {
     timeout: Option<Duration>,
     /// The kind of job that logs and statuses show. It is `None` for a lock or permits, which are
     /// shown with the label of their recipe.
-    report_role: Option<reporter::Role>,
+    report_role: Option<reporter::ClaimRole>,
     /// Set when the call first has to wait for another holder.
     pub(super) on_blocked: Option<Latch<()>>,
 }
@@ -143,7 +147,7 @@ impl ClaimRequest {
         let Ok(recipe) = &self.recipe else { return };
         let role = self.reported_role(&**recipe);
         role.prepare_losses(recipe.path());
-        if role == reporter::Role::Leadership {
+        if role == reporter::ClaimRole::Leadership {
             // Creating a supervisor, which applies the failure policy, creates the counter of
             // failures. An election would otherwise have none until it fails.
             drop(self.service.supervisor("election", recipe.path()));
@@ -229,8 +233,8 @@ impl ClaimRequest {
         recipe: &dyn Recipe,
         timeout: Option<&Timeout>,
         wait: &Arc<Wait>,
-    ) -> Result<Claim, Error> {
-        let mut attempt = Attempt::new(&self.service, self.data.clone()).await?;
+    ) -> Result<RecipeClaim, Error> {
+        let mut attempt = ClaimAttempt::new(&self.service, self.data.clone()).await?;
         attempt.wait = Some(Arc::clone(wait));
         attempt.timeout = timeout.cloned();
         attempt.on_blocked = self.on_blocked.clone();
@@ -238,13 +242,13 @@ impl ClaimRequest {
     }
 
     /// Returns the kind of job that logs and statuses show for this call.
-    fn reported_role(&self, recipe: &dyn Recipe) -> reporter::Role {
-        self.report_role.unwrap_or(reporter::Role::Lock(recipe.label().unwrap_or("lock")))
+    fn reported_role(&self, recipe: &dyn Recipe) -> reporter::ClaimRole {
+        self.report_role.unwrap_or(reporter::ClaimRole::Lock(recipe.label().unwrap_or("lock")))
     }
 }
 
 /// The ephemeral znodes that make their owner a holder. Dropping this deletes them.
-pub(super) struct Claim {
+pub(super) struct RecipeClaim {
     /// The znode whose existence guards the holder's writes, and whose czxid is its fencing token.
     /// It is deleted last.
     fence: Held,
@@ -255,9 +259,9 @@ pub(super) struct Claim {
 }
 
 /// The claim on the ephemeral znodes of a transaction, or `None` if it has created none.
-type Adoption = Result<Option<Claim>, Error>;
+type Adoption = Result<Option<RecipeClaim>, Error>;
 
-impl Claim {
+impl RecipeClaim {
     /// Hands the ephemeral znodes that a transaction of `session` has created to the host, which
     /// from then on reports their loss, and deletes them when the claim is dropped.
     async fn adopt(session: &Session, results: &[Outcome]) -> Adoption {
@@ -303,14 +307,14 @@ impl Claim {
     }
 }
 
-impl From<Held> for Claim {
+impl From<Held> for RecipeClaim {
     fn from(fence: Held) -> Self {
         Self { fence, others: Vec::new(), holder: None }
     }
 }
 
 /// The steps that a recipe can take in one session.
-pub(super) struct Attempt {
+pub(super) struct ClaimAttempt {
     service: Service,
     session: Session,
     /// The data for the claim's znodes.
@@ -326,7 +330,7 @@ pub(super) struct Attempt {
     withdrawal: Mutex<Option<WithdrawOnDrop>>,
 }
 
-impl Attempt {
+impl ClaimAttempt {
     /// Starts an attempt in the service's current session, and waits for one if there is none.
     async fn new(service: &Service, data: Bytes) -> Result<Self, Error> {
         let session = service.inner.session().await?;
@@ -381,7 +385,7 @@ impl Attempt {
     }
 
     /// Joins the queue at `path` as a contender. The result completes when that holds the lock.
-    fn join(&self, role: Role, path: &Path) -> Acquire<Held> {
+    fn join(&self, role: ContenderRole, path: &Path) -> Acquire<Held> {
         let layout = self.service.layout;
         let start = Start::Join { layout, role, path: path.clone(), data: self.data.clone() };
         // `identity` leaves the `Held` as it is, where other callers wrap it in a public handle.
@@ -401,7 +405,7 @@ impl Attempt {
 
     /// Submits a transaction of several operations. Returns their outcomes, and the claim on the
     /// ephemeral znodes that they created. If the result is dropped, those are deleted again.
-    fn claim(&self, txn: Txn) -> Completion<(Vec<Outcome>, Option<Claim>)> {
+    fn claim(&self, txn: Txn) -> Completion<(Vec<Outcome>, Option<RecipeClaim>)> {
         let claiming = self.write_and_adopt(txn);
         // The host runs this to its end, even if the caller has left.
         self.session.client().run(async move {
@@ -420,15 +424,15 @@ impl Attempt {
     ) -> impl Future<Output = Result<(Vec<Outcome>, Adoption), Error>> + Send + use<> {
         let session = self.session.clone();
         // A write of this origin has no timeout, and is not repeated in a later session.
-        let origin = Origin::Claim(Arc::clone(session.cell()));
-        let (written, withdrawal) = self.inner().submit_withdrawable(origin, Plan::Txn(txn));
+        let origin = WriteOrigin::Claim(Arc::clone(session.cell()));
+        let (written, withdrawal) = self.inner().submit_withdrawable(origin, WritePlan::Txn(txn));
         *self.withdrawal.lock() = Some(withdrawal);
         async move {
             // Only a transaction of several operations has a list of outcomes.
             let Outcome::Txn { results, .. } = written.await?.outcome else {
                 return Ok((Vec::new(), Ok(None)));
             };
-            let adoption = Claim::adopt(&session, &results).await;
+            let adoption = RecipeClaim::adopt(&session, &results).await;
             Ok((results, adoption))
         }
     }

@@ -24,7 +24,7 @@ use crate::{
 
 /// The purpose of a claim, which decides what is logged about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::service) enum Role {
+pub(in crate::service) enum ClaimRole {
     /// A lock or permits, with the recipe's label in the metrics.
     Lock(&'static str),
     /// The leadership of an election.
@@ -42,7 +42,7 @@ pub(in crate::service) enum Role {
 /// The reporter's state for one job.
 pub(super) struct RunningJob {
     pub(super) term: Term,
-    pub(super) role: Role,
+    pub(super) role: ClaimRole,
     /// The checksum of the recipe's path, if the recipe has a queue of waiters.
     pub(super) recipe_checksum: Option<u32>,
     /// Tells the reporter when the job needs another check.
@@ -62,7 +62,7 @@ pub(super) struct RunningJob {
 /// A change of a job that has yet to be logged. The caller logs it after releasing its locks.
 pub(super) struct JobEvent {
     term: Term,
-    role: Role,
+    role: ClaimRole,
     change: Change,
 }
 
@@ -75,11 +75,11 @@ enum Change {
 
 impl RunningJob {
     /// Logs the start of a job that has waited for its claim for `waited`.
-    pub(super) fn begin(term: Term, role: Role, waited: Duration) -> Self {
+    pub(super) fn begin(term: Term, role: ClaimRole, waited: Duration) -> Self {
         let path = term.path();
         let token = term.token().as_u64();
         // The other jobs can begin many times a second, which would flood the log.
-        if role == Role::Leadership {
+        if role == ClaimRole::Leadership {
             info!(term.logger(), "acquired a leadership"; "path" => %path, "token" => token);
         } else {
             debug!(term.logger(), "a job has begun"; "path" => %path, "token" => token);
@@ -87,10 +87,10 @@ impl RunningJob {
 
         let began_at = term.client().now();
         let recipe_checksum = match role {
-            Role::Lock(_) | Role::Leadership | Role::Scheduler => {
+            ClaimRole::Lock(_) | ClaimRole::Leadership | ClaimRole::Scheduler => {
                 Some(recipe_checksum(&role.root(term.path())))
             }
-            Role::Run | Role::Membership | Role::Partition => None,
+            ClaimRole::Run | ClaimRole::Membership | ClaimRole::Partition => None,
         };
         Self {
             began_at,
@@ -100,7 +100,7 @@ impl RunningJob {
             // A membership and a partition have no queue. Their znodes are created when they are
             // granted, and so are as old as the job, however long it has waited.
             has_waited: waited >= AGE_PRECISION
-                && !matches!(role, Role::Membership | Role::Partition),
+                && !matches!(role, ClaimRole::Membership | ClaimRole::Partition),
             subscription: None,
             poll: None,
             stall: None,
@@ -116,7 +116,7 @@ impl RunningJob {
         }
 
         // Only a leadership logs its end, and one that was lost has already done so.
-        if self.role != Role::Leadership || self.is_loss_reported {
+        if self.role != ClaimRole::Leadership || self.is_loss_reported {
             return;
         }
         let why = if service.shutdown.begun.get().is_some() {
@@ -141,7 +141,7 @@ impl RunningJob {
     fn check_claim(&mut self, service: &Inner) -> Option<Change> {
         // A run shares the claim of its schedule's leader, whose job reports the loss. In a
         // shutdown, claims end on purpose.
-        if self.role == Role::Run || service.terms_ended.get().is_some() {
+        if self.role == ClaimRole::Run || service.terms_ended.get().is_some() {
             return None;
         }
         let loss = self.term.loss()?;
@@ -181,7 +181,7 @@ impl RunningJob {
     /// Returns whether the passing of time alone can change what is reported of this job: a run is
     /// listed once it is old enough, and a poll in progress can become a stall.
     pub(super) fn needs_periodic_check(&self) -> bool {
-        self.role == Role::Run || self.poll.is_some()
+        self.role == ClaimRole::Run || self.poll.is_some()
     }
 
     /// Returns whether the job's claim belongs to `session`.
@@ -194,7 +194,7 @@ impl RunningJob {
     pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
         // The record identifies a claim by the czxid of its znode, which is also its fencing token.
         let claim = self.term.ownership().token();
-        if self.role == Role::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
+        if self.role == ClaimRole::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
             try_insert(&mut draft.running_since, claim, self.began_at);
         }
 
@@ -229,7 +229,7 @@ impl JobEvent {
                 let why = loss.description();
                 // Any loss but a deletion affects the whole session, so the job of the membership
                 // warns of it once for all partitions.
-                if self.role == Role::Partition && loss != Loss::Deleted {
+                if self.role == ClaimRole::Partition && loss != Loss::Deleted {
                     debug!(logger, "lost a partition"; "path" => %path, "why" => why);
                     return;
                 }
@@ -247,7 +247,7 @@ impl JobEvent {
     }
 }
 
-impl Role {
+impl ClaimRole {
     /// Returns the words for the claim in a log record.
     fn claim_description(self) -> &'static str {
         match self {

@@ -23,7 +23,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-pub(super) use self::job::Role;
+pub(super) use self::job::ClaimRole;
 use self::{
     changes::ChangedJobs,
     draft::{Draft, NotedFailure},
@@ -67,7 +67,7 @@ pub(super) struct Reporter {
 
 impl Reporter {
     /// Records that a job has begun after a wait of `waited`. Returns its key.
-    pub(super) fn begin(&self, term: &Term, role: Role, waited: Duration) -> u64 {
+    pub(super) fn begin(&self, term: &Term, role: ClaimRole, waited: Duration) -> u64 {
         let key = term.client().next_id();
         let job = RunningJob::begin(term.clone(), role, waited);
         if job.has_waited {
@@ -93,7 +93,7 @@ impl Reporter {
     }
 
     /// Returns the terms of all running jobs.
-    pub(super) fn terms(&self) -> Vec<(Role, Term)> {
+    pub(super) fn terms(&self) -> Vec<(ClaimRole, Term)> {
         self.jobs.lock().values().map(|job| (job.role, job.term.clone())).collect()
     }
 

@@ -20,7 +20,7 @@ use crate::{
         inner::Inner,
         name,
         operating::SessionRecord,
-        writes::{Origin, Plan},
+        writes::{WriteOrigin, WritePlan},
     },
 };
 
@@ -67,11 +67,11 @@ impl Publisher {
         let path = SessionRecord::path(session.id());
         let data = draft.to_record(client, now).encode();
         let plan = if self.stored.is_some() {
-            Plan::Txn(Op::Set { path, data, version: None }.into())
+            WritePlan::Txn(Op::Set { path, data, version: None }.into())
         } else {
-            Plan::create(path, data, CreateMode::Ephemeral)
+            WritePlan::create(path, data, CreateMode::Ephemeral)
         };
-        let write = service.submit(Origin::Session(Arc::clone(session.cell())), plan);
+        let write = service.submit(WriteOrigin::Session(Arc::clone(session.cell())), plan);
         self.in_flight = Some((write, draft));
         // Ages are shown in whole seconds, so more frequent writes would tell nothing new.
         self.next_write_at = now.saturating_add(AGE_PRECISION);

@@ -19,7 +19,7 @@ use std::{
 use parking_lot::Mutex;
 
 pub(super) use self::waits::{Wait, Waits};
-use super::{Service, failure, inner::Inner, reporter::Role};
+use super::{Service, failure, inner::Inner, reporter::ClaimRole};
 use crate::{
     client::Error,
     op::{LimitName, OpError},
@@ -80,8 +80,8 @@ pub(super) enum Cause {
 
 impl Retrier {
     /// Creates the handler for a job whose claim has this `role` and `path`.
-    pub(super) fn new(service: &Service, role: Role, path: &Path) -> Self {
-        let is_lock = matches!(role, Role::Lock(_));
+    pub(super) fn new(service: &Service, role: ClaimRole, path: &Path) -> Self {
+        let is_lock = matches!(role, ClaimRole::Lock(_));
         // With a failure policy the call should keep going, so it also waits out a shortage. A
         // policy does not apply to locks.
         let has_policy = service.failure_policy.is_some() && !is_lock;

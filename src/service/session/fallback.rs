@@ -20,7 +20,7 @@ use crate::{
     client::{Client, Error},
     id::SessionId,
     op::Txn,
-    service::{Service, inner::Inner, writes::Origin},
+    service::{Service, inner::Inner, writes::WriteOrigin},
     task::Task,
 };
 
@@ -87,7 +87,7 @@ impl Inner {
 
         let limits = self.client.status().await?.limits;
         let start = self.client.now();
-        self.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
+        self.txn(WriteOrigin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
         // A write that only just fits into the TTL would soon bring the fallback back.
         if self.client.now().saturating_sub(start) > configured / 4 {
             return Ok(false);

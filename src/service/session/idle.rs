@@ -19,7 +19,7 @@ use crate::{
     id::SessionId,
     op::{Op, Txn},
     request::Consistency,
-    service::{inner::Inner, operating::SessionRecord, writes::Origin},
+    service::{inner::Inner, operating::SessionRecord, writes::WriteOrigin},
 };
 
 impl Inner {
@@ -143,7 +143,7 @@ async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
     let Some((session, _)) = service.session.current() else { return Ok(()) };
     // A write that has timed out may still be applied, and must not follow the writes of the next
     // session. Once this empty transaction has committed, no such write is left.
-    service.txn(Origin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
+    service.txn(WriteOrigin::Session(Arc::clone(session.cell())), Txn::all([])).await?;
     // This handle would count as a use of the session.
     drop(session);
     if !service.has_work() {

@@ -12,7 +12,7 @@ use std::{
 
 use super::Term;
 use crate::{
-    service::{FailureCause, failure::Failure},
+    service::{FailureCause, failure::TermFailure},
     task::Guarded,
 };
 
@@ -20,7 +20,7 @@ use crate::{
 pub(super) enum Verdict {
     /// The job has not failed so far.
     Open,
-    Failed(Failure),
+    Failed(TermFailure),
     /// The call has taken the failure, or found none.
     Taken,
 }
@@ -48,8 +48,8 @@ impl Term {
         // A panic replaces any verdict but a timeout. Only the runs of a schedule time out. The
         // timeout has already been reported, and the call that leads the schedule must see it,
         // because that call resigns after a timeout.
-        if !matches!(*verdict, Verdict::Failed(Failure::Timeout)) {
-            *verdict = Verdict::Failed(Failure::Panic(Guarded::new(payload)));
+        if !matches!(*verdict, Verdict::Failed(TermFailure::Timeout)) {
+            *verdict = Verdict::Failed(TermFailure::Panic(Guarded::new(payload)));
         }
         drop(verdict);
         self.end();
@@ -67,7 +67,7 @@ impl Term {
         if !matches!(*verdict, Verdict::Open) {
             return false;
         }
-        *verdict = Verdict::Failed(Failure::Error(message.to_owned()));
+        *verdict = Verdict::Failed(TermFailure::Error(message.to_owned()));
         drop(verdict);
         self.end();
         true
@@ -85,7 +85,7 @@ impl Term {
             Verdict::Failed(failure) => failure.cause(),
             Verdict::Taken => return None,
         };
-        *verdict = Verdict::Failed(Failure::Timeout);
+        *verdict = Verdict::Failed(TermFailure::Timeout);
         drop(verdict);
         self.end();
         Some(cause)
@@ -93,7 +93,7 @@ impl Term {
 
     /// Takes the failure of a job that has ended. After this, only a panic is still recorded,
     /// because a job on its own thread can panic after its term has ended.
-    pub(in crate::service) fn take_failure(&self) -> Option<Failure> {
+    pub(in crate::service) fn take_failure(&self) -> Option<TermFailure> {
         match mem::replace(&mut *self.0.verdict.lock(), Verdict::Taken) {
             Verdict::Failed(failure) => Some(failure),
             Verdict::Open | Verdict::Taken => None,

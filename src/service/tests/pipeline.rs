@@ -20,7 +20,7 @@ use crate::{
     },
     id::{SessionId, Zxid},
     node::{RequestError, SubmitError},
-    service::writes::{Origin, Plan},
+    service::writes::{WriteOrigin, WritePlan},
 };
 
 /// A service with an open session and a lock, whose host takes no further turn.
@@ -124,8 +124,8 @@ fn a_refused_write_is_retried_first_and_alone_after_its_delay() {
 fn no_write_is_sent_behind_one_that_may_need_a_further_step() {
     let queue = Queue::new();
     // If the parent is missing, this write must create it and try again.
-    let create = Plan::create(path("/parent/value"), "".into(), CreateMode::Persistent);
-    let _create = queue.service.inner.write(Origin::Service, create);
+    let create = WritePlan::create(path("/parent/value"), "".into(), CreateMode::Persistent);
+    let _create = queue.service.inner.write(WriteOrigin::Service, create);
     let _put = queue.put();
     assert_eq!(queue.send(), [1]);
     queue.succeed(1);

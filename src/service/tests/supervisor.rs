@@ -1,6 +1,6 @@
 //! The delays and the reports of jobs that fail (docs/jobs.md, "Failures").
 //!
-//! A `Supervisor` applies the failure policy of a call. A `Streak` counts the failures in a row,
+//! A `JobSupervisor` applies the failure policy of a call. A `Streak` counts the failures in a row,
 //! from which the delay before the next start follows.
 //!
 //! `sole_member` is a cluster of member 1 in virtual time, and `service(&testbed, 1)` a service on
@@ -9,11 +9,11 @@
 use std::time::SystemTime;
 
 use super::{terms::SECOND, *};
-use crate::service::failure::{self, Streak, Subject};
+use crate::service::failure::{self, FailureSubject, Streak};
 
 /// Returns the supervisor of a job at the path `at`. "election" is only the label of its metrics.
-fn supervisor(service: &Service, at: &str) -> Supervisor {
-    Supervisor::new(FailurePolicy::restart(|_| {}), service, "election", &path(at))
+fn supervisor(service: &Service, at: &str) -> JobSupervisor {
+    JobSupervisor::new(FailurePolicy::restart(|_| {}), service, "election", &path(at))
 }
 
 #[test]
@@ -24,8 +24,12 @@ fn the_delay_doubles_until_a_job_has_run_for_a_minute() {
     // Each pair is the time for which the job has run, and the delay that follows its failure.
     for (seconds, millis) in [(0, 100), (0, 200), (59, 400), (60, 100), (0, 200)] {
         let ran_for = seconds * SECOND;
-        let delay =
-            supervisor.restart(Subject::Leader, FailureCause::Returned, &mut streak, ran_for);
+        let delay = supervisor.restart(
+            FailureSubject::Leader,
+            FailureCause::Returned,
+            &mut streak,
+            ran_for,
+        );
         assert_eq!(delay, Duration::from_millis(millis), "after {ran_for:?}");
     }
     // The delay after one failure is the shortest, and that after 100 the longest.
@@ -40,9 +44,10 @@ fn the_failure_of_a_leader_is_stored_beside_its_election_and_that_of_a_run_is_no
     for parent in ["/supervised", "/unsupervised", "/run"] {
         testbed.wait(service.put(parent, "")).unwrap();
     }
-    for (at, subject) in
-        [("/supervised/job", Subject::Leader), ("/run/job", Subject::Run(SystemTime::UNIX_EPOCH))]
-    {
+    for (at, subject) in [
+        ("/supervised/job", FailureSubject::Leader),
+        ("/run/job", FailureSubject::Run(SystemTime::UNIX_EPOCH)),
+    ] {
         // This is the first failure in a row, and the job restarts after a second.
         supervisor(&service, at).report(subject, FailureCause::Returned, 1, SECOND);
     }

@@ -14,7 +14,7 @@ use super::*;
 use crate::{
     client::{States, state::services::JOB_GRACE},
     service::{
-        failure::Failure,
+        failure::TermFailure,
         term::{InnerLock, Loss},
     },
 };
@@ -304,12 +304,12 @@ fn every_failure_ends_the_term_and_a_timeout_outranks_a_later_panic() {
 
     assert_eq!(panicked.catch::<()>(panic), None);
     assert!(!panicked.is_held());
-    assert!(matches!(panicked.take_failure(), Some(Failure::Panic(_))));
+    assert!(matches!(panicked.take_failure(), Some(TermFailure::Panic(_))));
 
     assert_eq!(timed_out.time_out(), Some(FailureCause::TimedOut));
     assert!(!timed_out.is_held());
     assert_eq!(timed_out.catch::<()>(panic), None);
-    assert!(matches!(timed_out.take_failure(), Some(Failure::Timeout)));
+    assert!(matches!(timed_out.take_failure(), Some(TermFailure::Timeout)));
 
     // Another thread reports an error after the call has seen the job end.
     assert!(finished.take_failure().is_none());

@@ -9,9 +9,9 @@
 //! timeout.
 //!
 //! Each write has a *position*, which is its number in call order. A caller can *withdraw* a write
-//! that it no longer needs, which is then not sent. A write's `Origin` says which session sends it,
-//! and its `Plan` is its next step: some writes take several transactions, such as a put that must
-//! create its parents.
+//! that it no longer needs, which is then not sent. A write's `WriteOrigin` says which session
+//! sends it, and its `WritePlan` is its next step: some writes take several transactions, such as a
+//! put that must create its parents.
 
 mod creation;
 mod pipeline;
@@ -29,11 +29,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub(super) use self::{
     creation::Creation,
-    plan::{Plan, unchanged},
+    plan::{WritePlan, unchanged},
     withdrawal::WithdrawOnDrop,
-    write::Origin,
+    write::WriteOrigin,
 };
-use self::{pipeline::Pipeline, withdrawal::Position, write::Write};
+use self::{pipeline::Pipeline, withdrawal::WritePosition, write::ServiceWrite};
 use super::inner::Inner;
 use crate::{
     client::{
@@ -68,11 +68,11 @@ struct Intake {
 }
 
 enum Arrival {
-    Write(Box<Write>),
+    Write(Box<ServiceWrite>),
     /// Called when all earlier writes are resolved.
     Callback(Callback),
     /// The earlier write at this position is no longer wanted.
-    Withdrawal(Arc<Position>),
+    Withdrawal(Arc<WritePosition>),
 }
 
 type Callback = Box<dyn FnOnce() + Send>;
@@ -92,21 +92,25 @@ impl Intake {
 
 impl Inner {
     /// Queues a write.
-    pub(super) fn write(self: &Arc<Self>, origin: Origin, plan: Plan) -> Completion<()> {
+    pub(super) fn write(self: &Arc<Self>, origin: WriteOrigin, plan: WritePlan) -> Completion<()> {
         let (completion, promise) = self.client.decoding(|result: Result<_, _>| result.map(drop));
-        self.push_write(Write::new(origin, plan, promise));
+        self.push_write(ServiceWrite::new(origin, plan, promise));
         completion
     }
 
     /// Queues a transaction.
-    pub(super) fn txn(self: &Arc<Self>, origin: Origin, txn: Txn) -> Completion<Written> {
-        self.submit(origin, Plan::Txn(txn))
+    pub(super) fn txn(self: &Arc<Self>, origin: WriteOrigin, txn: Txn) -> Completion<Written> {
+        self.submit(origin, WritePlan::Txn(txn))
     }
 
     /// Queues a write, and returns the result of its last step.
-    pub(super) fn submit(self: &Arc<Self>, origin: Origin, plan: Plan) -> Completion<Written> {
+    pub(super) fn submit(
+        self: &Arc<Self>,
+        origin: WriteOrigin,
+        plan: WritePlan,
+    ) -> Completion<Written> {
         let (completion, promise) = self.client.promise();
-        self.push_write(Write::new(origin, plan, promise));
+        self.push_write(ServiceWrite::new(origin, plan, promise));
         completion
     }
 
@@ -129,7 +133,7 @@ impl Inner {
     }
 
     /// Appends a write and registers the queue with the host, or fails the write at once.
-    fn push_write(self: &Arc<Self>, write: Write) {
+    fn push_write(self: &Arc<Self>, write: ServiceWrite) {
         let write = Box::new(write);
         let mut intake = self.writes.intake.lock();
         // The last arm registers the queue with the host, which fails if the host has stopped.

@@ -9,7 +9,7 @@
 //! The words of this file:
 //!
 //! - An *attempt* is one transaction that is sent for a write. A write can need several, as retries
-//!   or as the steps of its `Plan`.
+//!   or as the steps of its `WritePlan`.
 //! - A *refusal* is the failure of an attempt for another reason than the transaction itself, such
 //!   as overload or a lost session.
 //! - The *window* is the limit on the attempts in flight.
@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Arrival, Callback, Origin, write::Write};
+use super::{Arrival, Callback, WriteOrigin, write::ServiceWrite};
 use crate::{
     client::{
         Client, Error, LeaseState, NodeGone, Written,
@@ -47,7 +47,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Pipeline {
     /// The unresolved writes, by their position in the queue.
-    writes: BTreeMap<u64, Box<Write>>,
+    writes: BTreeMap<u64, Box<ServiceWrite>>,
     /// The deadlines of the unresolved writes that have a timeout. They grow with the position.
     deadlines: VecDeque<Deadline>,
     /// The positions of the unresolved writes that were made through a `Term`.
@@ -61,7 +61,7 @@ pub(super) struct Pipeline {
     last_position: u64,
     /// The attempts whose result is not handled yet, including those whose write has timed out.
     /// Their positions grow.
-    in_flight: VecDeque<Attempt>,
+    in_flight: VecDeque<WriteAttempt>,
     /// The total size of those attempts.
     in_flight_bytes: usize,
     /// Whether sending is suspended until no attempt is in flight. That follows a refusal, and a
@@ -90,7 +90,7 @@ struct Deadline {
 }
 
 /// One transaction that has been sent for the write at `position`.
-struct Attempt {
+struct WriteAttempt {
     position: u64,
     bytes: usize,
     /// The result, until it is handled. Results are handled in order, but a refusal can arrive
@@ -129,13 +129,13 @@ impl Pipeline {
                     }
                     match write.origin {
                         // This write has no timeout. It fails when the term's lease runs out.
-                        Origin::Term(_) => {
+                        WriteOrigin::Term(_) => {
                             self.fenced.insert(position);
                         }
                         // A timeout would leave it unknown whether the claim's znode exists, so
                         // this write waits for its result.
-                        Origin::Claim(_) => {}
-                        Origin::Service | Origin::Session(_) => {
+                        WriteOrigin::Claim(_) => {}
+                        WriteOrigin::Service | WriteOrigin::Session(_) => {
                             debug_assert!(
                                 self.deadlines.back().is_none_or(|last| last.at <= deadline),
                                 "write {position} would time out before an earlier one"
@@ -402,9 +402,11 @@ impl Pipeline {
             }
 
             let session = match &write.origin {
-                Origin::Service => self.current_session(service),
-                Origin::Session(session) | Origin::Claim(session) => Some(Ok(Arc::clone(session))),
-                Origin::Term(term) => Some(Ok(Arc::clone(term.session()))),
+                WriteOrigin::Service => self.current_session(service),
+                WriteOrigin::Session(session) | WriteOrigin::Claim(session) => {
+                    Some(Ok(Arc::clone(session)))
+                }
+                WriteOrigin::Term(term) => Some(Ok(Arc::clone(term.session()))),
             };
             match session {
                 // The session is being opened. The subscription wakes the queue when it is ready.
@@ -448,7 +450,7 @@ impl Pipeline {
         let txn = write.begin_attempt();
         // A transaction of the application may create an ephemeral znode or a lease. The service
         // must then not close the session for being unused.
-        if matches!(write.origin, Origin::Service | Origin::Term(_)) {
+        if matches!(write.origin, WriteOrigin::Service | WriteOrigin::Term(_)) {
             service.session.keep_open_for(&txn);
         }
 
@@ -458,7 +460,7 @@ impl Pipeline {
         );
         let bytes = txn.bytes();
         self.in_flight_bytes += bytes;
-        self.in_flight.push_back(Attempt { position, bytes, result: None });
+        self.in_flight.push_back(WriteAttempt { position, bytes, result: None });
         match outlet {
             Outlet::Open(submit) => {
                 let queue = Arc::downgrade(service);

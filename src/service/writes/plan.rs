@@ -23,7 +23,7 @@ use crate::{
 
 /// The next step of a write.
 #[derive(Debug)]
-pub(in crate::service) enum Plan {
+pub(in crate::service) enum WritePlan {
     /// A transaction that is sent as it is.
     Txn(Txn),
     /// Sets the data, and creates the znode and its parents if they are missing.
@@ -49,7 +49,7 @@ pub(in crate::service) enum Plan {
     },
 }
 
-impl Plan {
+impl WritePlan {
     pub(in crate::service) fn create(path: Path, data: Bytes, mode: CreateMode) -> Self {
         // The last argument is the mode of the missing parents.
         Self::Create(Creation::new(path, data, mode, CreateMode::Persistent))
@@ -180,7 +180,7 @@ mod tests {
     /// Checks that each error leads to a step with the given transaction. Also checks that an error
     /// that no step expects would end the write, because repeating it could apply it twice.
     #[track_caller]
-    fn assert_steps(mut plan: Plan, steps: &[(Error, Txn)]) {
+    fn assert_steps(mut plan: WritePlan, steps: &[(Error, Txn)]) {
         for (error, txn) in steps {
             assert!(!plan.advance(&Err(Error::timed_out())), "{plan:?}");
             assert!(plan.advance(&Err(error.clone())), "{plan:?} ends with {error:?}");
@@ -200,28 +200,28 @@ mod tests {
             (rejected(OpError::NoNode { path: path() }), create.into()),
             (rejected(OpError::NodeExists { path: path() }), set.into()),
         ];
-        assert_steps(Plan::Put { path: path(), data }, &steps);
+        assert_steps(WritePlan::Put { path: path(), data }, &steps);
     }
 
     #[test]
     fn a_delete_under_older_rules_accepts_a_missing_znode() {
         let exists = Guard { path: path(), check: Check::Exists(true) };
         let txn = Txn::all([Op::Delete { path: path(), version: None }]).guard(exists).or_else([]);
-        assert_steps(Plan::Delete { path: path() }, &[(unsupported(), txn)]);
+        assert_steps(WritePlan::Delete { path: path() }, &[(unsupported(), txn)]);
     }
 
     #[test]
     fn a_create_under_older_rules_inspects_the_znode_again_after_a_change() {
         let inspect = Txn::new(Op::Exists { path: path() });
-        let first = Plan::PutIfAbsent { path: path(), data: Bytes::new() };
+        let first = WritePlan::PutIfAbsent { path: path(), data: Bytes::new() };
         assert_steps(first, &[(unsupported(), inspect.clone())]);
-        let last = Plan::PutIfUnchanged { path: path(), data: Bytes::new(), mzxid: None };
+        let last = WritePlan::PutIfUnchanged { path: path(), data: Bytes::new(), mzxid: None };
         assert_steps(last, &[(rejected(OpError::GuardFailed { index: 0, path: path() }), inspect)]);
     }
 
     #[test]
     fn the_creation_of_an_ephemeral_znode_does_not_overwrite_an_existing_one() {
-        let mut plan = Plan::create(path(), Bytes::new(), CreateMode::Ephemeral);
+        let mut plan = WritePlan::create(path(), Bytes::new(), CreateMode::Ephemeral);
         assert!(!plan.advance(&Err(rejected(OpError::NodeExists { path: path() }))));
     }
 }

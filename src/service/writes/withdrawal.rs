@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use super::{Arrival, Origin, Plan, write::Write};
+use super::{Arrival, WriteOrigin, WritePlan, write::ServiceWrite};
 use crate::{
     client::{Completion, Written},
     service::inner::Inner,
@@ -17,22 +17,22 @@ use crate::{
 pub(in crate::service) struct WithdrawOnDrop {
     service: Weak<Inner>,
     /// The write owns the position, so this cannot be upgraded once the write has its result.
-    position: Weak<Position>,
+    position: Weak<WritePosition>,
 }
 
 /// The number by which the host identifies a write in its side of the queue. The caller does not
 /// know it, so the host fills it in when it accepts the write.
-pub(super) type Position = OnceLock<u64>;
+pub(super) type WritePosition = OnceLock<u64>;
 
 impl Inner {
     /// Like [`submit`](Self::submit), for a write that is useless without its caller.
     pub(in crate::service) fn submit_withdrawable(
         self: &Arc<Self>,
-        origin: Origin,
-        plan: Plan,
+        origin: WriteOrigin,
+        plan: WritePlan,
     ) -> (Completion<Written>, WithdrawOnDrop) {
         let (completion, promise) = self.client.promise();
-        let mut write = Write::new(origin, plan, promise);
+        let mut write = ServiceWrite::new(origin, plan, promise);
         let position = Arc::downgrade(write.position.insert(Arc::default()));
         self.push_write(write);
         (completion, WithdrawOnDrop { service: Arc::downgrade(self), position })

@@ -9,7 +9,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use super::{Plan, Position};
+use super::{WritePlan, WritePosition};
 use crate::{
     client::{
         Error, Written, completion::Promise, ownership::without_fence, state::session::SessionCell,
@@ -20,17 +20,17 @@ use crate::{
 };
 
 /// A write in the queue, until its caller has a result.
-pub(super) struct Write {
-    pub(super) origin: Origin,
+pub(super) struct ServiceWrite {
+    pub(super) origin: WriteOrigin,
     /// The step that the next attempt sends. Some writes take several transactions, such as one for
     /// each missing parent.
-    pub(super) plan: Plan,
+    pub(super) plan: WritePlan,
     /// Whether an attempt may still be applied. The outcome is unknown if the write fails while
     /// this is set.
     pub(super) is_in_flight: bool,
     /// The cell in which the host stores the write's position. The caller shares it, so that a
     /// withdrawal can name this write. `None` if the write cannot be withdrawn.
-    pub(super) position: Option<Arc<Position>>,
+    pub(super) position: Option<Arc<WritePosition>>,
     /// Whether the caller has withdrawn the write, which must then not be sent again.
     pub(super) is_withdrawn: bool,
     /// Whether the fence was added as the first operation, rather than as a guard. That is
@@ -42,7 +42,7 @@ pub(super) struct Write {
 
 /// The session that a write belongs to.
 #[derive(Clone)]
-pub(in crate::service) enum Origin {
+pub(in crate::service) enum WriteOrigin {
     /// The service's session at the time of sending.
     Service,
     /// This session only. The write fails if the session is lost.
@@ -56,8 +56,8 @@ pub(in crate::service) enum Origin {
     Term(Term),
 }
 
-impl Write {
-    pub(super) fn new(origin: Origin, plan: Plan, promise: Promise<Written>) -> Self {
+impl ServiceWrite {
+    pub(super) fn new(origin: WriteOrigin, plan: WritePlan, promise: Promise<Written>) -> Self {
         Self {
             origin,
             plan,
@@ -71,8 +71,8 @@ impl Write {
 
     pub(super) fn term(&self) -> Option<&Term> {
         match &self.origin {
-            Origin::Term(term) => Some(term),
-            Origin::Service | Origin::Session(_) | Origin::Claim(_) => None,
+            WriteOrigin::Term(term) => Some(term),
+            WriteOrigin::Service | WriteOrigin::Session(_) | WriteOrigin::Claim(_) => None,
         }
     }
 
@@ -90,7 +90,7 @@ impl Write {
     pub(super) fn can_retry(&self, error: &Error) -> bool {
         // Only a write that is bound to no particular session can continue in the next one.
         if error.is_session_lost() {
-            return matches!(self.origin, Origin::Service);
+            return matches!(self.origin, WriteOrigin::Service);
         }
         // A full disk is not retried. Later writes wait behind a retry, and they may be the deletes
         // that free the space.

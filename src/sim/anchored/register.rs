@@ -17,7 +17,7 @@ use std::{
 use crate::{
     config::ANCHORED_TTL_MAX,
     id::{Lineage, NodeId},
-    member::anchor::{Call, Record, Reply, Request, State},
+    member::anchor::{AnchorCall, AnchorReply, AnchorRequest, Record, State},
     release::Release,
     sim::{Rng, builder::CLUSTER},
 };
@@ -32,9 +32,9 @@ pub(super) struct Register {
     values: Vec<(Duration, Option<String>)>,
     /// The calls on their way to the anchor, with their times of arrival, and the part of their
     /// `latency` that follows.
-    requests: Vec<(Duration, Caller, Call, Duration)>,
+    requests: Vec<(Duration, Caller, AnchorCall, Duration)>,
     /// The replies on their way back, with their times of arrival and the numbers of their calls.
-    replies: Vec<(Duration, Caller, u64, Reply)>,
+    replies: Vec<(Duration, Caller, u64, AnchorReply)>,
     /// The probability of each fault of a single call, in parts per million.
     pub(super) fault_ppm: u32,
     /// Whether no call takes effect. Half of them fail, and the others get no reply.
@@ -98,10 +98,10 @@ impl Register {
     }
 
     /// Sends a call on its way to the anchor.
-    pub(super) fn submit(&mut self, caller: Caller, call: Call, now: Duration) {
+    pub(super) fn submit(&mut self, caller: Caller, call: AnchorCall, now: Duration) {
         self.calls += 1;
         let Latency { read, write, has_jitter, percent_before } = self.latency;
-        let mut latency = if call.request == Request::Read { read } else { write };
+        let mut latency = if call.request == AnchorRequest::Read { read } else { write };
         if has_jitter {
             latency = self.rng.between(Duration::ZERO, latency);
         }
@@ -112,13 +112,13 @@ impl Register {
 
     /// Executes the calls that have arrived, even those of dead processes. Returns the replies that
     /// have arrived.
-    pub(super) fn advance(&mut self, now: Duration) -> Vec<(Caller, u64, Reply)> {
+    pub(super) fn advance(&mut self, now: Duration) -> Vec<(Caller, u64, AnchorReply)> {
         for (arrives_at, caller, call, after) in mem::take(&mut self.requests) {
             if arrives_at > now {
                 self.requests.push((arrives_at, caller, call, after));
             } else if let Some(reply) = self.execute(caller, call.request, now) {
                 let mut arrives_at = now + self.delay(caller) + after;
-                if matches!(reply, Reply::Replaced(_)) {
+                if matches!(reply, AnchorReply::Replaced(_)) {
                     arrives_at += self.write_delay;
                 }
                 self.replies.push((arrives_at, caller, call.number, reply));
@@ -233,8 +233,13 @@ impl Register {
     }
 
     /// Carries out a call that has arrived. Returns `None` if the caller gets no reply.
-    fn execute(&mut self, (pod, _): Caller, request: Request, now: Duration) -> Option<Reply> {
-        let failure = Reply::Failed("the connection was reset".to_owned());
+    fn execute(
+        &mut self,
+        (pod, _): Caller,
+        request: AnchorRequest,
+        now: Duration,
+    ) -> Option<AnchorReply> {
+        let failure = AnchorReply::Failed("the connection was reset".to_owned());
         if self.hangs {
             return None;
         }
@@ -244,23 +249,23 @@ impl Register {
         let is_old = self.pods_of_0_7.contains(&pod);
         let as_seen = |text: String| if is_old { without_lines_of_0_8(&text) } else { text };
         let reply = match request {
-            Request::Read if self.refuses_reads => return Some(failure),
-            Request::Read if self.rng.chance(self.fault_ppm) => {
+            AnchorRequest::Read if self.refuses_reads => return Some(failure),
+            AnchorRequest::Read if self.rng.chance(self.fault_ppm) => {
                 let age = self.rng.between(Duration::ZERO, LATENESS_MAX);
-                Reply::Read(self.text_at(now.saturating_sub(age)).map(as_seen))
+                AnchorReply::Read(self.text_at(now.saturating_sub(age)).map(as_seen))
             }
-            Request::Read => {
-                Reply::Read(self.text_at(self.stale_since.unwrap_or(Duration::MAX)).map(as_seen))
-            }
-            Request::Replace { .. } if self.refuses_writes => return Some(failure),
-            Request::Replace { old, new }
+            AnchorRequest::Read => AnchorReply::Read(
+                self.text_at(self.stale_since.unwrap_or(Duration::MAX)).map(as_seen),
+            ),
+            AnchorRequest::Replace { .. } if self.refuses_writes => return Some(failure),
+            AnchorRequest::Replace { old, new }
                 if old.clone().map(as_seen) == self.text().map(as_seen) =>
             {
                 self.set(Some(as_seen(new)), now);
                 // A library that retries by itself finds its own write, and reports a conflict.
-                Reply::Replaced(!self.rng.chance(self.fault_ppm))
+                AnchorReply::Replaced(!self.rng.chance(self.fault_ppm))
             }
-            Request::Replace { .. } => Reply::Replaced(false),
+            AnchorRequest::Replace { .. } => AnchorReply::Replaced(false),
         };
         // The call has taken effect, but its reply may be lost or turn into an error.
         if self.rng.chance(self.fault_ppm / 2) {

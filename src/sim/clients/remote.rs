@@ -23,7 +23,7 @@ use crate::{
     id::NodeId,
     op::Identities,
     remote::{
-        Backlog, ClientMessage, ConnectionEvent, DialAction, Dialer, HANDSHAKE_TIMEOUT,
+        ClientMessage, ConnectionBacklog, ConnectionEvent, DialAction, Dialer, HANDSHAKE_TIMEOUT,
         LinkOptions, RemoteQueue, SocketId,
     },
     sim::{
@@ -79,7 +79,7 @@ struct Connection {
     /// The queue through which the member's host responds, as to the real listener.
     remote_queue: Arc<RemoteQueue>,
     /// The responses that the member has not written to the socket yet.
-    backlog: Backlog,
+    backlog: ConnectionBacklog,
     /// The arrival time of the member's welcome, until it has arrived.
     welcome_at: Option<Duration>,
     /// The time at which the client learns that the connection is closed.
@@ -329,7 +329,7 @@ impl RemoteClient {
             to,
             life,
             remote_queue: Arc::new(RemoteQueue::new(queue_id, || {})),
-            backlog: Backlog::default(),
+            backlog: ConnectionBacklog::default(),
             welcome_at: Some(world.now + self.delay(to, world)),
             closes_at: None,
             requests: pipe(),

@@ -33,7 +33,7 @@ use crate::{
     sim::{Cluster, Rng, machine::Machine, network::Network},
     zookeeper::{
         Connection, ConnectionOptions, ListenerOptions, Watches,
-        backlog::{Backlog, Connections},
+        backlog::{Connections, NotificationBacklog},
         listings::Listings,
     },
 };
@@ -106,7 +106,7 @@ pub(in crate::sim) struct Port {
     connections: BTreeMap<u64, Connection>,
     watches: Watches,
     /// The notifications and responses that did not fit into the budget of a turn.
-    backlog: Backlog,
+    backlog: NotificationBacklog,
     /// The queue of connections whose next request is a listing of children. Only a few listings
     /// may be in flight at a time.
     listings: Listings,
@@ -357,7 +357,7 @@ impl Port {
             connections: BTreeMap::new(),
             watches: Watches::default(),
             // As in the listener, the backlog may take half of the memory for connections.
-            backlog: Backlog::new(ListenerOptions::default().held_bytes_max / 2),
+            backlog: NotificationBacklog::new(ListenerOptions::default().held_bytes_max / 2),
             listings: Listings::default(),
             asks: Vec::new(),
             next_tick: Duration::ZERO,

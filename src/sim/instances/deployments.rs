@@ -17,7 +17,7 @@ use crate::{
     id::Lineage,
     sim::{
         deployments::{Family, Fate, Listed, Order, Outcome},
-        names::Record,
+        names::DnsRecord,
         runner::Runner as _,
     },
 };
@@ -257,9 +257,9 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     world.set_seeds(seeds);
     let all = Vec::from_iter(0..machines);
     let record = if names == Names::Balancer {
-        Record::Balancer(all)
+        DnsRecord::Balancer(all)
     } else {
-        Record::Machines(all, Duration::ZERO)
+        DnsRecord::Machines(all, Duration::ZERO)
     };
     world.cluster.names.shared.insert(FOUNDER_NAME.to_owned(), record);
     for at in 0..machines {
@@ -314,7 +314,7 @@ fn move_names(run: &mut Run, case: &Phased) -> Outcome {
     let old = run.bootstrap(founders)?;
     run.world.run_for(case.phase)?;
     for at in 0..founders {
-        let record = Record::Machines(vec![founders + at], Duration::ZERO);
+        let record = DnsRecord::Machines(vec![founders + at], Duration::ZERO);
         run.world
             .cluster
             .names
@@ -497,7 +497,7 @@ impl World {
     fn set_seeds(&mut self, seeds: Seeds) {
         let all = 0..self.cluster.machines.len();
         let delay = if seeds == Seeds::SlowName { LISTENED } else { Duration::ZERO };
-        let record = Record::Machines(all.clone().collect(), delay);
+        let record = DnsRecord::Machines(all.clone().collect(), delay);
         self.cluster.names.shared.insert(SEED_NAME.to_owned(), record);
         let seeds = match seeds {
             Seeds::None => BTreeSet::new(),

@@ -26,7 +26,7 @@ use crate::{
     id::NodeId,
     member::{
         AnchorSettings, Controller, DataDir, Instance, Links, MemberError, Settings,
-        TransportAction, anchor::Call, readiness, stop_request,
+        TransportAction, anchor::AnchorCall, readiness, stop_request,
     },
     node::{Ended, Peer},
     sim::{
@@ -81,7 +81,7 @@ pub(in crate::sim) struct InstanceLoop {
     /// The names and socket addresses of the probes in flight.
     pub(in crate::sim) probes: BTreeSet<(String, SocketAddr)>,
     /// The calls to the anchor that the scenario has not taken yet.
-    pub(in crate::sim) anchor_calls: Vec<Call>,
+    pub(in crate::sim) anchor_calls: Vec<AnchorCall>,
     /// The time of the controller's next turn. `None` once the instance has stopped.
     due: Option<Duration>,
     /// The time until which the controller's thread waits for the disk.

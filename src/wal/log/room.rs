@@ -19,14 +19,14 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Interrupted {
     write: Write,
-    progress: Progress,
+    progress: WriteProgress,
     /// Whether the error was a lack of disk space.
     lacks_space: bool,
 }
 
 /// The parts of a write that have been completed.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Progress {
+pub(super) struct WriteProgress {
     /// The number of completed snapshot steps.
     pub(super) steps: usize,
     /// Whether the snapshot was abandoned. If so, the write's compaction is skipped too.
@@ -38,9 +38,9 @@ pub(super) struct Progress {
 impl Wal {
     /// Returns the parts of `write` that an interrupted attempt has completed, or none if this is
     /// its first attempt. Fails if a different write was interrupted.
-    pub(super) fn resume(&mut self, write: &Write) -> Result<Progress, WalError> {
+    pub(super) fn resume(&mut self, write: &Write) -> Result<WriteProgress, WalError> {
         match self.interrupted.take() {
-            None => Ok(Progress::default()),
+            None => Ok(WriteProgress::default()),
             Some(interrupted) if interrupted.write == *write => Ok(interrupted.progress),
             Some(_) => {
                 Err(WalError::misuse("an interrupted write must be retried before any other write"))
@@ -49,7 +49,7 @@ impl Wal {
     }
 
     /// Records how far `write` got before a transient error, so that its retry resumes there.
-    pub(super) fn interrupt(&mut self, write: &Write, progress: Progress, error: &WalError) {
+    pub(super) fn interrupt(&mut self, write: &Write, progress: WriteProgress, error: &WalError) {
         let lacks_space = matches!(error, WalError::NoSpace { .. });
         self.interrupted = Some(Interrupted { write: write.clone(), progress, lacks_space });
         self.refresh_free_bytes();

@@ -19,7 +19,7 @@ use std::{
 };
 
 use self::{
-    disk::{Counts, Disk, NameChange, power_cut},
+    disk::{Counts, MemoryDisk, NameChange, power_cut},
     file::Inode,
 };
 use crate::wal::{Fs, FsFile};
@@ -27,7 +27,7 @@ use crate::wal::{Fs, FsFile};
 /// An in-memory file system. Clones share the same simulated disk.
 #[derive(Clone, Default)]
 pub struct MemoryFs {
-    disk: Arc<Mutex<Disk>>,
+    disk: Arc<Mutex<MemoryDisk>>,
 }
 
 /// A fault to inject.
@@ -220,7 +220,7 @@ impl MemoryFs {
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
-    fn disk(&self) -> MutexGuard<'_, Disk> {
+    fn disk(&self) -> MutexGuard<'_, MemoryDisk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -330,7 +330,7 @@ impl Fs for MemoryFs {
 }
 
 impl MemoryFs {
-    fn handle(&self, disk: &Disk, inode: u64, lock: Option<PathBuf>) -> Box<dyn FsFile> {
+    fn handle(&self, disk: &MemoryDisk, inode: u64, lock: Option<PathBuf>) -> Box<dyn FsFile> {
         Box::new(MemoryFile { disk: Arc::clone(&self.disk), crashes: disk.crashes, inode, lock })
     }
 }
@@ -338,7 +338,7 @@ impl MemoryFs {
 /// An open file of a [`MemoryFs`].
 #[derive(Debug)]
 struct MemoryFile {
-    disk: Arc<Mutex<Disk>>,
+    disk: Arc<Mutex<MemoryDisk>>,
     /// The disk's number of crashes when the file was opened.
     crashes: u64,
     inode: u64,
@@ -348,7 +348,7 @@ struct MemoryFile {
 
 impl MemoryFile {
     /// Locks the disk. Fails if it has crashed since the file was opened.
-    fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
+    fn disk(&self) -> io::Result<MutexGuard<'_, MemoryDisk>> {
         let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
         if disk.crashes != self.crashes {
             return Err(power_cut());

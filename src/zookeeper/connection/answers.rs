@@ -25,7 +25,7 @@ use crate::{
         },
         request::Request,
         response::{PartResponse, Response},
-        slot::{Awaited, LocalRequest, Plan, Slot, Slots, checked_path},
+        slot::{Awaited, LocalRequest, MultiPlan, Slot, Slots, checked_path},
         view,
         watches::{Kind, Watches},
     },
@@ -204,7 +204,7 @@ impl Connection {
     fn respond_to_multi(
         &mut self,
         reply_ids: (i32, i64),
-        plan: &Plan,
+        plan: &MultiPlan,
         result: Result<Outcome, Error>,
     ) {
         let parts: Vec<PartResponse<'_>> = match &result {
@@ -367,7 +367,7 @@ fn has_ended(closed: &Result<Outcome, Error>) -> bool {
 
 /// Returns the response to each part of a successful `multi`. A part may have been translated
 /// into several operations, of which the last is the one that the client requested.
-fn successful_parts<'a>(plan: &Plan, results: &'a [Outcome]) -> Vec<PartResponse<'a>> {
+fn successful_parts<'a>(plan: &MultiPlan, results: &'a [Outcome]) -> Vec<PartResponse<'a>> {
     let mut outcomes = plan.ops.iter().zip(results).peekable();
     let mut parts = Vec::with_capacity(plan.parts.len());
     for (index, &op) in plan.parts.iter().enumerate() {

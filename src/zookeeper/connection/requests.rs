@@ -11,13 +11,13 @@ use super::Connection;
 use crate::{
     client::GatewayRequest,
     node::Consistency,
-    op::{Body, Op, Step},
+    op::{Op, Step, TxnBody},
     zookeeper::{
         code::{ErrorCode, OpCode},
         jute::JuteError,
         record::RequestHeader,
         request::Request,
-        slot::{Awaited, LocalRequest, Plan, Slot, read_of, txn_of, view_of},
+        slot::{Awaited, LocalRequest, MultiPlan, Slot, read_of, txn_of, view_of},
     },
 };
 
@@ -89,7 +89,7 @@ impl Connection {
             }
             Request::Multi(parts) => {
                 // The plan maps the results of the transaction back to the requests in the multi.
-                let (plan, txn) = Plan::of(parts, (packet, &self.identities));
+                let (plan, txn) = MultiPlan::of(parts, (packet, &self.identities));
                 self.member_requests.push(GatewayRequest::Txn(txn));
                 Ok(Awaited::Multi(Box::new(plan)))
             }
@@ -109,11 +109,11 @@ impl Connection {
         packet: &Bytes,
     ) -> Result<Awaited, ErrorCode> {
         let mut txn = txn_of(request, (packet, &self.identities))?;
-        if let Body::One(Step { op: Op::Delete { path, .. }, .. }) = txn.body() {
+        if let TxnBody::One(Step { op: Op::Delete { path, .. }, .. }) = txn.body() {
             // A later create must not restore a parent that the client itself has deleted.
             self.seen_paths.forget(path.as_str());
         }
-        if let Body::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
+        if let TxnBody::One(Step { op: Op::Create { path, .. }, .. }) = txn.body() {
             // If a `Service` has created the parent for a lock, the release of that lock may have
             // removed the parent since the client saw it (see `seen_paths`). The create must then
             // restore the missing parents.

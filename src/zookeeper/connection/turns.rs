@@ -2,9 +2,9 @@
 //!
 //! - A *listing* is a read that may visit many znodes. Each one waits until
 //!   [`Listings`](crate::zookeeper::listings::Listings) gives the connection its turn.
-//! - The [`Backlog`](crate::zookeeper::backlog::Backlog) defers the output of a connection that
-//!   gets very many notifications, which then *lags*. It also *holds* the writes of a connection
-//!   that causes very many.
+//! - The [`NotificationBacklog`](crate::zookeeper::backlog::NotificationBacklog) defers the output
+//!   of a connection that gets very many notifications, which then *lags*. It also *holds* the
+//!   writes of a connection that causes very many.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 
 /// The number of listings that a connection may start before it must wait for other connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Permit {
+pub(super) enum ListingAllowance {
     /// The owner of the connection does not schedule listings.
     Any,
     /// The connection has its turn, during [`Connection::start_listing`].
@@ -28,8 +28,11 @@ pub(super) enum Permit {
 impl Connection {
     /// Makes each listing wait for [`start_listing`](Self::start_listing).
     pub(crate) fn with_listings_in_turn(self) -> Self {
-        let listing_permit =
-            if Mutant::TurnsUnbounded.active() { Permit::Any } else { Permit::None };
+        let listing_permit = if Mutant::TurnsUnbounded.active() {
+            ListingAllowance::Any
+        } else {
+            ListingAllowance::None
+        };
         Self { listing_permit, ..self }
     }
 
@@ -37,7 +40,7 @@ impl Connection {
     /// complete (`complete_bytes`), and no limit of the connection holds it back
     /// (`takes_requests`).
     pub(crate) fn awaits_listing(&self) -> bool {
-        self.listing_permit == Permit::None
+        self.listing_permit == ListingAllowance::None
             && self.complete_bytes > 0
             && self.phase == Phase::Serving
             && self.takes_requests()
@@ -47,10 +50,10 @@ impl Connection {
     /// Submits the listing that waits for its turn, and the requests up to the next listing.
     pub(crate) fn start_listing(&mut self, watches: &mut Watches, now: Duration) {
         self.now = now;
-        self.listing_permit = Permit::One;
+        self.listing_permit = ListingAllowance::One;
         self.advance(watches, now);
         // The turn ends here, whether or not `advance` has used it.
-        self.listing_permit = Permit::None;
+        self.listing_permit = ListingAllowance::None;
     }
 
     /// Makes further writes wait until [`release_writes`](Self::release_writes). Returns the

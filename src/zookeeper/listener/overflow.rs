@@ -29,7 +29,7 @@ pub(super) enum Limit {
 
 /// The connections beyond a limit.
 #[derive(Debug, Default)]
-pub(super) struct Overflow {
+pub(super) struct ExcessConnections {
     /// The connections that have not sent a word, with the limit that each exceeds. Ids count up,
     /// so the first is the oldest.
     silent: BTreeMap<u64, Limit>,
@@ -39,7 +39,7 @@ pub(super) struct Overflow {
     warned_at: BTreeMap<Limit, Duration>,
 }
 
-impl Overflow {
+impl ExcessConnections {
     pub(super) fn insert(&mut self, id: u64, limit: Limit) {
         self.silent.insert(id, limit);
     }

@@ -17,7 +17,7 @@ use crate::{
     namespace::View,
     node::Status,
     zookeeper::{
-        report::{self, NOT_SERVING, Report},
+        report::{self, NOT_SERVING, ServerReport},
         status_query::QueryResult,
         traffic::Traffic,
         words::Word,
@@ -77,8 +77,8 @@ impl Server {
         status: &'a Status,
         view: Option<&'a View>,
         now: Duration,
-    ) -> Report<'a> {
-        Report {
+    ) -> ServerReport<'a> {
+        ServerReport {
             status,
             view,
             options: &self.options,

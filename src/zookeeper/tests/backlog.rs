@@ -19,7 +19,7 @@ use super::world::{World, create, delete, get, set};
 use crate::{
     op::{Op, Txn},
     path::Path,
-    zookeeper::{backlog::Backlog, listings::Listings, record::*, *},
+    zookeeper::{backlog::NotificationBacklog, listings::Listings, record::*, *},
 };
 
 /// Clients with a recursive watch on many znodes, clients that may write those, and a bystander.
@@ -37,7 +37,7 @@ impl Crowd {
     /// Connects all clients to one of three members, with a backlog of at most `bytes_max`.
     fn new(bytes_max: usize) -> Self {
         let mut world = World::of(3, crate::Limits::default());
-        world.backlog = Backlog::new(bytes_max).busy_at(BUSY);
+        world.backlog = NotificationBacklog::new(bytes_max).busy_at(BUSY);
         world.watches_max = ZNODES;
         let mut crowd = Self {
             world,

@@ -21,14 +21,14 @@ use crate::{
     op::{Event, EventKind, Outcome, Stat},
     path::Path,
     zookeeper::{
-        backlog::{Backlog, Connections},
+        backlog::{Connections, NotificationBacklog},
         *,
     },
 };
 
 /// A backlog with two connections, of which `WATCHER` has a persistent watch on `/a`.
 struct Port {
-    backlog: Backlog,
+    backlog: NotificationBacklog,
     connections: Pair,
     watches: Watches,
     now: Duration,
@@ -47,7 +47,7 @@ impl Port {
     fn new(bytes_max: usize) -> Self {
         let serving = |id| Scripted::serving(id, ConnectionOptions::default()).connection;
         let mut port = Self {
-            backlog: Backlog::new(bytes_max).busy_at(BUSY),
+            backlog: NotificationBacklog::new(bytes_max).busy_at(BUSY),
             connections: Pair([serving(0), serving(1)]),
             watches: Watches::default(),
             now: Duration::ZERO,

@@ -18,7 +18,7 @@ use crate::{
     node::Restored,
     release::Release,
     zookeeper::{
-        backlog::{Backlog, Connections},
+        backlog::{Connections, NotificationBacklog},
         record::*,
         *,
     },
@@ -37,7 +37,7 @@ pub(super) struct World {
     pub(super) watches: Watches,
     /// The notifications and responses that did not fit into a turn. All events of the gateway pass
     /// through it.
-    pub(super) backlog: Backlog,
+    pub(super) backlog: NotificationBacklog,
     /// The limit on the watches of each later connection.
     pub(super) watches_max: usize,
     pub(super) clients: Vec<Client>,
@@ -100,7 +100,7 @@ impl World {
         let (clients, told) = (Vec::new(), Vec::new());
         let (now, watches) = (Duration::ZERO, Watches::default());
         let crashed = false;
-        let backlog = Backlog::new(ListenerOptions::default().held_bytes_max);
+        let backlog = NotificationBacklog::new(ListenerOptions::default().held_bytes_max);
         let watches_max = WATCHES_MAX;
         let mut world = Self {
             host,

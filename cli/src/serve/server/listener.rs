@@ -9,7 +9,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{
-    Failure, Options, Recorded,
+    Failure, Options, RecordedAddresses,
     limits::{TIMEOUT_MAX, TIMEOUT_MIN},
     numbered,
 };
@@ -51,11 +51,15 @@ impl Options {
 
     /// Returns the addresses to publish in `/zookeeper/config`. `recorded` has the znode's current
     /// addresses, which stay for servers that are not configured here.
-    pub(super) fn published(&self, status: &Status, recorded: &Recorded) -> Recorded {
+    pub(super) fn published(
+        &self,
+        status: &Status,
+        recorded: &RecordedAddresses,
+    ) -> RecordedAddresses {
         numbered::published_addresses(status, &self.configured_addresses(), recorded)
     }
 
-    fn configured_addresses(&self) -> Recorded {
+    fn configured_addresses(&self) -> RecordedAddresses {
         let servers = self.voters().into_iter().chain(self.observers.clone().unwrap_or_default());
         let address = |(id, peer)| {
             let mut address = ServerAddress::new(peer);

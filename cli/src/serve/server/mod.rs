@@ -49,13 +49,13 @@ use waits::WaitReporter;
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 /// The addresses of each member, as the znode `/zookeeper/config` records them.
-pub(crate) type Recorded = BTreeMap<NodeId, ServerAddress>;
+pub(crate) type RecordedAddresses = BTreeMap<NodeId, ServerAddress>;
 /// The state of a running member.
 #[derive(Clone, Copy)]
 #[allow(dead_code, reason = "`tools/zookeeper_server` observes nothing")]
 pub(crate) struct Observation<'a> {
     pub(crate) status: &'a Status,
-    pub(crate) recorded: &'a Recorded,
+    pub(crate) recorded: &'a RecordedAddresses,
     /// The handle to the figures and the readiness of the port for ZooKeeper clients.
     pub(crate) monitor: &'a Monitor,
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Idling, Protocol};
 use crate::{
-    member::anchor::facts::{Facts, MemberFacts, Rank, Standing, Step, Successor},
+    member::anchor::facts::{DataRank, Facts, InstanceStanding, MemberFacts, Step, Successor},
     mutant::Mutant,
 };
 
@@ -87,7 +87,7 @@ impl Protocol {
     pub(super) fn track_departure(&mut self, facts: &Facts<'_>) {
         let Some(mut departure) = self.departure else { return };
         let leader = match &facts.standing {
-            Standing::Member(member) => member.status.working_leader(),
+            InstanceStanding::Member(member) => member.status.working_leader(),
             _ => None,
         };
         // The wait restarts while there is no leader that commits. A survivor that recovers the
@@ -97,9 +97,9 @@ impl Protocol {
         }
         match facts.standing {
             // The instance has its data, but cannot rank that at present, so the last result stays.
-            Standing::InTransition | Standing::Restarting(_) => {}
+            InstanceStanding::InTransition | InstanceStanding::Restarting(_) => {}
             // A winner that cannot write its idle record must not hold up the next cluster.
-            Standing::Member(_) if departure.has_waited => departure.is_awaited = false,
+            InstanceStanding::Member(_) if departure.has_waited => departure.is_awaited = false,
             _ => departure.is_awaited = self.has_waiting_successor(facts),
         }
         if departure.is_awaited {
@@ -185,7 +185,7 @@ impl Protocol {
         let Some(record) = self.register.record() else { return false };
         let Some(own_rank) = self.own_rank(record, facts) else { return false };
         let member = match &facts.standing {
-            Standing::Member(member) => Some(member),
+            InstanceStanding::Member(member) => Some(member),
             _ => None,
         };
         if !self.may_stay_longer(member) {
@@ -211,7 +211,7 @@ impl Protocol {
         let mut has_successor = false;
         for peer in &facts.peers {
             let data = peer.anchored.as_ref().and_then(|anchored| anchored.data);
-            let rank = data.and_then(|data| Rank::of(record, data));
+            let rank = data.and_then(|data| DataRank::of(record, data));
             let stays = !peer.location.leaves;
             if rank > Some(own_rank) || (rank == Some(own_rank) && stays) {
                 return false;

@@ -21,7 +21,7 @@ use crate::{
     id::Lineage,
     member::{
         anchor::{
-            facts::{Decision, Facts, Standing, Step},
+            facts::{Decision, Facts, InstanceStanding, Step},
             record::{Record, State},
             register::{CALL_TIMEOUT, Reading},
         },
@@ -64,10 +64,12 @@ impl Protocol {
         let can_go_on = match &facts.standing {
             // The founder has not started its node yet. If the record has been marked since its
             // write, it must not do so, and the founding begins anew.
-            Standing::Outside { .. } => record.state == State::Founding,
+            InstanceStanding::Outside { .. } => record.state == State::Founding,
             // A founder with a full disk cannot finish, and must not hold up a recovery.
-            Standing::Member(member) => !member.status.disk.is_full,
-            Standing::InTransition | Standing::Restarting(_) | Standing::Joining(_) => true,
+            InstanceStanding::Member(member) => !member.status.disk.is_full,
+            InstanceStanding::InTransition
+            | InstanceStanding::Restarting(_)
+            | InstanceStanding::Joining(_) => true,
         };
         // The intent is deleted once the node has a leader, so a matching one shows that this
         // instance is still founding.
@@ -137,7 +139,7 @@ impl Protocol {
     /// Returns the record that replaces `vacant` if this instance founds the cluster `lineage`.
     fn founding_record(&self, lineage: Lineage, vacant: Record, facts: &Facts<'_>) -> Record {
         let own_zxid = match &facts.standing {
-            Standing::Member(member) => member.status.zxid.as_u64(),
+            InstanceStanding::Member(member) => member.status.zxid.as_u64(),
             _ => self.kept.as_ref().map_or(0, |kept| kept.record.zxid),
         };
         // The jump puts the new cluster's fencing tokens above all that the old one may have

@@ -16,9 +16,9 @@ use crate::{
     id::{Lineage, NodeId},
     member::{
         anchor::{
-            facts::{Facts, MemberFacts, Standing, Step, Successor},
+            facts::{Facts, InstanceStanding, MemberFacts, Step, Successor},
             record::{Record, State},
-            register::Reply,
+            register::AnchorReply,
         },
         rescue::with_drift,
     },
@@ -70,9 +70,10 @@ struct IdlePermit {
 impl Idling {
     /// Grants the permit if `reply` confirms its renewal. A late reply is safe, because the permit
     /// counts from before the write.
-    pub(super) fn receive(&mut self, number: u64, reply: &Reply) {
+    pub(super) fn receive(&mut self, number: u64, reply: &AnchorReply) {
         if let Some(permit) = self.permit() {
-            permit.is_granted |= permit.call == Some(number) && *reply == Reply::Replaced(true);
+            permit.is_granted |=
+                permit.call == Some(number) && *reply == AnchorReply::Replaced(true);
         }
     }
 
@@ -122,7 +123,7 @@ impl Protocol {
         if self.is_idling() {
             self.idled_at = Some(facts.now);
         }
-        if !matches!(facts.standing, Standing::Member(_)) {
+        if !matches!(facts.standing, InstanceStanding::Member(_)) {
             self.idling = Idling::Serving;
         }
     }

@@ -13,7 +13,7 @@ use super::{Protocol, RESCUE};
 use crate::{
     member::{
         anchor::{
-            facts::{Facts, Outage, Standing},
+            facts::{Facts, InstanceStanding, Outage},
             record::MARK_WAIT,
             register::Reading,
         },
@@ -67,7 +67,7 @@ impl Protocol {
     /// Notes whether the node has made a promise since the last call. A node that has just started
     /// counts as having made one, because it may have done so before its restart.
     pub(super) fn track_promises(&mut self, facts: &Facts<'_>) {
-        let Standing::Member(member) = &facts.standing else { return };
+        let InstanceStanding::Member(member) = &facts.standing else { return };
         let Some(permit) = member.status.permit else { return };
         let id = (member.status.incarnation.boot.nonce, permit.promises);
         if self.outages.last_promise.is_none_or(|last| last.id != id) {
@@ -83,7 +83,7 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<(Duration, Duration)> {
         let listed = reading.record.as_ref()?.listed.as_ref()?;
-        let Standing::Member(member) = &facts.standing else { return None };
+        let InstanceStanding::Member(member) = &facts.standing else { return None };
         if !listed.ids.contains(&member.status.id) && !Mutant::UnlistedUsesShortWait.active() {
             return None;
         }
@@ -128,7 +128,7 @@ impl Protocol {
 
     /// Describes the outage of the anchor, if this leader serves only by promises.
     pub(super) fn outage(&mut self, facts: &Facts<'_>) -> Option<Outage> {
-        let Standing::Member(member) = &facts.standing else { return None };
+        let InstanceStanding::Member(member) = &facts.standing else { return None };
         let Status { permit, waiting, .. } = member.status;
         let end = permit.as_ref()?.extendable_until?;
         // The leader serves on promises only from the end of the permit that its last renewal gave

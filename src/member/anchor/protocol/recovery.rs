@@ -11,11 +11,11 @@
 //! mark.
 //!
 //! `own_wait` is this instance's `recover_after`. In a node's `Status`, `recovery` is the cluster
-//! wait, and `working_leader()` is the leader unless that seems unable to commit. The `Relation`
-//! says whether the record describes this member's cluster as running (`Current`), has marked it
-//! (`Rescuing`), is blank or names a predecessor (`Outdated`), shows that it has closed or has a
-//! successor (`Replaced`), or names a cluster that knows nothing of it (`Unrelated`). The option
-//! `never_found` forbids a cluster with an empty tree.
+//! wait, and `working_leader()` is the leader unless that seems unable to commit. The
+//! `RecordRelation` says whether the record describes this member's cluster as running (`Current`),
+//! has marked it (`Rescuing`), is blank or names a predecessor (`Outdated`), shows that it has
+//! closed or has a successor (`Replaced`), or names a cluster that knows nothing of it
+//! (`Unrelated`). The option `never_found` forbids a cluster with an empty tree.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::{
     member::{
         anchor::{
             facts::{Decision, Facts, MemberFacts, Step},
-            record::{MARK_WAIT, Record, Relation, State},
+            record::{MARK_WAIT, Record, RecordRelation, State},
             register::Reading,
         },
         rescue::with_drift,
@@ -50,7 +50,7 @@ impl Protocol {
     pub(super) fn decide_with_recovery(
         &mut self,
         own: &Record,
-        relation: Relation,
+        relation: RecordRelation,
         member: &MemberFacts<'_>,
         facts: &Facts<'_>,
     ) -> Option<Decision> {
@@ -58,13 +58,13 @@ impl Protocol {
         // A *tenure* is the time in which this node leads, and renews the record for its permits.
         let leads = self.renewals.has_tenure();
         match relation {
-            Relation::Current | Relation::Rescuing if leads => {
+            RecordRelation::Current | RecordRelation::Rescuing if leads => {
                 Some(self.renew_for_permit(own.clone(), status, facts))
             }
             _ if status.recovery.is_none() => None,
             // A follower does not renew the record, because that would keep a cluster alive whose
             // leader cannot serve. It marks the record like any other instance.
-            Relation::Current if status.working_leader().is_some() => {
+            RecordRelation::Current if status.working_leader().is_some() => {
                 self.mark_if_abandoned(facts);
                 Some(Decision::default())
             }
@@ -73,7 +73,7 @@ impl Protocol {
             // see the mark may have minutes of its permit left. This member does not know that
             // time, so it writes `own`, which states no wait. No instance may recover from such a
             // record, however long it stays unchanged.
-            Relation::Rescuing
+            RecordRelation::Rescuing
                 if status.working_leader().is_some()
                     && !self.is_marked()
                     && !Mutant::FollowerAllowsRescue.active() =>
@@ -81,13 +81,14 @@ impl Protocol {
                 self.write_renewal(own.clone(), status, facts);
                 Some(Decision::default())
             }
-            Relation::Rescuing => Some(self.try_to_found(facts)),
-            Relation::Unrelated if !Mutant::OverwritesUnrelated.active() => {
+            RecordRelation::Rescuing => Some(self.try_to_found(facts)),
+            RecordRelation::Unrelated if !Mutant::OverwritesUnrelated.active() => {
                 Some(self.decide_beside_unrelated_record(own, member, facts))
             }
-            Relation::Current | Relation::Outdated | Relation::Replaced | Relation::Unrelated => {
-                None
-            }
+            RecordRelation::Current
+            | RecordRelation::Outdated
+            | RecordRelation::Replaced
+            | RecordRelation::Unrelated => None,
         }
     }
 

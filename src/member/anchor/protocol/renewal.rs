@@ -22,9 +22,9 @@ use crate::{
     driver::probes::stopping::voters,
     id::Lineage,
     member::anchor::{
-        facts::{Decision, Facts, Standing, Step},
+        facts::{Decision, Facts, InstanceStanding, Step},
         record::Record,
-        register::Reply,
+        register::AnchorReply,
         votes::PROBATION,
     },
     mutant::Mutant,
@@ -77,9 +77,9 @@ impl Tenure {
 impl Renewals {
     /// Notes whether a reply confirms the write for a request. `Replaced(true)` means that the
     /// compare-and-set has succeeded.
-    pub(super) fn receive(&mut self, number: u64, reply: &Reply, now: Duration) {
+    pub(super) fn receive(&mut self, number: u64, reply: &AnchorReply, now: Duration) {
         let Some((written, request)) = &self.written else { return };
-        if *written != number || *reply != Reply::Replaced(true) {
+        if *written != number || *reply != AnchorReply::Replaced(true) {
             return;
         }
         // A late reply is safe too, because the permit counts from before the write.
@@ -185,7 +185,7 @@ impl Protocol {
     /// Begins or ends a tenure. A new one starts with a renewal at once, because clients wait.
     pub(super) fn track_leadership(&mut self, facts: &Facts<'_>) {
         let status = match &facts.standing {
-            Standing::Member(member) if self.needs_permits(member.status) => member.status,
+            InstanceStanding::Member(member) if self.needs_permits(member.status) => member.status,
             _ => {
                 self.renewals.tenure = None;
                 return;
@@ -243,7 +243,8 @@ impl Protocol {
             return Decision::default();
         }
 
-        // A missing record counts as `Relation::Outdated`, for which this function is not called.
+        // A missing record counts as `RecordRelation::Outdated`, for which this function is not
+        // called.
         let record = self.register.record().expect("a missing record is outdated");
         own.zxid = request.zxid.as_u64();
         own.commit = request.commit;

@@ -9,10 +9,10 @@ use crate::{
     consensus::Commit,
     member::{
         anchor::{
-            facts::{Decision, Facts, Step, StoreFacts},
-            record::{Record, Relation},
+            facts::{Decision, Facts, Step, UnstartedStore},
+            record::{Record, RecordRelation},
         },
-        introduction::{Introduction, Stage},
+        introduction::{InstanceStage, Introduction},
     },
     mutant::Mutant,
 };
@@ -21,12 +21,12 @@ impl Protocol {
     /// Decides for a member whose node has not started yet.
     pub(super) fn decide_as_restarted(
         &mut self,
-        store: &StoreFacts,
+        store: &UnstartedStore,
         facts: &Facts<'_>,
     ) -> Decision {
         let restarted_at = *self.restarted_at.get_or_insert(facts.now);
         let relation = self.relation(&[&[store.lineage], &store.predecessors[..]].concat());
-        if relation == Some(Relation::Replaced) {
+        if relation == Some(RecordRelation::Replaced) {
             return Decision::step(Step::Retire);
         }
         // A read may be stale, but this instance's own write has compared with the latest record.
@@ -49,7 +49,7 @@ impl Protocol {
         // The record may be that of a distant successor, because it lists only the latest
         // predecessors. The member gives up its cluster once it could join or found another one,
         // but first gives its own quorum time to answer.
-        if relation == Some(Relation::Unrelated) && !Mutant::ResumesBesideUnrelated.active() {
+        if relation == Some(RecordRelation::Unrelated) && !Mutant::ResumesBesideUnrelated.active() {
             let can_move = record.is_vacant() || facts.leader_of(record.lineage()).is_some();
             if can_move && facts.now >= restarted_at + OVERDUE {
                 return Decision::step(Step::Retire);
@@ -59,7 +59,7 @@ impl Protocol {
         // The cluster has gone on without this member, whose write could make a renewal fail. A
         // member without a leader shows that the cluster may need this one again.
         let is_missed = facts.peers.iter().any(|peer| {
-            peer.stage == Stage::Member
+            peer.stage == InstanceStage::Member
                 && peer.lineage == Some(store.lineage)
                 && peer.leader().is_none()
         });
@@ -72,7 +72,7 @@ impl Protocol {
     }
 
     /// Writes `record` again, without the statements that the start of this member makes false.
-    fn write_back(&mut self, mut record: Record, store: &StoreFacts, facts: &Facts<'_>) {
+    fn write_back(&mut self, mut record: Record, store: &UnstartedStore, facts: &Facts<'_>) {
         // Members that have all moved find each other only through the record.
         if record.age_of_data(store.lineage).is_some() {
             record.list_address(&facts.address);
@@ -108,7 +108,7 @@ impl Protocol {
 
 /// Returns the term of a leader that has a quorum without the member of `store`. That member's
 /// start gives the cluster no quorum that it did not have.
-fn term_of_quorum_without(store: &StoreFacts, facts: &Facts<'_>) -> Option<u64> {
+fn term_of_quorum_without(store: &UnstartedStore, facts: &Facts<'_>) -> Option<u64> {
     let others: Vec<&Introduction> = facts
         .peers
         .iter()

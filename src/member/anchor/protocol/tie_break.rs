@@ -24,7 +24,7 @@ use crate::{
     member::{
         anchor::{
             facts::{Decision, Facts, MemberFacts, Step},
-            record::{Offer, Record, Relation},
+            record::{Offer, Record, RecordRelation},
         },
         introduction::LogPosition,
     },
@@ -35,7 +35,7 @@ use crate::{
 
 /// The progress of this process's claims.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(super) struct OfferClaims {
     /// The offer that the node wants to be claimed, and the time since which it does.
     tie: Option<(OfferId, Duration)>,
     /// The confirmed offer in the node's last status.
@@ -257,7 +257,7 @@ impl Protocol {
     /// Returns the record if it describes the cluster `lineage`, and is neither marked nor closed.
     fn record_of_running_cluster(&self, lineage: Lineage) -> Option<&Record> {
         let record = self.register.record()?;
-        let is_current = record.relation(&[lineage]) == Relation::Current;
+        let is_current = record.relation(&[lineage]) == RecordRelation::Current;
         if is_current { Some(record) } else { None }
     }
 }

@@ -145,7 +145,7 @@ fn any_record_is_written_so_that_it_can_be_read() {
 
 #[test]
 fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
-    use Relation::*;
+    use RecordRelation::*;
     let rescuing = State::Rescuing { allows_empty: false };
     // The member is in cluster 2, which has succeeded cluster 1. Each case has the lineages in the
     // record, and the expected relation for each of the four `states` below. Cluster 3 succeeds

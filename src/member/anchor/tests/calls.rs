@@ -28,18 +28,18 @@ fn record() -> Record {
 }
 
 /// Returns the reply to a read that finds `record()`.
-fn found() -> Reply {
-    Reply::Read(Some(record().to_text("a")))
+fn found() -> AnchorReply {
+    AnchorReply::Read(Some(record().to_text("a")))
 }
 
 /// Answers the call that is due at `now` with `reply`.
-fn answer(register: &mut Register, reply: Reply, now: Duration) {
+fn answer(register: &mut Register, reply: AnchorReply, now: Duration) {
     let call = register.next_call(Duration::ZERO, now).expect("a call is due");
     register.receive(call.number, reply, now);
 }
 
 /// Returns a register that has read the record at time 0, and whose write has had this `reply`.
-fn after_write(reply: Reply) -> Register {
+fn after_write(reply: AnchorReply) -> Register {
     let mut register = Register::new("a".to_owned(), NONCE);
     answer(&mut register, found(), at(0));
     assert!(register.amend(record()));
@@ -70,7 +70,7 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
     let mut protocol = Protocol::new(&settings());
     // The instance runs no node and hears no peer. Its calls are never answered.
     let mut turn = |now| {
-        let standing = Standing::Outside { former: None };
+        let standing = InstanceStanding::Outside { former: None };
         let address = String::new();
         protocol.turn(&Facts {
             standing,
@@ -90,27 +90,27 @@ fn the_protocol_reports_an_anchor_that_does_not_answer() {
 
 #[test]
 fn a_write_proves_for_five_seconds_that_the_record_is_current() {
-    let register = after_write(Reply::Replaced(true));
+    let register = after_write(AnchorReply::Replaced(true));
     assert!(register.reading().unwrap().is_just_written(at(4)));
     assert!(!register.reading().unwrap().is_just_written(at(5)));
 }
 
 #[test]
 fn a_lost_race_or_a_request_makes_a_read_due_soon_but_not_at_once() {
-    let lost = after_write(Reply::Replaced(false));
-    let mut asked = after_write(Reply::Replaced(true));
+    let lost = after_write(AnchorReply::Replaced(false));
+    let mut asked = after_write(AnchorReply::Replaced(true));
     asked.read_soon();
     for mut register in [lost, asked] {
         assert_eq!(register.next_call(INTERVAL, at(0)), None);
-        assert_eq!(register.next_call(INTERVAL, at(1)).unwrap().request, Request::Read);
+        assert_eq!(register.next_call(INTERVAL, at(1)).unwrap().request, AnchorRequest::Read);
     }
 }
 
 #[test]
 fn a_failed_write_is_reported_until_another_is_answered_or_none_is_needed() {
     // `next` is the reply to the next write, or `None` if the next turn writes nothing.
-    for next in [Some(Reply::Replaced(true)), Some(Reply::Replaced(false)), None] {
-        let mut register = after_write(Reply::Failed("read\nonly".to_owned()));
+    for next in [Some(AnchorReply::Replaced(true)), Some(AnchorReply::Replaced(false)), None] {
+        let mut register = after_write(AnchorReply::Failed("read\nonly".to_owned()));
         answer(&mut register, found(), at(1));
         assert_eq!(register.error(), Some("read only"));
         match next {
@@ -138,15 +138,15 @@ fn a_record_does_not_count_as_abandoned_while_the_anchor_may_have_been_down() {
     // A failed write restarts the count at the read before it.
     answer(&mut register, found(), at(14));
     register.amend(record());
-    answer(&mut register, Reply::Failed("read only".to_owned()), at(14));
+    answer(&mut register, AnchorReply::Failed("read only".to_owned()), at(14));
     answer(&mut register, found(), at(15));
     assert_eq!(unrenewed_for(&register), at(1), "no member could write either");
 }
 
 #[test]
 fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
-    let mut register = after_write(Reply::Replaced(true));
-    answer(&mut register, Reply::Read(Some("a note".to_owned())), at(1));
+    let mut register = after_write(AnchorReply::Replaced(true));
+    answer(&mut register, AnchorReply::Read(Some("a note".to_owned())), at(1));
     assert!(register.reading().is_none());
     assert!(register.error().is_some_and(|error| error.contains("a note")));
     assert!(!register.replace(record()));
@@ -172,7 +172,7 @@ fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
             let read = register.next_call(INTERVAL, at(0)).unwrap();
             register.receive(read.number, found(), at(3));
             assert!(write(&mut register, record.clone()));
-            answer(&mut register, Reply::Replaced(false), at(3));
+            answer(&mut register, AnchorReply::Replaced(false), at(3));
             assert_eq!(register.next_call(INTERVAL, at(3)), None);
             longest = longest.max(register.next_turn_at() - at(3));
         }
@@ -185,7 +185,7 @@ fn the_time_of_a_call_is_the_longest_of_the_last_sixteen_that_were_answered() {
     let mut register = Register::new("a".to_owned(), NONCE);
     // The first call takes 2 s. The second takes 4 s, but fails and so does not count.
     // `call_time()` serves as the start of each: 0 s, and then 2 s.
-    for (reply, end) in [(found(), 2), (Reply::Failed("it is down".to_owned()), 6)] {
+    for (reply, end) in [(found(), 2), (AnchorReply::Failed("it is down".to_owned()), 6)] {
         let read = register.next_call(Duration::ZERO, register.call_time()).unwrap();
         register.receive(read.number, reply, at(end));
     }
@@ -204,7 +204,7 @@ fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
     register.amend(record());
     // Each call takes 3 s. The two reads end 6 s apart, but the reply to the write between them
     // shows that the anchor was up.
-    for (reply, start) in [(Reply::Replaced(false), 0), (found(), 3)] {
+    for (reply, start) in [(AnchorReply::Replaced(false), 0), (found(), 3)] {
         let call = register.next_call(Duration::ZERO, at(start)).unwrap();
         register.receive(call.number, reply, at(start + 3));
     }
@@ -213,7 +213,7 @@ fn a_lost_race_at_a_slow_anchor_does_not_count_as_an_outage() {
 
 #[test]
 fn an_anchor_counts_as_working_only_after_a_recent_read_and_long_after_a_failed_write() {
-    let mut register = after_write(Reply::Failed("read only".to_owned()));
+    let mut register = after_write(AnchorReply::Failed("read only".to_owned()));
     // A failed write is remembered for 30 s.
     for (time, works) in [(29, false), (30, true)] {
         answer(&mut register, found(), at(time));

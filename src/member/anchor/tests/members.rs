@@ -15,7 +15,7 @@
 //! `NONCE` is that of the tested instance. To *retire* is to stop the node and keep its data.
 
 use super::*;
-use crate::{member::introduction::Stage, namespace::RESTORE_JUMP};
+use crate::{member::introduction::InstanceStage, namespace::RESTORE_JUMP};
 
 #[test]
 fn a_voter_renews_the_record_every_five_seconds_and_keeps_its_generations() {
@@ -55,9 +55,9 @@ fn a_learner_writes_only_if_the_renewal_is_overdue_or_a_rescue_has_begun() {
 fn an_applicant_stays_in_the_record_until_it_is_a_member_of_this_cluster() {
     // Each case has the stage and the cluster that the peer reports, and the remaining applicants.
     for (stage, lineage, remaining) in [
-        (Stage::Joining, OLD, &[8, 9][..]),
-        (Stage::Member, OTHER, &[8, 9]),
-        (Stage::Member, OLD, &[9]),
+        (InstanceStage::Joining, OLD, &[8, 9][..]),
+        (InstanceStage::Member, OTHER, &[8, 9]),
+        (InstanceStage::Member, OLD, &[9]),
     ] {
         let mut voter = Instance::voter_with_leader(Some(2));
         // The member removes its own nonce in any case. 8 is the peer, and 9 never answers.

@@ -86,9 +86,9 @@ struct Instance {
     warning: Option<String>,
 }
 
-/// The state of the instance's node, as the owned form of a [`Standing`]. An instance is `Outside`
-/// if it runs no node, and `former` is then the last cluster that it has belonged to. It is
-/// `Restarting` while it has a member's store whose node has not started.
+/// The state of the instance's node, as the owned form of a [`InstanceStanding`]. An instance is
+/// `Outside` if it runs no node, and `former` is then the last cluster that it has belonged to. It
+/// is `Restarting` while it has a member's store whose node has not started.
 enum Position {
     Outside { former: Option<Lineage> },
     Restarting,
@@ -195,12 +195,13 @@ impl Instance {
     fn turn(&mut self) -> Option<Step> {
         self.now += Duration::from_millis(100);
         let id = NodeId::new(1).unwrap();
-        let store = StoreFacts { id, lineage: OLD, predecessors: vec![OLDEST], log_end: LOG_END };
+        let store =
+            UnstartedStore { id, lineage: OLD, predecessors: vec![OLDEST], log_end: LOG_END };
         let standing = match &self.position {
-            Position::Outside { former } => Standing::Outside { former: *former },
-            Position::Restarting => Standing::Restarting(&store),
-            Position::Joining => Standing::Joining(OLD),
-            Position::Member(member) => Standing::Member(MemberFacts {
+            Position::Outside { former } => InstanceStanding::Outside { former: *former },
+            Position::Restarting => InstanceStanding::Restarting(&store),
+            Position::Joining => InstanceStanding::Joining(OLD),
+            Position::Member(member) => InstanceStanding::Member(MemberFacts {
                 status: &member.status,
                 addresses: member.addresses.clone(),
                 is_isolated: member.is_isolated,
@@ -229,21 +230,21 @@ impl Instance {
     }
 
     /// Plays the anchor, in which a write is a compare-and-set.
-    fn answer(&mut self, request: Request) -> Reply {
+    fn answer(&mut self, request: AnchorRequest) -> AnchorReply {
         let text = self.record.as_ref().map(|record| record.to_text("a"));
-        let failure = Reply::Failed("it is down".to_owned());
+        let failure = AnchorReply::Failed("it is down".to_owned());
         match request {
-            Request::Read => {
+            AnchorRequest::Read => {
                 self.reads += 1;
                 let stale = self.stale_record.as_ref().map(|record| record.to_text("a"));
-                if self.fails_reads { failure } else { Reply::Read(stale.or(text)) }
+                if self.fails_reads { failure } else { AnchorReply::Read(stale.or(text)) }
             }
-            Request::Replace { .. } if self.fails_writes => failure,
-            Request::Replace { old, .. } if old != text => Reply::Replaced(false),
-            Request::Replace { new, .. } => {
+            AnchorRequest::Replace { .. } if self.fails_writes => failure,
+            AnchorRequest::Replace { old, .. } if old != text => AnchorReply::Replaced(false),
+            AnchorRequest::Replace { new, .. } => {
                 self.record = Some(Record::parse(&new, "a").unwrap());
                 self.writes += 1;
-                Reply::Replaced(true)
+                AnchorReply::Replaced(true)
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::{
     member::{
         anchor::record::{Invitation, Offer},
         directory::Location,
-        introduction::{PeerEntry, Stage},
+        introduction::{InstanceStage, PeerEntry},
         settings::AnchorSettings,
     },
 };
@@ -151,8 +151,9 @@ fn a_member_never_resumes_on_the_record_of_an_unrelated_cluster() {
 #[test]
 fn a_member_that_was_left_behind_does_not_compete_with_slow_renewals() {
     // The leader 0 is none, so that peer needs this member.
-    let peer =
-        |leader| Some(Introduction { stage: Stage::Member, ..answer(2, leader, 2, &[], &[]) });
+    let peer = |leader| {
+        Some(Introduction { stage: InstanceStage::Member, ..answer(2, leader, 2, &[], &[]) })
+    };
     for (floor, peer, waits) in [
         (REACHED, None, false),
         (MISSED, None, true),

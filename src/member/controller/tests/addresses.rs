@@ -163,11 +163,11 @@ fn a_second_hand_address_counts_only_from_a_member_and_without_a_first_hand_one(
     let own_report =
         |lineage, address| Introduction { location: Location::at(address), ..member(3, lineage) };
     for (stage, first_hand, expected) in [
-        (Stage::Member, None, Some("reported:1")),
-        (Stage::Joining, None, None),
-        (Stage::Member, Some(own_report(OWN, "own:1")), Some("own:1")),
-        (Stage::Member, Some(own_report(OWN, "")), Some("reported:1")),
-        (Stage::Member, Some(own_report(OTHER, "own:1")), Some("reported:1")),
+        (InstanceStage::Member, None, Some("reported:1")),
+        (InstanceStage::Joining, None, None),
+        (InstanceStage::Member, Some(own_report(OWN, "own:1")), Some("own:1")),
+        (InstanceStage::Member, Some(own_report(OWN, "")), Some("reported:1")),
+        (InstanceStage::Member, Some(own_report(OTHER, "own:1")), Some("reported:1")),
     ] {
         let mut controller = controller();
         controller.turn(Some(status()), Links::default(), at(0));

@@ -85,8 +85,12 @@ fn the_leader_looks_for_an_applicant_at_once_but_only_once() {
         }
         cluster.run(2);
         let anchored = Some(Anchored { has_applied: true, ..Anchored::default() });
-        let mut caller =
-            Introduction { nonce: 9, stage: Stage::Joining, anchored, ..Introduction::default() };
+        let mut caller = Introduction {
+            nonce: 9,
+            stage: InstanceStage::Joining,
+            anchored,
+            ..Introduction::default()
+        };
         let mut lists = |cluster: &mut Harness, nonce| {
             caller.nonce = nonce;
             call(&mut cluster.controller, &caller, cluster.now).anchored.unwrap().lists_caller
@@ -108,12 +112,13 @@ fn the_leader_looks_for_an_applicant_at_once_but_only_once() {
 #[test]
 fn only_an_applicant_that_names_this_cluster_is_added() {
     for (lineage, change) in
-        [(Some(OWN), Some(Change::Add(id(9)))), (Some(OTHER), None), (None, None)]
+        [(Some(OWN), Some(ClusterChange::Add(id(9)))), (Some(OTHER), None), (None, None)]
     {
         let mut cluster = Harness::anchored(&MEMBERS, 3).leading();
         cluster.turn();
         let anchored = Some(Anchored::default());
-        let caller = Introduction { stage: Stage::Joining, lineage, anchored, ..member(9, OWN) };
+        let caller =
+            Introduction { stage: InstanceStage::Joining, lineage, anchored, ..member(9, OWN) };
         call(&mut cluster.controller, &caller, cluster.now);
         assert_eq!(cluster.next_change(1), change);
     }
@@ -150,7 +155,7 @@ fn a_leader_that_leaves_hands_over_to_a_synced_voter_even_if_no_probe_reaches_th
     // No probe reaches member 2, the other voter, but the node still reports it as synced.
     cluster.peers.remove("b:1");
     cluster.controller.leave_within(Patience::exactly(at(40)), at(0));
-    assert_eq!(cluster.next_change(1), Some(Change::HandOver(id(2))));
+    assert_eq!(cluster.next_change(1), Some(ClusterChange::HandOver(id(2))));
 }
 
 #[test]
@@ -207,7 +212,7 @@ fn a_learner_gets_a_free_vote_only_if_it_is_synced_and_connected() {
         if !is_connected {
             cluster.connected.remove(&id(3));
         }
-        let expected = (is_synced && is_connected).then_some(Change::Promote(id(3)));
+        let expected = (is_synced && is_connected).then_some(ClusterChange::Promote(id(3)));
         assert_eq!(cluster.next_change(2), expected);
     }
 }

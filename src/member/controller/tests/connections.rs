@@ -259,7 +259,7 @@ fn a_controller_does_not_sleep_while_it_has_work() {
             cluster.turn();
         },
         |cluster| {
-            let applicant = Introduction { stage: Stage::Joining, ..member(9, OWN) };
+            let applicant = Introduction { stage: InstanceStage::Joining, ..member(9, OWN) };
             call(&mut cluster.controller, &applicant, cluster.now);
         },
         |cluster| {

@@ -9,7 +9,7 @@
 use super::*;
 use crate::{
     member::{
-        anchor::{Call, Reply, Request},
+        anchor::{AnchorCall, AnchorReply, AnchorRequest},
         introduction::Anchored,
         settings::AnchorSettings,
     },
@@ -144,7 +144,7 @@ impl Harness {
     }
 
     /// Takes turns for at most this time, until the controller requests a membership change.
-    pub(super) fn next_change(&mut self, seconds: u32) -> Option<Change> {
+    pub(super) fn next_change(&mut self, seconds: u32) -> Option<ClusterChange> {
         (0..seconds * 10).flat_map(|_| self.turn()).find_map(|action| match action {
             Action::Change(change) => Some(change),
             _ => None,
@@ -185,16 +185,16 @@ fn answer_anchor(
     now: Duration,
 ) {
     for action in actions {
-        let Action::Transport(TransportAction::CallAnchor(Call { number, request })) = action
+        let Action::Transport(TransportAction::CallAnchor(AnchorCall { number, request })) = action
         else {
             continue;
         };
         let reply = match request {
-            Request::Read => Reply::Read(record.clone()),
-            Request::Replace { old, .. } if old != record => Reply::Replaced(false),
-            Request::Replace { new, .. } => {
+            AnchorRequest::Read => AnchorReply::Read(record.clone()),
+            AnchorRequest::Replace { old, .. } if old != record => AnchorReply::Replaced(false),
+            AnchorRequest::Replace { new, .. } => {
                 *record = Some(new.clone());
-                Reply::Replaced(true)
+                AnchorReply::Replaced(true)
             }
         };
         controller.anchor_replied(*number, reply, now);

@@ -45,10 +45,10 @@ fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
     // A peer in the stage `Joining` keeps the founders from bootstrapping. `never_found` therefore
     // counts only on a founder, or any other instance could prevent their first start.
     for (never_found, is_founder, has_met_cluster, stage) in [
-        (false, true, false, Stage::Empty),
-        (false, true, true, Stage::Joining),
-        (true, true, false, Stage::Joining),
-        (true, false, false, Stage::Empty),
+        (false, true, false, InstanceStage::Empty),
+        (false, true, true, InstanceStage::Joining),
+        (true, true, false, InstanceStage::Joining),
+        (true, false, false, InstanceStage::Empty),
     ] {
         let mut controller = Controller::new(Settings { never_found, ..settings() });
         controller.store_absent(has_met_cluster, at(0));
@@ -59,7 +59,7 @@ fn an_instance_calls_itself_empty_only_while_it_may_bootstrap() {
         assert_eq!(controller.introduction().stage, stage, "{never_found}, {is_founder}");
     }
     // With an anchor, the record decides who founds, so no instance counts as an empty founder.
-    assert_eq!(empty(harness::anchored_settings()).introduction().stage, Stage::Joining);
+    assert_eq!(empty(harness::anchored_settings()).introduction().stage, InstanceStage::Joining);
 }
 
 #[test]
@@ -116,10 +116,10 @@ fn a_caller_is_trusted_if_a_configured_member_without_a_lineage_lists_it() {
     // Each case has the stage and the lineage of the peer at the founder address, and the member
     // that this peer lists. The caller is member 9, whose address is learned only if it is trusted.
     for (stage, lineage, listed, is_trusted) in [
-        (Stage::Member, None, 9, true),
-        (Stage::Member, None, 8, false),
-        (Stage::Joining, None, 9, false),
-        (Stage::Member, Some(OWN), 9, false),
+        (InstanceStage::Member, None, 9, true),
+        (InstanceStage::Member, None, 8, false),
+        (InstanceStage::Joining, None, 9, false),
+        (InstanceStage::Member, Some(OWN), 9, false),
     ] {
         let mut controller = empty(settings());
         let known =
@@ -154,9 +154,11 @@ fn the_number_of_clusters_that_an_instance_remembers_is_bounded() {
 
 #[test]
 fn an_anchor_is_named_as_the_obstacle_only_if_a_member_has_one() {
-    for (stage, has_anchor, is_named) in
-        [(Stage::Member, true, true), (Stage::Joining, true, false), (Stage::Member, false, false)]
-    {
+    for (stage, has_anchor, is_named) in [
+        (InstanceStage::Member, true, true),
+        (InstanceStage::Joining, true, false),
+        (InstanceStage::Member, false, false),
+    ] {
         let mut controller = empty(settings());
         let anchored = has_anchor.then(Anchored::default);
         let peer = Introduction { stage, anchored, lineage: None, ..member(2, OWN) };

@@ -18,7 +18,11 @@ use crate::{driver::probes::stopping::Remainder, release::Release};
 
 /// Returns the introduction of a newcomer that asks to join `lineage` as member 9.
 fn applicant(lineage: Lineage) -> Introduction {
-    Introduction { stage: Stage::Joining, location: Location::at("new:1"), ..member(9, lineage) }
+    Introduction {
+        stage: InstanceStage::Joining,
+        location: Location::at("new:1"),
+        ..member(9, lineage)
+    }
 }
 
 fn leader() -> Harness {
@@ -29,9 +33,11 @@ fn leader() -> Harness {
 fn only_an_applicant_to_this_cluster_that_is_not_leaving_is_added() {
     let mut leaving = applicant(OWN);
     leaving.location.leaves = true;
-    for (caller, change) in
-        [(applicant(OWN), Some(Change::Add(id(9)))), (applicant(OTHER), None), (leaving, None)]
-    {
+    for (caller, change) in [
+        (applicant(OWN), Some(ClusterChange::Add(id(9)))),
+        (applicant(OTHER), None),
+        (leaving, None),
+    ] {
         let mut cluster = leader();
         cluster.turn();
         call(&mut cluster.controller, &caller, cluster.now);
@@ -49,7 +55,7 @@ fn a_change_needs_a_new_status_with_the_whole_log_and_no_rescue_in_progress() {
     call(&mut cluster.controller, &applicant(OWN), cluster.now);
     assert_eq!(cluster.next_change(1), None);
     cluster.status.applied = 5;
-    assert_eq!(cluster.next_change(1), Some(Change::Add(id(9))));
+    assert_eq!(cluster.next_change(1), Some(ClusterChange::Add(id(9))));
 
     cluster.controller.change_finished(true, cluster.now);
     // This turn has no new status, so it could overlook the change that has just been made.
@@ -64,11 +70,11 @@ fn a_change_needs_a_new_status_with_the_whole_log_and_no_rescue_in_progress() {
 #[test]
 fn a_refused_change_or_a_transfer_is_repeated_after_a_second() {
     let mut refused = Harness::new(&["a:1", "b:1", "c:1"], 2).leading();
-    assert_eq!(refused.next_change(3), Some(Change::Promote(id(3))));
+    assert_eq!(refused.next_change(3), Some(ClusterChange::Promote(id(3))));
     refused.controller.change_finished(false, refused.now);
     // Member 1 has no founder address, so it must be demoted by another leader.
     let mut transferring = Harness::new(&["x:1", "a:1", "b:1", "c:1"], 4).leading();
-    assert_eq!(transferring.next_change(3), Some(Change::HandOver(id(2))));
+    assert_eq!(transferring.next_change(3), Some(ClusterChange::HandOver(id(2))));
     // A transfer is reported as done when it has only begun, so it is delayed like a refusal.
     transferring.controller.change_finished(true, transferring.now);
 
@@ -83,7 +89,8 @@ fn a_refused_change_or_a_transfer_is_repeated_after_a_second() {
 
 #[test]
 fn a_surplus_voter_is_demoted_only_if_no_voter_lists_other_founders() {
-    for (founders, change) in [(&[][..], Some(Change::Demote(id(4)))), (&["x:1".to_owned()], None)]
+    for (founders, change) in
+        [(&[][..], Some(ClusterChange::Demote(id(4)))), (&["x:1".to_owned()], None)]
     {
         let mut cluster = Harness::new(&["a:1", "b:1", "c:1", "x:1"], 4).leading();
         // This is the first release whose rules allow a demotion.
@@ -107,13 +114,15 @@ fn the_silence_of_a_member_counts_from_its_last_probe_and_from_the_start_of_the_
     // Member 1 has lost the leadership, and has won it again.
     cluster.status.term += 2;
     assert_eq!(cluster.next_change(29), None);
-    assert_eq!(cluster.next_change(2), Some(Change::Remove(id(3))));
+    assert_eq!(cluster.next_change(2), Some(ClusterChange::Remove(id(3))));
 }
 
 #[test]
 fn any_learner_gets_the_vote_of_a_removed_stand_in_but_not_that_of_a_founder() {
     // The voter with this id and address is removed. Member 4, at `y:1`, is the only learner.
-    for (number, address, change) in [(3, "x:1", Some(Change::Promote(id(4)))), (2, "b:1", None)] {
+    for (number, address, change) in
+        [(3, "x:1", Some(ClusterChange::Promote(id(4)))), (2, "b:1", None)]
+    {
         let mut cluster = Harness::new(&["a:1", "b:1", "x:1", "y:1"], 3).leading();
         cluster.run(1);
         cluster.kill(address);

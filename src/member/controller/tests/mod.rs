@@ -37,7 +37,7 @@ use super::*;
 use crate::{
     config::Config,
     id::{Boot, ClusterId, StoreId},
-    member::introduction::{Introduction, LogPosition, PeerEntry, Stage},
+    member::introduction::{InstanceStage, Introduction, LogPosition, PeerEntry},
     node::{Conflict, MemberEntry, Node, Restored},
     tcp::{Answer, ProbeError, ProbeOutcome},
 };
@@ -93,7 +93,7 @@ fn status() -> Status {
 fn member(number: u64, lineage: Lineage) -> Introduction {
     Introduction {
         nonce: number,
-        stage: Stage::Member,
+        stage: InstanceStage::Member,
         id: Some(id(number)),
         location: Location::at("b:1"),
         lineage: Some(lineage),
@@ -134,8 +134,13 @@ fn empty(settings: Settings) -> Controller {
 }
 
 /// Returns the store of member 1, with an empty log.
-fn own_store() -> StoreFacts {
-    StoreFacts { id: id(1), lineage: OWN, predecessors: Vec::new(), log_end: Default::default() }
+fn own_store() -> UnstartedStore {
+    UnstartedStore {
+        id: id(1),
+        lineage: OWN,
+        predecessors: Vec::new(),
+        log_end: Default::default(),
+    }
 }
 
 /// Returns the entry that a peer reports for a member at `address`.
@@ -274,7 +279,7 @@ fn a_leader_is_reported_as_unreachable_only_if_the_next_status_still_names_it() 
 /// Lets both founders answer as empty instances. The one at `a:1` is the controller itself.
 fn hear_empty_founders(controller: &mut Controller, now: Duration) {
     for (nonce, address) in [(1, "a:1"), (2, "b:1")] {
-        let empty = Introduction { nonce, stage: Stage::Empty, ..Introduction::default() };
+        let empty = Introduction { nonce, stage: InstanceStage::Empty, ..Introduction::default() };
         hear(controller, address, &empty, now);
     }
 }
@@ -297,7 +302,8 @@ fn an_objection_suspends_a_bootstrap_that_has_begun() {
     controller.node_started(id(1), 1, NodeStart::Bootstrap, at(4));
     controller.turn(None, Links::default(), at(4));
     assert!(!controller.report.for_node.suspends_bootstrap);
-    let joiner = Introduction { nonce: 9, stage: Stage::Joining, ..Introduction::default() };
+    let joiner =
+        Introduction { nonce: 9, stage: InstanceStage::Joining, ..Introduction::default() };
     controller.respond(IpAddr::from([10, 0, 0, 7]), &joiner.encode(), at(5));
     controller.turn(None, Links::default(), at(5));
     assert!(controller.report.for_node.suspends_bootstrap);
@@ -315,7 +321,7 @@ fn founders_wait_for_a_seed_that_is_still_reading_its_data() {
         assert!(!bootstraps(&mut controller, at(seconds)));
     }
     assert!(controller.waiting().unwrap().contains("c:1 (it is still starting)"));
-    let empty = Introduction { nonce: 3, stage: Stage::Empty, ..Introduction::default() };
+    let empty = Introduction { nonce: 3, stage: InstanceStage::Empty, ..Introduction::default() };
     hear(&mut controller, "c:1", &empty, at(20));
     assert!(bootstraps(&mut controller, at(20)));
 }
@@ -364,7 +370,7 @@ fn a_newcomer_that_finds_a_second_cluster_applies_only_to_the_first() {
     newcomer.turn(None, Links::default(), at(1));
     assert!(newcomer.waiting().is_some_and(|why| why.contains("found two clusters")));
     let application = newcomer.introduction();
-    assert_eq!((application.stage, application.id), (Stage::Joining, Some(id(9))));
+    assert_eq!((application.stage, application.id), (InstanceStage::Joining, Some(id(9))));
     // `may_share` is whether the sender can belong to that lineage.
     assert!(application.may_share(Some(OWN)));
     assert!(!application.may_share(Some(OTHER)));
@@ -409,7 +415,7 @@ fn a_newcomer_does_not_apply_until_a_member_has_described_its_cluster() {
     // This member's node has not reported its first status, so it names no lineage and no members.
     // With the nonce 1, the newcomer would take the response for its own.
     let starting = Introduction { nonce: 2, ..controller().introduction() };
-    assert_eq!(starting.stage, Stage::Member);
+    assert_eq!(starting.stage, InstanceStage::Member);
     hear(&mut newcomer, "a:1", &starting, at(60));
     assert!(!joins(&mut newcomer));
     hear(&mut newcomer, "a:1", &Introduction { lineage: Some(OWN), ..starting }, at(60));

@@ -17,8 +17,8 @@ use crate::{
     config::Parameters,
     id::{LeaseId, NodeId, Origin, Secret, SecretHash, SessionId, Zxid},
     op::{
-        Acl, Body, Check, ChildRange, Children, CreateMode, DigestId, Field, Grant, Guard,
-        Identities, Identity, List, Op, Principal, Quota, Relation, Rights, Step, Txn,
+        Acl, Check, ChildRange, Children, CreateMode, DigestId, Field, Grant, Guard, Identities,
+        Identity, List, Op, Principal, Quota, Relation, Rights, Step, Txn, TxnBody,
     },
     path::Path,
 };
@@ -182,9 +182,9 @@ impl Random {
         let mut txn = Txn::with_body(if self.one_in(3) {
             let then = self.steps(model, session);
             let otherwise = self.one_in(3).then(|| self.steps(model, session));
-            Body::Many { then, otherwise }
+            TxnBody::Many { then, otherwise }
         } else {
-            Body::One(self.step(model, session, 18))
+            TxnBody::One(self.step(model, session, 18))
         });
         if self.one_in(3) {
             txn = txn.for_zookeeper();

@@ -18,8 +18,8 @@ use super::{Change, Model, Node, acl::resolved, acl_of, before, outcome_bytes};
 use crate::{
     id::{SessionId, Zxid},
     op::{
-        Acl, Body, Check, CreateMode, EventKind, Field, Guard, Identities, Lifetime, LimitName, Op,
-        OpError, Outcome, Page, Relation, Rights, Stat, Step, Txn,
+        Acl, Check, CreateMode, EventKind, Field, Guard, Identities, Lifetime, LimitName, Op,
+        OpError, Outcome, Page, Relation, Rights, Stat, Step, Txn, TxnBody,
     },
     path::Path,
     release::Release,
@@ -54,17 +54,17 @@ impl Model {
         // other single operation validates before it changes anything.
         let may_fail_midway = matches!(
             txn.body(),
-            Body::Many { .. }
-                | Body::One(Step { op: Op::PutLeased { .. } | Op::PutWithTtl { .. }, .. })
+            TxnBody::Many { .. }
+                | TxnBody::One(Step { op: Op::PutLeased { .. } | Op::PutWithTtl { .. }, .. })
         );
         let copy = (may_fail_midway || self.creates_parents).then(|| self.clone());
         let mut done = Vec::new();
         self.quiet = false;
         self.nodes_left = self.parameters.subtree_nodes_max;
         let result = match (txn.body(), refused) {
-            (Body::One(step), None) => self.step(step, actor, who, &mut done),
-            (Body::Many { then, .. }, None) => self.steps(then, true, (actor, who), &mut done),
-            (Body::Many { otherwise: Some(steps), .. }, Some(_)) => {
+            (TxnBody::One(step), None) => self.step(step, actor, who, &mut done),
+            (TxnBody::Many { then, .. }, None) => self.steps(then, true, (actor, who), &mut done),
+            (TxnBody::Many { otherwise: Some(steps), .. }, Some(_)) => {
                 self.steps(steps, false, (actor, who), &mut done)
             }
             (_, Some(error)) => Err(error),
@@ -164,7 +164,7 @@ impl Model {
         sum += txn.guards().iter().map(value_bytes).sum::<usize>();
         match txn.body() {
             // A single operation without guards has only its own limit, which was checked above.
-            Body::One(_) if txn.guards().is_empty() => Ok(()),
+            TxnBody::One(_) if txn.guards().is_empty() => Ok(()),
             _ => check(LimitName::TxnBytes, sum, payload_max),
         }
     }

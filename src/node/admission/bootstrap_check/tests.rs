@@ -34,22 +34,25 @@ fn check(options: CheckOptions) -> BootstrapCheck {
 }
 
 /// Lets both founders answer as empty at that `second`, and decides.
-fn decide(check: &mut BootstrapCheck, second: u64) -> Result<Permit, Wait> {
-    check.answered(&name("a"), OWN, Report::Empty, seconds(second));
-    check.answered(&name("b"), ProcessId(2), Report::Empty, seconds(second));
+fn decide(check: &mut BootstrapCheck, second: u64) -> Result<BootstrapApproval, BootstrapWait> {
+    check.answered(&name("a"), OWN, ReportedState::Empty, seconds(second));
+    check.answered(&name("b"), ProcessId(2), ReportedState::Empty, seconds(second));
     check.decide(seconds(second))
 }
 
 #[test]
 fn the_period_starts_when_the_own_name_leads_here() {
     let mut check = check(OPTIONS);
-    check.answered(&name("b"), ProcessId(2), Report::Empty, seconds(0));
-    assert_eq!(check.decide(seconds(4)), Err(Wait::SilentFounders(vec![name("a")])));
-    assert_eq!(decide(&mut check, 10), Err(Wait::Listening(OPTIONS.period)));
-    assert_eq!(decide(&mut check, 12), Err(Wait::Listening(OPTIONS.period)));
+    check.answered(&name("b"), ProcessId(2), ReportedState::Empty, seconds(0));
+    assert_eq!(check.decide(seconds(4)), Err(BootstrapWait::SilentFounders(vec![name("a")])));
+    assert_eq!(decide(&mut check, 10), Err(BootstrapWait::Listening(OPTIONS.period)));
+    assert_eq!(decide(&mut check, 12), Err(BootstrapWait::Listening(OPTIONS.period)));
     assert_eq!(decide(&mut check, 13).unwrap().founder, name("a"));
     // Answers count for only 5 s.
-    assert_eq!(check.decide(seconds(19)), Err(Wait::SilentFounders(vec![name("a"), name("b")])));
+    assert_eq!(
+        check.decide(seconds(19)),
+        Err(BootstrapWait::SilentFounders(vec![name("a"), name("b")]))
+    );
 }
 
 #[test]
@@ -60,7 +63,7 @@ fn a_seed_is_waited_for_until_it_has_one_result() {
     // answered.
     check.set_unanswered(seed.clone(), seed.clone());
     decide(&mut check, 0).unwrap_err();
-    assert_eq!(decide(&mut check, 60), Err(Wait::Pending(name("seed"))));
+    assert_eq!(decide(&mut check, 60), Err(BootstrapWait::Pending(name("seed"))));
     check.set_unanswered(BTreeSet::new(), seed);
     assert_eq!(decide(&mut check, 60).unwrap().silent, [name("seed")]);
 }
@@ -71,12 +74,12 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
     // The objector has a cluster's data, waits for an existing cluster, has an unknown state, or
     // lists the founder `c`.
     for (report, wait) in [
-        (Report::Data, Wait::HasMet(Some(other.clone()))),
-        (Report::OnlyJoins, Wait::OnlyJoins(other.clone())),
-        (Report::Unknown, Wait::Contacted(other.clone())),
+        (ReportedState::Data, BootstrapWait::HasMet(Some(other.clone()))),
+        (ReportedState::OnlyJoins, BootstrapWait::OnlyJoins(other.clone())),
+        (ReportedState::Unknown, BootstrapWait::Contacted(other.clone())),
         (
-            Report::OtherFounders(Some("c".into())),
-            Wait::OtherFounders(other.clone(), Some("c".into())),
+            ReportedState::OtherFounders(Some("c".into())),
+            BootstrapWait::OtherFounders(other.clone(), Some("c".into())),
         ),
     ] {
         for found_at_once in [false, true] {
@@ -85,8 +88,8 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
             drop(decide(&mut check, 0));
             check.contacted(&other, report.clone(), seconds(10));
             assert_eq!(decide(&mut check, 12), Err(wait.clone()));
-            assert_eq!(check.has_met_cluster(), report == Report::Data);
-            assert_eq!(decide(&mut check, 13).is_err(), report == Report::Data);
+            assert_eq!(check.has_met_cluster(), report == ReportedState::Data);
+            assert_eq!(decide(&mut check, 13).is_err(), report == ReportedState::Data);
         }
     }
 }
@@ -95,8 +98,13 @@ fn data_forbids_founding_for_good_and_other_objections_for_a_period() {
 fn a_founder_that_objects_and_stops_has_not_answered() {
     let mut check = check(OPTIONS);
     decide(&mut check, 0).unwrap_err();
-    check.answered(&name("b"), ProcessId(2), Report::OtherFounders(Some("c".into())), seconds(1));
-    assert_eq!(check.decide(seconds(4)), Err(Wait::SilentFounders(vec![name("b")])));
+    check.answered(
+        &name("b"),
+        ProcessId(2),
+        ReportedState::OtherFounders(Some("c".into())),
+        seconds(1),
+    );
+    assert_eq!(check.decide(seconds(4)), Err(BootstrapWait::SilentFounders(vec![name("b")])));
 }
 
 #[test]
@@ -104,8 +112,8 @@ fn a_second_objector_is_heard_for_a_whole_period() {
     for found_at_once in [false, true] {
         let mut check = check(CheckOptions { found_at_once, ..OPTIONS });
         assert_eq!(decide(&mut check, 0).is_ok(), found_at_once);
-        check.contacted(&name("first"), Report::OnlyJoins, seconds(10));
-        check.contacted(&name("second"), Report::OnlyJoins, seconds(11));
+        check.contacted(&name("first"), ReportedState::OnlyJoins, seconds(10));
+        check.contacted(&name("second"), ReportedState::OnlyJoins, seconds(11));
         decide(&mut check, 13).unwrap_err();
         decide(&mut check, 14).unwrap();
     }
@@ -114,15 +122,15 @@ fn a_second_objector_is_heard_for_a_whole_period() {
 #[test]
 fn a_founder_that_restarts_is_not_taken_for_a_shared_name() {
     let mut check = check(OPTIONS);
-    check.answered(&name("a"), OWN, Report::Empty, seconds(0));
+    check.answered(&name("a"), OWN, ReportedState::Empty, seconds(0));
     // Process 9 holds the name first, and process 2 replaces it. The name is shared only if the
     // earlier process shows up again.
-    check.answered(&name("b"), ProcessId(9), Report::Empty, seconds(0));
+    check.answered(&name("b"), ProcessId(9), ReportedState::Empty, seconds(0));
     // The change of the holder restarts the period.
-    assert_eq!(decide(&mut check, 4), Err(Wait::Listening(OPTIONS.period)));
+    assert_eq!(decide(&mut check, 4), Err(BootstrapWait::Listening(OPTIONS.period)));
     decide(&mut check, 7).unwrap();
     check.claimed(&name("b"), ProcessId(9), seconds(8));
-    assert_eq!(decide(&mut check, 12), Err(Wait::Shared(name("b"))));
+    assert_eq!(decide(&mut check, 12), Err(BootstrapWait::Shared(name("b"))));
 }
 
 #[test]
@@ -131,23 +139,23 @@ fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
     let answer = |processes: [u128; 2]| {
         let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
         for (founder, process) in ["a", "b"].into_iter().zip(processes) {
-            check.answered(&name(founder), ProcessId(process), Report::Empty, seconds(0));
+            check.answered(&name(founder), ProcessId(process), ReportedState::Empty, seconds(0));
         }
         check.decide(seconds(0)).map(|permit| permit.founder)
     };
     assert_eq!(answer([2, 1]), Ok(name("b")));
-    assert_eq!(answer([1, 1]), Err(Wait::SameProcess(name("a"), name("b"))));
-    assert_eq!(answer([2, 3]), Err(Wait::NotAFounder));
+    assert_eq!(answer([1, 1]), Err(BootstrapWait::SameProcess(name("a"), name("b"))));
+    assert_eq!(answer([2, 3]), Err(BootstrapWait::NotAFounder));
 }
 
 #[test]
 fn never_found_outranks_found_at_once_but_not_a_restore() {
     let options = CheckOptions { never_found: true, found_at_once: true, ..OPTIONS };
-    assert_eq!(decide(&mut check(options), 0), Err(Wait::Forbidden));
+    assert_eq!(decide(&mut check(options), 0), Err(BootstrapWait::Forbidden));
     // A restore is an operator's decision, so the data of a cluster only delays it for a period.
     let mut restore = check(CheckOptions { is_restore: true, ..options });
-    restore.contacted(&name("survivor"), Report::Data, seconds(0));
-    assert_eq!(decide(&mut restore, 2), Err(Wait::Contacted(name("survivor"))));
+    restore.contacted(&name("survivor"), ReportedState::Data, seconds(0));
+    assert_eq!(decide(&mut restore, 2), Err(BootstrapWait::Contacted(name("survivor"))));
     decide(&mut restore, 3).unwrap();
 }
 
@@ -164,12 +172,12 @@ fn a_permit_without_its_evidence_is_detected() {
         valid,
         |check| check.check_permit(NOW),
         &[
-            ("HasMet", |check| check.contacted(&name("c"), Report::Data, NOW)),
-            ("OnlyJoins", |check| check.contacted(&name("c"), Report::OnlyJoins, NOW)),
+            ("HasMet", |check| check.contacted(&name("c"), ReportedState::Data, NOW)),
+            ("OnlyJoins", |check| check.contacted(&name("c"), ReportedState::OnlyJoins, NOW)),
             ("c has not answered", |check| {
                 drop(check.founders.insert(name("c"), Founder::default()))
             }),
-            ("for 2 founders", |check| check.answered(&name("b"), OWN, Report::Empty, NOW)),
+            ("for 2 founders", |check| check.answered(&name("b"), OWN, ReportedState::Empty, NOW)),
             ("several processes", |check| {
                 check.claimed(&name("b"), ProcessId(3), NOW);
                 check.claimed(&name("b"), ProcessId(2), NOW);
@@ -181,14 +189,14 @@ fn a_permit_without_its_evidence_is_detected() {
 #[test]
 fn an_answer_with_data_forbids_founding() {
     let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
-    check.answered(&name("seed"), ProcessId(3), Report::Data, seconds(0));
-    assert_eq!(decide(&mut check, 60), Err(Wait::HasMet(Some(name("seed")))));
+    check.answered(&name("seed"), ProcessId(3), ReportedState::Data, seconds(0));
+    assert_eq!(decide(&mut check, 60), Err(BootstrapWait::HasMet(Some(name("seed")))));
 }
 
 #[test]
 fn the_first_answer_of_another_founder_does_not_restart_the_period() {
     let mut check = check(OPTIONS);
-    check.answered(&name("a"), OWN, Report::Empty, seconds(0));
+    check.answered(&name("a"), OWN, ReportedState::Empty, seconds(0));
     decide(&mut check, 3).unwrap();
 }
 
@@ -196,35 +204,35 @@ fn the_first_answer_of_another_founder_does_not_restart_the_period() {
 fn a_restart_of_another_founder_does_not_start_the_period() {
     let mut check = check(OPTIONS);
     for process in [9, 2] {
-        check.answered(&name("b"), ProcessId(process), Report::Empty, seconds(0));
+        check.answered(&name("b"), ProcessId(process), ReportedState::Empty, seconds(0));
     }
-    assert_eq!(decide(&mut check, 10), Err(Wait::Listening(OPTIONS.period)));
+    assert_eq!(decide(&mut check, 10), Err(BootstrapWait::Listening(OPTIONS.period)));
 }
 
 #[test]
 fn a_repeated_objection_stands_for_another_period() {
     let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
     for second in [10, 11] {
-        check.contacted(&name("c"), Report::Unknown, seconds(second));
+        check.contacted(&name("c"), ReportedState::Unknown, seconds(second));
     }
-    assert_eq!(decide(&mut check, 13), Err(Wait::Contacted(name("c"))));
+    assert_eq!(decide(&mut check, 13), Err(BootstrapWait::Contacted(name("c"))));
     decide(&mut check, 14).unwrap();
 }
 
 #[test]
 fn the_text_of_a_contact_names_its_sender_as_the_source() {
-    let text = Wait::Contacted(name("sender")).to_string();
+    let text = BootstrapWait::Contacted(name("sender")).to_string();
     assert!(text.contains("connecting to this address from sender"), "{text}");
 }
 
 #[test]
 fn the_wait_names_a_second_objector_only_if_the_first_has_fallen_silent() {
     let mut check = check(OPTIONS);
-    check.contacted(&name("first"), Report::Unknown, seconds(10));
+    check.contacted(&name("first"), ReportedState::Unknown, seconds(10));
     // The first objector is named for half a period, 1.5 s, so that the message does not alternate.
     for (second, named) in [(11, "first"), (12, "second")] {
-        check.contacted(&name("second"), Report::Unknown, seconds(second));
-        assert_eq!(decide(&mut check, second), Err(Wait::Contacted(name(named))));
+        check.contacted(&name("second"), ReportedState::Unknown, seconds(second));
+        assert_eq!(decide(&mut check, second), Err(BootstrapWait::Contacted(name(named))));
     }
 }
 
@@ -241,6 +249,6 @@ fn a_bounded_number_of_the_latest_holders_of_a_name_is_remembered() {
     for process in [900, 999, 900, 999] {
         check.claimed(&name("b"), ProcessId(process), seconds(0));
     }
-    assert_eq!(check.decide(seconds(0)), Err(Wait::Shared(name("b"))));
+    assert_eq!(check.decide(seconds(0)), Err(BootstrapWait::Shared(name("b"))));
     assert_eq!(check.founders[&name("b")].holders.len(), HOLDERS_MAX);
 }

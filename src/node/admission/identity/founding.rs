@@ -24,7 +24,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{BootstrapStage, Identity, is_newer_or_same};
+use super::{BootstrapStage, StoreIdentity, is_newer_or_same};
 use crate::{
     collections::{CollectOrdered, SmallMap},
     id::{Incarnation, NodeId, StoreId},
@@ -33,7 +33,7 @@ use crate::{
     wire::{Hello, Refusal},
 };
 
-impl Identity {
+impl StoreIdentity {
     /// Accepts the new store of a founder that lost its disk before the bootstrap completed.
     pub(super) fn replace_store(
         &mut self,

@@ -1,9 +1,9 @@
 //! The contents of the local record, and the changes of it for which a node must wait.
 //!
-//! The *local record* is the durable state of the admission, which `Identity` holds. It has a *pin*
-//! for each peer: its store and its latest boot. A *barrier* is a write during which the node does
-//! nothing else. A store is *recovering* while it may lack entries that were cut from the tail of
-//! its log. A *promise* is a term, a vote and an index that a peer has shown to be on its disk.
+//! The *local record* is the durable state of the admission, which `StoreIdentity` holds. It has a
+//! *pin* for each peer: its store and its latest boot. A *barrier* is a write during which the node
+//! does nothing else. A store is *recovering* while it may lack entries that were cut from the tail
+//! of its log. A *promise* is a term, a vote and an index that a peer has shown to be on its disk.
 //!
 //! The `Fixture` is member 1. `open(config, record)` starts a boot from that record, and `persist`
 //! writes all changes to `fixture.record`. `follower()` follows member 2, whose second boot it has
@@ -21,9 +21,9 @@ use super::*;
 use crate::{node::Restored, proto};
 
 /// Returns the identity of a joiner in the boot with that `counter`.
-fn reopen(counter: u64, record: Option<Bytes>) -> Identity {
+fn reopen(counter: u64, record: Option<Bytes>) -> StoreIdentity {
     // A joiner has neither a backup nor founders. `CHECKSUM` is that of the initial state.
-    let mut identity = Identity::new(id(1), boot(1, counter), CHECKSUM, None, None);
+    let mut identity = StoreIdentity::new(id(1), boot(1, counter), CHECKSUM, None, None);
     if let Some(record) = record {
         identity.restore(record).expect("the record is usable");
     }
@@ -128,7 +128,7 @@ fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
     // The store has opened with term 1, no vote and last index 1.
     restarted.set_start(1, 0, 1);
     let known = Some(pin(1, boot(1, lost)));
-    restarted.check_rejection(Refusal::RolledBack, known, Promise::default()).is_some()
+    restarted.check_rejection(Refusal::RolledBack, known, DurablePromise::default()).is_some()
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn a_removed_member_leaves_nothing_behind() {
     let mut fixture = Fixture::follower();
     fixture.node.membership.apply(MembershipChange::AddLearner(id(REMOVED_ID)));
     fixture.receive_all(&[report(1), greeting(REMOVED_ID, 8, 1, member_hello(1)), report(2)]);
-    fixture.admission.record_promise(id(REMOVED_ID), Promise { term: 5, vote: 0, index: 0 });
+    fixture.admission.record_promise(id(REMOVED_ID), DurablePromise { term: 5, vote: 0, index: 0 });
     fixture.persist();
 
     fixture.admission.forget(&ids(&[REMOVED_ID]));

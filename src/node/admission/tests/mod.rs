@@ -190,7 +190,8 @@ impl Fixture {
         let config = config.build().expect("the configuration is valid");
         let own = boot(1, if record.is_some() { 2 } else { 1 });
         let backup = config.backup.as_ref().map(|backup| backup.crc);
-        let mut identity = Identity::new(id(1), own, CHECKSUM, backup, config.founders.clone());
+        let mut identity =
+            StoreIdentity::new(id(1), own, CHECKSUM, backup, config.founders.clone());
         if let Some(record) = record {
             identity.restore(record).expect("the record is usable");
         }
@@ -406,7 +407,12 @@ fn request(lineage: Lineage) -> PeerProbe {
 /// Returns a rejection of the boot `of`, with the incarnation that the sender knows for member 1.
 fn rejection(reason: Refusal, of: Incarnation, known: Option<Incarnation>) -> Body {
     let known = known.map(|known| pin(1, known));
-    Body::Refused { reason, known, promise: Promise::default(), answers: Some(of.boot.nonce) }
+    Body::Refused {
+        reason,
+        known,
+        promise: DurablePromise::default(),
+        answers: Some(of.boot.nonce),
+    }
 }
 
 /// Returns the frame in which `from`, on the second boot of `store`, tells member 1 that it was

@@ -22,7 +22,7 @@ fn report(member: u64, incarnation: Incarnation) -> Frame {
 }
 
 /// Returns the evidence in the only action, which must be a rejection.
-fn evidence(actions: &[Action]) -> (Option<Incarnation>, Promise) {
+fn evidence(actions: &[Action]) -> (Option<Incarnation>, DurablePromise) {
     let [Action::Send(_, Body::Refused { known, promise, .. })] = actions else {
         panic!("no rejection: {actions:?}");
     };
@@ -76,7 +76,7 @@ fn peers_can_introduce_only_a_bounded_number_of_unknown_members() {
 
 #[test]
 fn the_promises_of_the_latest_term_add_up() {
-    let promise = |term, vote, index| Promise { term, vote, index };
+    let promise = |term, vote, index| DurablePromise { term, vote, index };
     for (confirmed, expected) in [
         ([promise(5, 0, 7), promise(5, 1, 0)], promise(5, 1, 7)),
         ([promise(5, 1, 7), promise(5, 0, 9)], promise(5, 1, 9)),
@@ -103,15 +103,15 @@ fn the_rejection_of_a_boot_that_is_not_new_has_no_promise() {
     twin.incarnation.boot.nonce += 100;
     for frame in [plain(2, 2, 1), twin] {
         let mut fixture = Fixture::follower();
-        fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
-        assert_eq!(evidence(&fixture.receive_all(&[frame])).1, Promise::default());
+        fixture.admission.record_promise(id(2), DurablePromise { term: 5, vote: 0, index: 0 });
+        assert_eq!(evidence(&fixture.receive_all(&[frame])).1, DurablePromise::default());
     }
 }
 
 #[test]
 fn a_peer_that_has_reported_a_cut_tail_is_released_from_its_promises() {
     let mut fixture = Fixture::follower();
-    fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
+    fixture.admission.record_promise(id(2), DurablePromise { term: 5, vote: 0, index: 0 });
     // Boot 3 reports that the tail of its log was cut. Neither boot has the promised term, so boot
     // 4, which reports no cut, is accepted only if the promise was dropped.
     for (counter, recovering) in [(3, true), (4, false)] {
@@ -134,7 +134,7 @@ fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail
         let body = Body::Refused {
             reason: Refusal::RolledBack,
             known: Some(pin(1, boot(1, known))),
-            promise: Promise { term: 5, vote: 0, index: 0 },
+            promise: DurablePromise { term: 5, vote: 0, index: 0 },
             answers: None,
         };
         let actions = fixture.receive_all(&[frame(2, boot(2, 1), body)]);

@@ -125,7 +125,7 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
         assert!(has_ended(&fixture.receive_all(&[frame])), "{name}");
         fixture.persist();
         // This is the next boot of the same store, as the only founder and without a backup.
-        let mut identity = Identity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
+        let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
         let error = identity.restore(fixture.record.expect("a record was written")).err();
         assert_eq!(error, is_marked.then_some(LocalRecordError::SecondCluster), "{name}");
     }
@@ -190,7 +190,7 @@ fn an_empty_member_chooses_the_first_cluster_that_shows_a_leader() {
 fn joiner_with_outdated_pin() -> Fixture {
     let mut fixture = Fixture::joiner();
     fixture.receive_all(&[plain(8, 9, 1)]);
-    fixture.admission.record_promise(id(8), Promise { term: 5, vote: 0, index: 0 });
+    fixture.admission.record_promise(id(8), DurablePromise { term: 5, vote: 0, index: 0 });
     fixture
 }
 

@@ -154,7 +154,7 @@ fn a_new_boot_must_have_kept_its_promises() {
     check(
         || {
             let mut fixture = Fixture::follower();
-            fixture.admission.record_promise(id(2), Promise { term: 5, vote: 0, index: 0 });
+            fixture.admission.record_promise(id(2), DurablePromise { term: 5, vote: 0, index: 0 });
             fixture
         },
         vec![
@@ -405,7 +405,7 @@ fn a_rollback_makes_the_store_unusable() {
     assert_eq!(fixture.receive(&frame(2, boot(2, 2), body)).0, Ok(Verdict::Consumed));
     fixture.persist();
 
-    let mut identity = Identity::new(id(1), boot(1, 2), CHECKSUM, None, None);
+    let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, None);
     let record = fixture.record.expect("a record was written");
     assert_eq!(identity.restore(record), Err(LocalRecordError::RolledBack));
 }

@@ -35,7 +35,7 @@ use crate::{
 
 /// The frames that are being assembled, and the requests for their pieces.
 #[derive(Debug, Default)]
-pub(super) struct Incoming {
+pub(super) struct IncomingFrames {
     tick: u64,
     /// The frames that lack pieces, by sender.
     pub(super) frames: BTreeMap<(NodeId, Split), Incomplete>,
@@ -91,7 +91,7 @@ struct Pull {
     timeouts: u32,
 }
 
-impl Incoming {
+impl IncomingFrames {
     /// Records that a message of any kind has arrived.
     pub(super) fn note_arrival(&mut self, from: NodeId) {
         if !self.frames.is_empty() {
@@ -462,7 +462,7 @@ mod tests {
     #[test]
     fn broken_invariants_are_detected() {
         let valid = || {
-            let mut incoming = Incoming::default();
+            let mut incoming = IncomingFrames::default();
             // One piece has arrived of the frame with id 0, which has 1,000 bytes in messages of
             // 256.
             let key = (NodeId::new(1).expect("not 0"), Split::new(0, 1_000, 256));
@@ -470,9 +470,9 @@ mod tests {
             incoming
         };
         // Each row has a part of the expected error, and the corruption that causes it.
-        assert_detected::<Incoming>(
+        assert_detected::<IncomingFrames>(
             valid,
-            Incoming::check_invariants,
+            IncomingFrames::check_invariants,
             &[
                 ("is recorded as", |incoming| incoming.bytes += 1),
                 ("bytes, more than", |incoming| incoming.bytes += BYTES_MAX),

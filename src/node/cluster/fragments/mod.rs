@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bytes::Bytes;
 
-use self::{incoming::Incoming, outgoing::Outgoing};
+use self::{incoming::IncomingFrames, outgoing::OutgoingFrames};
 use crate::{
     flow::LinkSpeed,
     id::NodeId,
@@ -35,8 +35,8 @@ use crate::{
 /// servers by number (see `numbered`).
 #[derive(Debug)]
 pub(in crate::node) struct Fragments {
-    outgoing: Outgoing,
-    incoming: Incoming,
+    outgoing: OutgoingFrames,
+    incoming: IncomingFrames,
     /// The peers from which a piece has arrived in this tick of the node. They count as alive.
     pub(super) piece_senders: BTreeSet<NodeId>,
 }
@@ -46,8 +46,8 @@ impl Fragments {
     /// this run of the member, from which the ids of its split frames are derived.
     pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
-            outgoing: Outgoing::new(limit, nonce),
-            incoming: Incoming::default(),
+            outgoing: OutgoingFrames::new(limit, nonce),
+            incoming: IncomingFrames::default(),
             piece_senders: BTreeSet::new(),
         }
     }

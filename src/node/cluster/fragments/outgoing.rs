@@ -24,7 +24,7 @@ use crate::{
 
 /// The split frames that a node has sent.
 #[derive(Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingFrames {
     /// The transport's size limit.
     limit: Option<usize>,
     /// The id of the next split frame. It starts at a hash of the boot nonce, so that the ids of
@@ -55,7 +55,7 @@ pub(super) struct Sent {
     requested_pieces: Option<usize>,
 }
 
-impl Outgoing {
+impl OutgoingFrames {
     pub(super) fn new(limit: Option<usize>, nonce: u64) -> Self {
         Self {
             limit,
@@ -217,15 +217,15 @@ mod tests {
         let valid = || {
             // A frame of 1,000 bytes exceeds the limit of 256, and is retained. The nonce is
             // arbitrary.
-            let mut outgoing = Outgoing::new(Some(256), 7);
+            let mut outgoing = OutgoingFrames::new(Some(256), 7);
             let message = Message::new(NodeId::new(2).expect("not 0"), vec![0; 1_000].into());
             outgoing.send(message, &mut Vec::new());
             outgoing
         };
         // Each row has a part of the expected error, and the corruption that causes it.
-        assert_detected::<Outgoing>(
+        assert_detected::<OutgoingFrames>(
             valid,
-            Outgoing::check_invariants,
+            OutgoingFrames::check_invariants,
             &[
                 ("is odd", |outgoing| outgoing.next_id += 1),
                 ("recorded as 1001, but is 1000", |outgoing| outgoing.bytes += 1),

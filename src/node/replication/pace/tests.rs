@@ -1,4 +1,5 @@
-//! Tests of `Pace`, which delays the commands of clients for a follower whose window is full.
+//! Tests of `ProposalPace`, which delays the commands of clients for a follower whose window is
+//! full.
 //!
 //! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` (128 KiB) of
 //! unacknowledged entries. A follower is *awaited* if commands wait for it, and *close* if it lacks
@@ -24,13 +25,13 @@ fn config() -> Config {
 }
 
 /// Reports that `SLOW` has all entries up to `matched`.
-fn acknowledge(pace: &mut Pace, matched: u64, now: Duration) {
+fn acknowledge(pace: &mut ProposalPace, matched: u64, now: Duration) {
     pace.update([(SLOW, matched)].into_iter(), now, QueueTime::default());
 }
 
 /// Returns a pace whose follower has entry 10, and lacks a full window after it.
-fn full(now: Duration) -> Pace {
-    let mut pace = Pace::default();
+fn full(now: Duration) -> ProposalPace {
+    let mut pace = ProposalPace::default();
     acknowledge(&mut pace, 10, Duration::ZERO);
     pace.proposed(11, WINDOW_BYTES_MIN / 2, now, &config());
     acknowledge(&mut pace, 10, now);
@@ -86,7 +87,7 @@ fn one_large_write_beside_small_ones_is_no_backlog() {
 /// A leader that has a backlog, and proposes one entry at each tick.
 #[derive(Default)]
 struct Loaded {
-    pace: Pace,
+    pace: ProposalPace,
     index: u64,
     now: Duration,
     /// The followers that were reported as left behind, in order.
@@ -185,14 +186,14 @@ fn followers_that_fall_behind_one_after_another_share_the_time() {
 
 /// Like [`acknowledge`], but the other follower lacks everything after entry 10, so the leader
 /// still knows the entries that the slow one has. The other follower is not awaited.
-fn acknowledge_ahead(pace: &mut Pace, matched: u64, now: Duration) {
+fn acknowledge_ahead(pace: &mut ProposalPace, matched: u64, now: Duration) {
     pace.disconnected(OTHER);
     pace.update([(SLOW, matched), (OTHER, 10)].into_iter(), now, QueueTime::default());
 }
 
 #[test]
 fn the_window_grows_by_the_bytes_that_the_follower_has_acknowledged() {
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     acknowledge_ahead(&mut pace, 10, Duration::ZERO);
     for index in [11, 12] {
         pace.proposed(index, WINDOW_BYTES_MIN, MS, &config());
@@ -210,7 +211,7 @@ fn a_follower_on_a_long_link_may_be_silent_for_longer() {
     // The follower is silent for 600 ms. That counts as stopped only if its round trip, which entry
     // 11 measures, is short.
     for (round_trip, awaited) in [(MS, None), (400 * MS, Some(SLOW))] {
-        let mut pace = Pace::default();
+        let mut pace = ProposalPace::default();
         acknowledge_ahead(&mut pace, 10, Duration::ZERO);
         pace.proposed(11, 100, Duration::ZERO, &config());
         acknowledge_ahead(&mut pace, 11, round_trip);
@@ -234,7 +235,7 @@ fn a_follower_that_acknowledges_an_entry_after_a_reconnect_is_awaited_again() {
 
 #[test]
 fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     // The pace forgets entry 11 once `OTHER` has acknowledged it. `SLOW` is first reported
     // afterwards, and already has that entry.
     pace.proposed(11, 1 << 20, MS, &config());
@@ -244,7 +245,7 @@ fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
     acknowledge(&mut pace, 11, MS);
     assert_eq!(pace.waits_for(MS), None, "it got the large entry in another way");
 
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     acknowledge(&mut pace, 10, MS);
     // The follower was current, so a single entry that fills its window delays the next one.
     pace.proposed(11, WINDOW_BYTES_MIN, MS, &config());
@@ -254,7 +255,7 @@ fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
 #[test]
 fn a_follower_that_is_catching_up_is_awaited_only_once_it_is_close() {
     // The follower lacks the entries 2 to 10, which are older than all that the pace has recorded.
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     pace.proposed(11, 1 << 20, MS, &config());
     acknowledge(&mut pace, 1, MS);
     assert_eq!(pace.waits_for(MS), None);
@@ -262,7 +263,7 @@ fn a_follower_that_is_catching_up_is_awaited_only_once_it_is_close() {
 
     // The follower acknowledges entries again, but lacks some that were sent 2 s ago. It is close
     // once it lacks only entry 20, which is new.
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     pace.proposed(11, 100, Duration::ZERO, &config());
     acknowledge(&mut pace, 11, Duration::ZERO);
     for (index, bytes) in [(12, 100), (13, 100), (14, 4 << 20)] {
@@ -278,7 +279,7 @@ fn a_follower_that_is_catching_up_is_awaited_only_once_it_is_close() {
 
 #[test]
 fn a_follower_that_lacks_an_entry_for_five_seconds_is_left_behind_and_the_entry_forgotten() {
-    let mut pace = Pace::default();
+    let mut pace = ProposalPace::default();
     for index in 1..=30 {
         pace.proposed(index, 100, Duration::ZERO, &config());
     }

@@ -13,8 +13,9 @@
 //! wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as a
 //! list, and a *read round* is a request for the leader's commit index.
 //!
-//! `Admission` is here the fair queue's decision about one command, and unrelated to the admission
-//! of peers: the command is taken, it is discarded, its flow is parked, or all flows stop.
+//! `FlowAdmission` is here the fair queue's decision about one command, and unrelated to the
+//! admission of peers: the command is taken, it is discarded, its flow is parked, or all flows
+//! stop.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -23,12 +24,12 @@ use bytes::Bytes;
 use super::{
     PendingCommands,
     session_queue::SessionQueue,
-    window::{self, Load, Position},
+    window::{self, CommandLoad, SendPosition},
 };
 use crate::{
     collections,
     command::KeepAlive,
-    flow::{Admission, FairQueue, Flow},
+    flow::{FairQueue, Flow, FlowAdmission},
     id::SessionId,
     mutant::Mutant,
     node::requests::reads::Reads,
@@ -72,7 +73,7 @@ pub(super) struct Sent {
     pub(super) frame: u64,
     /// The tick of the first transmission to that leader.
     pub(super) first_tick: u64,
-    pub(super) position: Position,
+    pub(super) position: SendPosition,
     /// The tick of the last transmission.
     tick: u64,
     /// The number of retransmissions so far.
@@ -81,7 +82,7 @@ pub(super) struct Sent {
 
 /// The retry state of an unanswered command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt {
+pub(super) struct CommandAttempt {
     /// The tick at which the window admitted the command.
     pub(super) first_tick: u64,
     /// The tick at which the retry timer started.
@@ -158,7 +159,7 @@ impl PendingCommands {
     }
 
     fn queue_again(&mut self, session: SessionId, seq: u64) {
-        let cost = self.sessions[&session].load_of(seq).map_or(0, Load::cost);
+        let cost = self.sessions[&session].load_of(seq).map_or(0, CommandLoad::cost);
         self.outbox.push(Flow::Session(session), cost, CommandKey::Session { session, seq });
     }
 
@@ -270,31 +271,31 @@ impl PendingCommands {
     }
 
     /// Decides whether a command is sent now.
-    fn admission(&self, key: CommandKey, reads: &Reads) -> Admission {
+    fn admission(&self, key: CommandKey, reads: &Reads) -> FlowAdmission {
         match key {
             CommandKey::Session { session, seq } => self.session_admission(session, seq, reads),
             CommandKey::Plain { ticket } => self.plain_admission(ticket),
         }
     }
 
-    fn session_admission(&self, session: SessionId, seq: u64, reads: &Reads) -> Admission {
+    fn session_admission(&self, session: SessionId, seq: u64, reads: &Reads) -> FlowAdmission {
         // The key is stale if the session was detached, or the command is no longer the next to
         // send. A paused session queues its commands again when it resumes.
-        let Some(queue) = self.sessions.get(&session) else { return Admission::Discard };
-        let Some(load) = queue.sendable(seq) else { return Admission::Discard };
+        let Some(queue) = self.sessions.get(&session) else { return FlowAdmission::Discard };
+        let Some(load) = queue.sendable(seq) else { return FlowAdmission::Discard };
         // Closing a session removes its identities, which its earlier reads still need.
         if queue.closing_seq == Some(seq) && reads.has_any_before(session, seq) {
-            return Admission::Park;
+            return FlowAdmission::Park;
         }
         self.window_admission(load, reading_time(reads, session, seq))
     }
 
-    fn plain_admission(&self, ticket: u64) -> Admission {
-        let Some(plain) = self.plain.get(&ticket) else { return Admission::Discard };
+    fn plain_admission(&self, ticket: u64) -> FlowAdmission {
+        let Some(plain) = self.plain.get(&ticket) else { return FlowAdmission::Discard };
         // An old command is left to time out unsent. Under a lasting overload, each command would
         // otherwise be sent just before its timeout, and none would succeed.
         if self.unsent_ticks_max.is_some_and(|max| self.tick - plain.tick >= max) {
-            return Admission::Discard;
+            return FlowAdmission::Discard;
         }
         self.window_admission(plain.load(), Duration::ZERO)
     }
@@ -302,13 +303,13 @@ impl PendingCommands {
     /// Decides whether the window has room for a command. Its *work* is the estimated time to apply
     /// it, beyond the time for its bytes. Too much work holds back only the command's own flow,
     /// because commands without work may still pass. Too many bytes hold back all flows.
-    fn window_admission(&self, load: Load, read_time: Duration) -> Admission {
+    fn window_admission(&self, load: CommandLoad, read_time: Duration) -> FlowAdmission {
         if !self.window.admits_work(load.work, read_time) {
-            Admission::Park
+            FlowAdmission::Park
         } else if !self.window.admits(load.bytes) {
-            Admission::Stop
+            FlowAdmission::Stop
         } else {
-            Admission::Take
+            FlowAdmission::Take
         }
     }
 
@@ -361,7 +362,7 @@ impl PendingCommands {
     }
 
     /// Records the answer to a command that was first sent at `sent_tick`.
-    pub(super) fn note_answer(&mut self, sent_tick: u64, position: Position) {
+    pub(super) fn note_answer(&mut self, sent_tick: u64, position: SendPosition) {
         self.window.answer(position);
         self.latency_ticks = self.tick - sent_tick;
         self.answered_sent_tick = self.answered_sent_tick.max(sent_tick);
@@ -444,7 +445,8 @@ impl PendingCommands {
             if has_backlog && may_be_queued && newest_frame.is_some_and(|newest| frame < newest) {
                 continue;
             }
-            let attempt = Attempt { first_tick, tick, resends, resent_bytes: plain.command.len() };
+            let attempt =
+                CommandAttempt { first_tick, tick, resends, resent_bytes: plain.command.len() };
             if self.is_resend_due(timing, attempt, may_be_queued)
                 && !Mutant::PlainNotRepeated.active()
             {
@@ -455,7 +457,12 @@ impl PendingCommands {
 
     /// Returns whether the retry timer of a command has expired. `may_be_queued` is set if no
     /// command that was sent later has been answered.
-    fn is_resend_due(&self, timing: ResendTiming, attempt: Attempt, may_be_queued: bool) -> bool {
+    fn is_resend_due(
+        &self,
+        timing: ResendTiming,
+        attempt: CommandAttempt,
+        may_be_queued: bool,
+    ) -> bool {
         let mut since_tick = attempt.tick;
         let mut timeout_ticks =
             timing.timeout_ticks(attempt.resends) + timing.copying_ticks(attempt);
@@ -488,7 +495,7 @@ impl ResendTiming {
     /// Returns the ticks for which the copies of a large command may still occupy a narrow link.
     /// Without this delay, copies would be sent faster than the link carries them, and none would
     /// be answered.
-    fn copying_ticks(self, attempt: Attempt) -> u64 {
+    fn copying_ticks(self, attempt: CommandAttempt) -> u64 {
         // If a read round that began after the last copy has been confirmed, no queue of copies is
         // left. The round may still have overtaken one copy, if that is sent in pieces or on a
         // separate stream of the transport.

@@ -1,9 +1,9 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing
 //! (docs/design/sessions.md, "Sequence numbers").
 //!
-//! Two windows appear here. [`Window`] limits the commands in flight from this member to the log.
-//! The *reply window* is replicated state, and limits the replies that the cluster caches for a
-//! session until the client acknowledges them.
+//! Two windows appear here. [`CommandWindow`] limits the commands in flight from this member to the
+//! log. The *reply window* is replicated state, and limits the replies that the cluster caches for
+//! a session until the client acknowledges them.
 //!
 //! A session is *attached* to the member that serves it, and each new attachment has a higher
 //! *epoch*. A command is *answered* when this member applies it. A command that is applied before
@@ -14,14 +14,14 @@ use std::{collections::VecDeque, ops::Range, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    outbox::Attempt,
+    outbox::CommandAttempt,
     refuse_if,
-    window::{Load, Position, Window},
+    window::{CommandLoad, CommandWindow, SendPosition},
 };
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{check_consecutive, check_total, ensure};
 use crate::{
-    command::{Batch, Command},
+    command::{Command, CommandBatch},
     config::{Config, Limits},
     id::SessionId,
     node::requests::{rate::Bucket, reads::SessionPosition},
@@ -88,20 +88,20 @@ pub(super) struct SessionCommand {
     /// The tick at which the command was submitted.
     tick: u64,
     /// The tick at which the window last admitted the command, and its position there.
-    pub(super) sent: Option<(u64, Position)>,
+    pub(super) sent: Option<(u64, SendPosition)>,
     /// Whether the request timeout applies to the command. The host exempts a write whose outcome
     /// it must learn, however long that takes.
     times_out: bool,
 }
 
 impl SessionCommand {
-    fn load(&self) -> Load {
-        Load { bytes: self.command.len() as u64, work: self.work }
+    fn load(&self) -> CommandLoad {
+        CommandLoad { bytes: self.command.len() as u64, work: self.work }
     }
 
     /// Returns a copy of the command that acknowledges the replies up to `newest`.
     fn encode_with_ack(&mut self, newest: u64) -> Bytes {
-        let Some(Ok(mut command)) = Batch(self.command.clone()).next_command() else {
+        let Some(Ok(mut command)) = CommandBatch(self.command.clone()).next_command() else {
             unreachable!("a validated command is decodable");
         };
         self.acked = newest;
@@ -212,7 +212,7 @@ impl SessionQueue {
     }
 
     /// Returns the load of the command with sequence number `seq`, if it is the next one to send.
-    pub(super) fn sendable(&self, seq: u64) -> Option<Load> {
+    pub(super) fn sendable(&self, seq: u64) -> Option<CommandLoad> {
         let next = self.pending.get(self.in_flight)?;
         if next.seq != seq || self.is_paused {
             return None;
@@ -223,10 +223,15 @@ impl SessionQueue {
     /// Counts the next unsent command as in flight, and returns it. There must be such a command.
     /// Before this member applies the command, it must serve the lists and scans that the session
     /// has requested earlier. `read_time` is the time for those, and counts as work of the command.
-    pub(super) fn send(&mut self, window: &mut Window, read_time: Duration, tick: u64) -> Bytes {
+    pub(super) fn send(
+        &mut self,
+        window: &mut CommandWindow,
+        read_time: Duration,
+        tick: u64,
+    ) -> Bytes {
         let next = &mut self.pending[self.in_flight];
         let load = next.load();
-        next.sent = Some((tick, window.send(Load { work: load.work + read_time, ..load })));
+        next.sent = Some((tick, window.send(CommandLoad { work: load.work + read_time, ..load })));
         // The retry timer belongs to the oldest command in flight, so later ones do not restart it.
         if self.in_flight == 0 {
             self.sent_tick = tick;
@@ -253,7 +258,7 @@ impl SessionQueue {
         self.acked > first.acked
     }
 
-    pub(super) fn load_of(&self, seq: u64) -> Option<Load> {
+    pub(super) fn load_of(&self, seq: u64) -> Option<CommandLoad> {
         self.get(seq).map(SessionCommand::load)
     }
 
@@ -263,7 +268,7 @@ impl SessionQueue {
     }
 
     /// Returns the position in the window of the pending command with sequence number `seq`.
-    pub(super) fn position_of(&self, seq: u64) -> Option<Position> {
+    pub(super) fn position_of(&self, seq: u64) -> Option<SendPosition> {
         self.get(seq)?.sent.map(|(_, position)| position)
     }
 
@@ -335,7 +340,7 @@ impl SessionQueue {
     }
 
     /// Marks the commands in flight as lost, and returns their sequence numbers.
-    pub(super) fn mark_lost(&mut self, window: &mut Window) -> Range<u64> {
+    pub(super) fn mark_lost(&mut self, window: &mut CommandWindow) -> Range<u64> {
         let newest = self.pending.range(..self.in_flight).next_back();
         let Some(&SessionCommand { seq: last, sent: Some((_, position)), .. }) = newest else {
             return 0..0;
@@ -359,12 +364,12 @@ impl SessionQueue {
     }
 
     /// Returns the retry state of the oldest command, if it is in flight.
-    pub(super) fn attempt(&self) -> Option<Attempt> {
+    pub(super) fn attempt(&self) -> Option<CommandAttempt> {
         if self.in_flight == 0 {
             return None;
         }
         let (first_tick, _) = self.pending.front()?.sent?;
-        Some(Attempt {
+        Some(CommandAttempt {
             first_tick,
             tick: self.sent_tick,
             resends: self.resends,

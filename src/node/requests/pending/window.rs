@@ -20,7 +20,7 @@ use crate::invariant::ensure;
 /// entries to apply. The rest of a burst waits in this member's outbox, where keep-alives and other
 /// flows pass it.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(super) struct CommandWindow {
     /// The total size of all commands that have been sent.
     sent: u64,
     /// The part of `sent` that is no longer in flight: all bytes up to the newest command that has
@@ -44,13 +44,13 @@ pub(super) struct Window {
 
 /// The room that a command takes in the window.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::node) struct Load {
+pub(in crate::node) struct CommandLoad {
     pub(super) bytes: u64,
     /// The estimated time to apply the command, in addition to the time for its bytes.
     pub(super) work: Duration,
 }
 
-impl Load {
+impl CommandLoad {
     /// Returns the cost of the command in the outbox's fair queue. Work counts as the bytes that a
     /// link of 100 Mbit/s carries in that time.
     pub(super) fn cost(self) -> u64 {
@@ -60,15 +60,16 @@ impl Load {
 
 /// The place of a command among all that were sent. The caller keeps it to release the command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Position {
-    /// The values of [`Window::sent`] and [`Window::sent_work`] just after the command was sent.
+pub(super) struct SendPosition {
+    /// The values of [`CommandWindow::sent`] and [`CommandWindow::sent_work`] just after the
+    /// command was sent.
     end: u64,
     work_end: Duration,
     bytes: u64,
     sent_at: Duration,
 }
 
-impl Window {
+impl CommandWindow {
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
         self.throughput.expire(now, self.queue_time);
@@ -122,16 +123,21 @@ impl Window {
     }
 
     /// Counts a command as in flight, and returns its position.
-    pub(super) fn send(&mut self, load: Load) -> Position {
+    pub(super) fn send(&mut self, load: CommandLoad) -> SendPosition {
         self.sent += load.bytes;
         self.sent_work += load.work;
         self.active_at = self.now;
-        Position { end: self.sent, work_end: self.sent_work, bytes: load.bytes, sent_at: self.now }
+        SendPosition {
+            end: self.sent,
+            work_end: self.sent_work,
+            bytes: load.bytes,
+            sent_at: self.now,
+        }
     }
 
     /// Records that the command at `position` has appeared in the log, possibly without an effect.
     /// That command and all earlier ones are no longer in flight.
-    pub(super) fn release(&mut self, position: Position) {
+    pub(super) fn release(&mut self, position: SendPosition) {
         self.released = self.released.max(position.end);
         self.has_released_work |= position.work_end > self.released_work;
         self.released_work = self.released_work.max(position.work_end);
@@ -139,13 +145,13 @@ impl Window {
     }
 
     /// Records that the commands up to `position` will have no effect, and halves the window.
-    pub(super) fn lose(&mut self, position: Position) {
+    pub(super) fn lose(&mut self, position: SendPosition) {
         self.release(position);
         self.throughput.halve();
     }
 
     /// Releases a command that was applied, and counts it towards the size of the window.
-    pub(super) fn answer(&mut self, position: Position) {
+    pub(super) fn answer(&mut self, position: SendPosition) {
         // The round trip determines for how long answered bytes count towards the window.
         self.throughput.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
         self.throughput.record(self.now, position.bytes);
@@ -214,15 +220,15 @@ mod tests {
     fn broken_invariants_are_detected() {
         // One command of 10 bytes has been sent and answered.
         let valid = || {
-            let mut window = Window::default();
-            let position = window.send(Load { bytes: 10, work: Duration::ZERO });
+            let mut window = CommandWindow::default();
+            let position = window.send(CommandLoad { bytes: 10, work: Duration::ZERO });
             window.answer(position);
             window
         };
         // Each row has a part of the expected error, and the corruption that must cause it.
-        assert_detected::<Window>(
+        assert_detected::<CommandWindow>(
             valid,
-            Window::check_invariants,
+            CommandWindow::check_invariants,
             &[
                 ("released 11 of 10", |window| window.released += 1),
                 ("silence begins", |window| window.active_at = Duration::MAX),

@@ -17,7 +17,7 @@ use crate::{
     config::Config,
     flow::Source,
     id::{ClusterId, NodeId},
-    node::run_loop::clock::Clock,
+    node::run_loop::clock::NodeClock,
     op::List,
     path::Path,
     request::{
@@ -130,7 +130,7 @@ fn unanswered_rounds_do_not_pile_up() {
     // not wait for a round.
     for tick in 1..=1_000 {
         reads.tick(tick, 200);
-        reads.rounds.begin(&Clock { now, tick, last_index: 0, counted_until: now.mono }, false);
+        reads.rounds.begin(&NodeClock { now, tick, last_index: 0, counted_until: now.mono }, false);
     }
     assert!(reads.rounds.reads_mut().count() < 20);
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    flow::{Admission, FairQueue, Flow},
+    flow::{FairQueue, Flow, FlowAdmission},
     request::WatchId,
 };
 
@@ -46,6 +46,7 @@ impl Runnable {
         // The queue would otherwise serve the watches in the order of their arrival.
         self.queue.separate_flows();
         let ids = &mut self.ids;
-        self.queue.pop(|_, id| if ids.remove(id) { Admission::Take } else { Admission::Discard })
+        self.queue
+            .pop(|_, id| if ids.remove(id) { FlowAdmission::Take } else { FlowAdmission::Discard })
     }
 }

@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use super::{fixtures::*, *};
 use crate::{
     op::{Child, List, OpError, Page},
-    remote::Backlog,
+    remote::ConnectionBacklog,
     request::{Claim, ClaimStatus, RequestError},
 };
 
@@ -135,8 +135,9 @@ fn watches_and_admin_requests_count_against_the_window() {
         for _ in 0..1_100 {
             request(&mut link);
         }
-        // A `Backlog` is the member's side of the connection. It refuses one request in each round.
-        let mut member = Backlog::default();
+        // A `ConnectionBacklog` is the member's side of the connection. It refuses one request in
+        // each round.
+        let mut member = ConnectionBacklog::default();
         let mut unanswered = BTreeSet::new();
         for _ in 0..1_100 {
             for message in all_sent(&mut link) {
@@ -543,7 +544,7 @@ fn many_light_flows_do_not_stop_a_member_from_reading_or_pass_a_new_watch() {
             read(&mut link, Caller::Session(session));
         }
     }
-    let mut member = Backlog::default();
+    let mut member = ConnectionBacklog::default();
     let sent = all_sent(&mut link);
     for message in &sent {
         member.received(message);

@@ -31,8 +31,8 @@ const MIB: usize = 1 << 20;
 
 /// Returns the backlog of a current client, with the watch 1 and an unlimited window. A default
 /// backlog stands for an old client, which takes no parts and sends no window.
-fn backlog() -> Backlog {
-    let mut backlog = Backlog::default();
+fn backlog() -> ConnectionBacklog {
+    let mut backlog = ConnectionBacklog::default();
     let watch = Watch::of(Filter::Node(Path::root()), 1);
     receive(
         &mut backlog,
@@ -50,19 +50,19 @@ fn backlog() -> Backlog {
     backlog
 }
 
-fn receive(backlog: &mut Backlog, number: u64, what: ClientPayload) {
+fn receive(backlog: &mut ConnectionBacklog, number: u64, what: ClientPayload) {
     backlog.received(&ClientMessage { number, what });
 }
 
 /// Returns the numbers of the messages that can be sent.
-fn sent(backlog: &mut Backlog) -> Vec<u64> {
+fn sent(backlog: &mut ConnectionBacklog) -> Vec<u64> {
     let mut frame = Vec::new();
     backlog.fill(&mut frame, usize::MAX);
     ServerMessage::all(frame.into()).map(|message| message.unwrap().number).collect()
 }
 
 /// Answers the read `number` of `session` with a value of `bytes`. Session 0 is none.
-fn answer(backlog: &mut Backlog, number: u64, session: u64, bytes: usize) {
+fn answer(backlog: &mut ConnectionBacklog, number: u64, session: u64, bytes: usize) {
     let caller = SessionId::new(session).map_or(Caller::world(), Caller::Session);
     let read = Read { caller, op: ReadOp::Get(Path::root()), consistency: Consistency::Local };
     receive(backlog, number, ClientPayload::Read(read));
@@ -228,7 +228,7 @@ fn a_burst_of_checks_pauses_the_reading_but_does_not_open_the_window() {
 #[test]
 fn a_client_that_cannot_name_its_claims_gets_everything_in_order() {
     // An old client does not say which watches stand for claims, so no event may be overtaken.
-    let mut backlog = Backlog::default();
+    let mut backlog = ConnectionBacklog::default();
     answer(&mut backlog, 2, 0, MIB);
     answer(&mut backlog, 3, 0, MIB);
     backlog.push(deletion(1, 1, 1));
@@ -290,7 +290,7 @@ fn watch_of(caller: Caller) -> ClientPayload {
     }
 }
 
-fn all_messages(backlog: &mut Backlog) -> Vec<ServerPayload> {
+fn all_messages(backlog: &mut ConnectionBacklog) -> Vec<ServerPayload> {
     std::iter::from_fn(|| backlog.next_message()).map(|message| message.what).collect()
 }
 
@@ -347,7 +347,7 @@ fn nothing_is_kept_of_a_request_that_was_answered_or_of_a_watch_that_has_ended()
 }
 
 /// Sends a change of a value with many lines to the watch `number`. Returns whether it is edited.
-fn is_edited(backlog: &mut Backlog, number: u64, data: &Bytes) -> bool {
+fn is_edited(backlog: &mut ConnectionBacklog, number: u64, data: &Bytes) -> bool {
     let zxid = Zxid::new(2);
     let event = Event {
         zxid,
@@ -366,7 +366,7 @@ fn is_edited(backlog: &mut Backlog, number: u64, data: &Bytes) -> bool {
 
 /// Registers the watch `number` of a *follower*, a client's copy of a value, and sends `data` as
 /// its initial content.
-fn follow(backlog: &mut Backlog, number: u64, wants_edits: bool, data: &Bytes) {
+fn follow(backlog: &mut ConnectionBacklog, number: u64, wants_edits: bool, data: &Bytes) {
     let mut request = watch_of(Caller::world());
     if let ClientPayload::Watch { takes_edits, .. } = &mut request {
         *takes_edits = wants_edits;
@@ -423,7 +423,7 @@ fn long_paths(mebibytes: usize) -> Vec<Event> {
 fn a_client_that_takes_no_parts_gets_a_transaction_whole_and_has_no_exemption_for_data() {
     // For such a client, the paths of a transaction count as at most an eighth of the limit, but
     // its data counts in full.
-    let mut backlog = Backlog::default();
+    let mut backlog = ConnectionBacklog::default();
     let what = ServerPayload::Events { zxid: Zxid::new(1), events: long_paths(40).into() };
     backlog.push(ServerMessage { number: 1, what });
     assert!(!backlog.has_too_many_events(), "any transaction of paths must pass");
@@ -484,7 +484,7 @@ fn only_the_result_of_a_check_makes_room_for_another_check() {
 
 #[test]
 fn a_client_that_does_not_read_its_responses_or_confirmations_pauses_the_reading() {
-    let causes: [fn(&mut Backlog, u64); 2] = [
+    let causes: [fn(&mut ConnectionBacklog, u64); 2] = [
         |backlog, number| answer(backlog, number, 0, 1),
         |backlog, number| backlog.push(renewal(number)),
     ];

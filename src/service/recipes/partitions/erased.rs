@@ -2,8 +2,8 @@
 //! crate and not again for each call in the application.
 //!
 //! A *group* is the set of instances that share the partitions. A job's output is wrapped in a
-//! closure, its [`Output`]. The call ends when a job returns although it was not asked to stop. The
-//! recipe *accepts* that one output, which moves the value into the caller's [`ResultSlot`].
+//! closure, its [`JobOutput`]. The call ends when a job returns although it was not asked to stop.
+//! The recipe *accepts* that one output, which moves the value into the caller's [`ResultSlot`].
 
 use std::{future::ready, sync::Arc, thread};
 
@@ -29,7 +29,7 @@ pub(super) fn run<'a>(
     // to end. If that future dropped the last clone of the closure, it would wait for itself. This
     // clone is therefore dropped only after that future has ended.
     let last_reference = job.clone();
-    let accept = move |output: Output<'a>| {
+    let accept = move |output: JobOutput<'a>| {
         drop(last_reference);
         output.accept();
     };
@@ -50,7 +50,7 @@ pub(super) fn run_blocking<'a>(
     path: &str,
     partitioning: Partitioning,
     returns_result: bool,
-    job: &(dyn Fn(u32, Term) -> Output<'a> + Sync),
+    job: &(dyn Fn(u32, Term) -> JobOutput<'a> + Sync),
 ) -> Result<(), Error> {
     let member = GroupMember::new(service, path, partitioning, returns_result)?;
     let client = service.client();
@@ -76,7 +76,7 @@ pub(super) fn run_blocking<'a>(
                 returned.await.map(|()| output.lock().take())
             }
         };
-        client.block_on(member.run(start)).map(Output::accept)
+        client.block_on(member.run(start)).map(JobOutput::accept)
     })
 }
 
@@ -85,7 +85,7 @@ pub(super) fn run_blocking<'a>(
 #[derive(Clone)]
 pub(super) struct BoxedJob<'a>(Arc<Mutex<dyn Fn(u32, Term) -> JobFuture<'a> + Send + 'a>>);
 
-type JobFuture<'a> = BoxFuture<'a, Output<'a>>;
+type JobFuture<'a> = BoxFuture<'a, JobOutput<'a>>;
 
 impl<'a> BoxedJob<'a> {
     pub(super) fn new(job: impl Fn(u32, Term) -> JobFuture<'a> + Send + 'a) -> Self {
@@ -98,9 +98,9 @@ impl<'a> BoxedJob<'a> {
 }
 
 /// The value that a job has returned. Dropping this drops the value.
-pub(super) struct Output<'a>(Box<dyn FnOnce() + Send + 'a>);
+pub(super) struct JobOutput<'a>(Box<dyn FnOnce() + Send + 'a>);
 
-impl Output<'_> {
+impl JobOutput<'_> {
     /// Makes the value the result of the call.
     fn accept(self) {
         (self.0)();
@@ -116,12 +116,12 @@ impl<T: Send> ResultSlot<T> {
     }
 
     /// Wraps `value`, which moves into this slot if it is accepted.
-    pub(super) fn offer<'a>(&self, value: T) -> Output<'a>
+    pub(super) fn offer<'a>(&self, value: T) -> JobOutput<'a>
     where
         T: 'a,
     {
         let slot = Arc::clone(&self.0);
-        Output(Box::new(move || *slot.lock() = Some(value)))
+        JobOutput(Box::new(move || *slot.lock() = Some(value)))
     }
 
     pub(super) fn take(&self) -> T {

@@ -38,7 +38,7 @@ struct Loads {
 /// The registration of a running job in [`Groups`]. Dropping it removes the entry and ends the
 /// term, even if the thread of a blocking job still has the `JobGuard`, whose drop would end it
 /// otherwise.
-pub(super) struct Owned<'a> {
+pub(super) struct OwnedPartition<'a> {
     groups: &'a Groups,
     group: &'a Path,
     partition: u32,
@@ -47,13 +47,18 @@ pub(super) struct Owned<'a> {
 
 impl Groups {
     /// Registers `term` as that of a partition's job, until the result is dropped.
-    pub(super) fn own<'a>(&'a self, group: &'a Path, partition: u32, term: &Term) -> Owned<'a> {
+    pub(super) fn own<'a>(
+        &'a self,
+        group: &'a Path,
+        partition: u32,
+        term: &Term,
+    ) -> OwnedPartition<'a> {
         let mut terms = self.terms.write();
         let replaced = terms.entry(group.clone()).or_default().insert(partition, term.clone());
         // Release the lock before the term of an earlier job is dropped.
         drop(terms);
         drop(replaced);
-        Owned { groups: self, group, partition, term: term.clone() }
+        OwnedPartition { groups: self, group, partition, term: term.clone() }
     }
 
     /// Returns the term of the job that runs here for `partition`, if any.
@@ -124,7 +129,7 @@ impl Loads {
     }
 }
 
-impl Drop for Owned<'_> {
+impl Drop for OwnedPartition<'_> {
     fn drop(&mut self) {
         self.term.end();
         let mut terms = self.groups.terms.write();

@@ -4,7 +4,7 @@
 //! *members* of the group, and a partition is *revoked* when the plan takes it away. A *term* is
 //! one run of the job under a claim.
 //!
-//! The *policy* is the application's optional failure policy, which a `Supervisor` applies: it
+//! The *policy* is the application's optional failure policy, which a `JobSupervisor` applies: it
 //! restarts a job that fails. `Error::PlaceLost` is transient, and makes the caller of
 //! `Recipe::acquire` try again.
 
@@ -23,21 +23,21 @@ use crate::{
     request::Consistency,
     service::{
         FailureCause, Followed,
-        failure::{Failure, Payload, Streak, Subject, panic_cause},
+        failure::{FailureSubject, Payload, Streak, TermFailure, panic_cause},
         hidden::{WAITER_CHECK_INTERVAL, deleted, poll_hidden_changes},
         inner::Latch,
         job::{JobGuard, check_released},
         meter::Metric,
         operating::{FailedJob, PARTITIONS_MARKER},
-        recipes::{Attempt, Claim, ClaimRequest, Recipe, definition::foreign},
-        reporter::Role,
+        recipes::{ClaimAttempt, ClaimRequest, Recipe, RecipeClaim, definition::foreign},
+        reporter::ClaimRole,
         retry::Retrier,
     },
     task::Until,
 };
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.
-pub(super) struct Owner {
+pub(super) struct PartitionOwner {
     /// The znode of the claim.
     pub(super) path: Path,
     /// The guard that this member's znode exists. It stops a member that has left from acting on
@@ -45,18 +45,21 @@ pub(super) struct Owner {
     pub(super) membership: Guard,
 }
 
-impl Recipe for Owner {
+impl Recipe for PartitionOwner {
     fn path(&self) -> &Path {
         &self.path
     }
 
-    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
+    fn acquire<'a>(
+        &'a self,
+        attempt: &'a ClaimAttempt,
+    ) -> BoxFuture<'a, Result<RecipeClaim, Error>> {
         Box::pin(self.claim(attempt))
     }
 }
 
-impl Owner {
-    async fn claim(&self, attempt: &Attempt) -> Result<Claim, Error> {
+impl PartitionOwner {
+    async fn claim(&self, attempt: &ClaimAttempt) -> Result<RecipeClaim, Error> {
         let client = &attempt.inner().client;
         loop {
             let create = attempt.create(self.path.clone(), CreateMode::Ephemeral);
@@ -139,7 +142,7 @@ impl Task<'_> {
         start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
     ) -> Result<(), Exit<T>> {
         let GroupMember { service, paths, supervisor, meter, .. } = self.member;
-        let retrier = Retrier::new(service, Role::Membership, &paths.root);
+        let retrier = Retrier::new(service, ClaimRole::Membership, &paths.root);
         let mut is_first_term = true;
         // The consecutive failures of the job, from which the delay of a restart follows.
         let mut streak = Streak::default();
@@ -193,7 +196,7 @@ impl Task<'_> {
             };
             let ran_for = service.now().saturating_sub(began_at);
             meter.increment(&FAILURES);
-            let subject = Subject::Partition(self.partition);
+            let subject = FailureSubject::Partition(self.partition);
             let delay = supervisor.restart(subject, cause, &mut streak, ran_for);
             or(service.client().sleep(delay), self.revoked.wait()).await;
         }
@@ -236,14 +239,14 @@ impl Task<'_> {
 
     /// Publishes and logs the job's `failure`, if any, and returns the exit that ends the call.
     /// This is for a call without a failure policy.
-    fn raise<T>(&self, failure: Option<Failure>) -> Result<(), Exit<T>> {
+    fn raise<T>(&self, failure: Option<TermFailure>) -> Result<(), Exit<T>> {
         let Some(failure) = failure else { return Ok(()) };
         let GroupMember { service, paths, .. } = self.member;
         failure.publish(service, &paths.root, FailedJob::Partition(self.partition));
         match failure {
             // The other jobs get their notice before the panic is resumed.
-            Failure::Panic(payload) => {
-                Failure::log_end(service, &paths.root, &panic_cause(&payload));
+            TermFailure::Panic(payload) => {
+                TermFailure::log_end(service, &paths.root, &panic_cause(&payload));
                 Err(Exit::Panicked(payload))
             }
             failure => Err(Exit::Failed(failure.raise(service, &paths.root))),

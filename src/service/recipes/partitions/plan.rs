@@ -20,14 +20,14 @@ use bytes::Bytes;
 
 use super::{
     COUNT_MAX, Group, Strategy,
-    roster::{Member, Probation, identity_of, is_member},
+    roster::{Probation, RosterEntry, identity_of, is_member},
     strategy::rebalance,
 };
 use crate::{client::Error, collections::CollectOrdered};
 
 /// The partitions of each member, by name.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Plan<'a>(BTreeMap<&'a str, Vec<u32>>);
+pub(super) struct PartitionPlan<'a>(BTreeMap<&'a str, Vec<u32>>);
 
 /// The way in which a plan is revised.
 pub(super) enum Placement<'a> {
@@ -38,7 +38,7 @@ pub(super) enum Placement<'a> {
     Custom(&'a Strategy),
 }
 
-impl<'a> Plan<'a> {
+impl<'a> PartitionPlan<'a> {
     /// Returns `None` if `data` is not a plan. Empty data is a plan without members.
     pub(super) fn parse(data: &'a [u8]) -> Option<Self> {
         let lines = str::from_utf8(data).ok()?.lines().map(|line| {
@@ -50,7 +50,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether the plan was made for these members and `count` partitions.
-    pub(super) fn covers(&self, members: &[Member<'_>], count: u32) -> bool {
+    pub(super) fn covers(&self, members: &[RosterEntry<'_>], count: u32) -> bool {
         let planned: usize = self.0.values().map(Vec::len).sum();
         // Both lists are sorted by name.
         planned == count as usize && self.0.keys().eq(members.iter().map(|member| &member.name))
@@ -59,7 +59,7 @@ impl<'a> Plan<'a> {
     /// Returns the encoded plan for `members`, of which there must be at least one.
     pub(super) fn revise(
         &self,
-        members: &[Member<'_>],
+        members: &[RosterEntry<'_>],
         count: u32,
         placement: &Placement<'_>,
     ) -> Result<Bytes, Error> {
@@ -93,15 +93,15 @@ impl<'a> Plan<'a> {
     /// partitions, inherits those of its predecessor, or is needed because no member is proven.
     fn eligible<'m>(
         &self,
-        members: &'m [Member<'m>],
+        members: &'m [RosterEntry<'m>],
         count: u32,
-    ) -> Vec<(&'m Member<'m>, Vec<u32>)> {
+    ) -> Vec<(&'m RosterEntry<'m>, Vec<u32>)> {
         let mut vacant = self.vacant_shares(members);
         // The members are sorted by name, which is also the order of their joining, so the last of
         // each identity remains in the map.
         let newest =
             members.iter().map(|member| (identity_of(member.name), member.name)).collect_map();
-        let is_any_proven = members.iter().any(Member::is_proven);
+        let is_any_proven = members.iter().any(RosterEntry::is_proven);
 
         let mut is_taken = vec![false; count as usize];
         let mut eligible = Vec::new();
@@ -133,7 +133,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the shares of the members that have left the group, by their identities.
-    fn vacant_shares(&self, members: &[Member<'_>]) -> BTreeMap<&str, &Vec<u32>> {
+    fn vacant_shares(&self, members: &[RosterEntry<'_>]) -> BTreeMap<&str, &Vec<u32>> {
         let names = members.iter().map(|member| member.name).collect_set();
         let departed =
             self.0.iter().filter(|(name, share)| !names.contains(*name) && !share.is_empty());
@@ -166,7 +166,7 @@ fn encode_line(name: &str, share: &[u32]) -> String {
 /// Returns the shares that the application's strategy chooses.
 fn apply_strategy(
     strategy: &Strategy,
-    members: &[&Member<'_>],
+    members: &[&RosterEntry<'_>],
     shares: &[Vec<u32>],
     count: u32,
 ) -> Result<Vec<Vec<u32>>, Error> {
@@ -237,7 +237,7 @@ mod tests {
     fn with_plan<T>(
         old: &[&str],
         roster: Roster<'_>,
-        check: impl FnOnce(&Plan<'_>, &[Member<'_>]) -> T,
+        check: impl FnOnce(&PartitionPlan<'_>, &[RosterEntry<'_>]) -> T,
     ) -> T {
         let lines: Vec<_> = old.iter().map(|line| line.replacen(':', "-member", 1)).collect();
         let data = lines.join("\n");
@@ -247,9 +247,9 @@ mod tests {
         let mut members = Vec::new();
         for (name, (_, probation)) in names.iter().zip(roster) {
             let probation = probation.map(|probation| (&path, probation));
-            members.push(Member { name, address: &address, probation });
+            members.push(RosterEntry { name, address: &address, probation });
         }
-        check(&Plan::parse(data.as_bytes()).unwrap(), &members)
+        check(&PartitionPlan::parse(data.as_bytes()).unwrap(), &members)
     }
 
     /// Returns the lines of the revised plan for four partitions.

@@ -19,8 +19,8 @@ use super::{
     Partitioning, Paths,
     groups::Groups,
     parse_count,
-    plan::{Placement, Plan},
-    roster::{Member, Probation, roster},
+    plan::{PartitionPlan, Placement},
+    roster::{Probation, RosterEntry, roster},
 };
 use crate::{
     client::Error,
@@ -122,12 +122,13 @@ impl Planner<'_> {
     fn revise(
         &self,
         old: &Bytes,
-        members: &[Member<'_>],
+        members: &[RosterEntry<'_>],
         count: u32,
         balances_groups: bool,
     ) -> Result<Option<Txn>, Error> {
         let Paths { root, plan: path, .. } = self.paths;
-        let plan = Plan::parse(old).ok_or_else(|| conflict(path, old, "a plan of partitions"))?;
+        let plan =
+            PartitionPlan::parse(old).ok_or_else(|| conflict(path, old, "a plan of partitions"))?;
         let probations = members.iter().filter_map(|member| member.probation);
         let deletions: Vec<_> = probations
             .filter(|(_, probation)| *probation == Probation::Over)

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Partitioning,
-    roster::{MEMBER_SUFFIX, Member, PROBATION_SUFFIX, Probation, identity_of, roster},
+    roster::{MEMBER_SUFFIX, PROBATION_SUFFIX, Probation, RosterEntry, identity_of, roster},
 };
 use crate::{
     client::Error,
@@ -28,8 +28,8 @@ use crate::{
     op::{Check, CreateMode, Guard, Op, Relation, Txn},
     path::Path,
     service::{
-        Followed, Service, Term, recipes::Attempt, retry::Retrier, snapshots::Znodes,
-        writes::Origin,
+        Followed, Service, Term, recipes::ClaimAttempt, retry::Retrier, snapshots::Znodes,
+        writes::WriteOrigin,
     },
     task::Until,
 };
@@ -48,7 +48,7 @@ struct PresenceZnode {
     path: Path,
     /// The number of failures that have followed each other closely.
     failures: u32,
-    /// See [`Identity::process`].
+    /// See [`InstanceIdentity::process`].
     process: u64,
     /// The id of the `Service` that has called `partitions`. It differs between the services of one
     /// cluster member.
@@ -56,7 +56,7 @@ struct PresenceZnode {
 }
 
 /// The name by which a group recognizes an instance after a restart.
-struct Identity {
+struct InstanceIdentity {
     /// A hash of the name, which is a part of the names of the instance's znodes.
     hash: String,
     /// If the name is the id of a cluster member, a number that differs for each start of that
@@ -68,7 +68,7 @@ impl Presence {
     /// Returns the transaction that joins the group. It creates the member's znode last.
     pub(super) async fn join(
         &self,
-        attempt: &Attempt,
+        attempt: &ClaimAttempt,
         members: &Path,
         options: &Partitioning,
     ) -> Result<Txn, Error> {
@@ -76,7 +76,8 @@ impl Presence {
         // how `roster` pairs them.
         let call = attempt.unique_name();
         // Without an identity, a failure cannot be recognized, so there is no presence.
-        let Some(Identity { hash, process }) = Identity::of(&attempt.service, options).await?
+        let Some(InstanceIdentity { hash, process }) =
+            InstanceIdentity::of(&attempt.service, options).await?
         else {
             let member = members.join(&format!("{call}{MEMBER_SUFFIX}"))?;
             return Ok(Txn::all([attempt.create(member, CreateMode::Ephemeral)]));
@@ -147,7 +148,11 @@ impl Presence {
         let check = Check::Value { is: Relation::Equal, to: znode.data() };
         let delete = Txn::new(Op::Delete { path: znode.path.clone(), version: None });
         // A failure of this write only puts the next call of this instance on probation.
-        drop(service.inner.txn(Origin::Service, delete.guard(Guard { path: znode.path, check })));
+        drop(
+            service
+                .inner
+                .txn(WriteOrigin::Service, delete.guard(Guard { path: znode.path, check })),
+        );
     }
 }
 
@@ -167,7 +172,7 @@ pub(super) async fn end_probations(
     loop {
         let roster = roster(&znodes);
         let is_twin =
-            |member: &&Member<'_>| identity_of(member.name) == identity_of(own_znode.name());
+            |member: &&RosterEntry<'_>| identity_of(member.name) == identity_of(own_znode.name());
         // Only the oldest twin ends the probations of the others.
         let is_oldest =
             roster.iter().find(is_twin).is_some_and(|twin| twin.name == own_znode.name());
@@ -248,7 +253,7 @@ impl PresenceZnode {
     }
 }
 
-impl Identity {
+impl InstanceIdentity {
     /// Returns the identity from the options, or else that of the cluster member or the machine.
     async fn of(service: &Service, options: &Partitioning) -> Result<Option<Self>, Error> {
         let client = service.client();

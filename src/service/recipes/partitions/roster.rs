@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::{collections::CollectOrdered, path::Path, service::snapshots::Znodes};
 
 /// One member of a group.
-pub(super) struct Member<'a> {
+pub(super) struct RosterEntry<'a> {
     /// The name of the member's znode.
     pub(super) name: &'a str,
     /// The data of the member's znode, which the application has set with `Partitioning::address`.
@@ -38,7 +38,7 @@ pub(super) enum Probation {
 }
 
 /// Returns the members, oldest session first.
-pub(super) fn roster(znodes: &Znodes) -> Vec<Member<'_>> {
+pub(super) fn roster(znodes: &Znodes) -> Vec<RosterEntry<'_>> {
     let probations = znodes
         .iter()
         .filter_map(|(path, data)| {
@@ -49,12 +49,12 @@ pub(super) fn roster(znodes: &Znodes) -> Vec<Member<'_>> {
     members
         .map(|(path, address)| {
             let call = path.name().split('-').next().unwrap_or_default();
-            Member { name: path.name(), address, probation: probations.get(call).copied() }
+            RosterEntry { name: path.name(), address, probation: probations.get(call).copied() }
         })
         .collect()
 }
 
-impl Member<'_> {
+impl RosterEntry<'_> {
     /// Returns whether the member is not on probation, or no longer.
     pub(super) fn is_proven(&self) -> bool {
         self.probation.is_none_or(|(_, probation)| probation == Probation::Over)

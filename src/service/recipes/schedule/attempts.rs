@@ -20,7 +20,7 @@ use crate::{
     mutant::Mutant,
     service::{
         FailureCause, Term,
-        failure::{Subject, Supervisor},
+        failure::{FailureSubject, JobSupervisor},
         inner::Inner,
         job::JobGuard,
         operating::Run,
@@ -39,7 +39,7 @@ pub(super) struct AttemptCount {
 #[derive(Clone)]
 pub(super) struct RunAttempt {
     /// The failure policy, and the place to report failures.
-    pub(super) supervisor: Supervisor,
+    pub(super) supervisor: JobSupervisor,
     /// The due time, and the number of this attempt, from 1.
     pub(super) count: AttemptCount,
     /// Whether this is the only attempt, whatever the policy allows. That applies to an
@@ -93,7 +93,7 @@ impl RunAttempt {
         let AttemptCount { due, started } = self.count;
         let delay = self.supervisor.policy.delay(started).max(least_delay);
         let delay = if self.is_last() { Duration::ZERO } else { delay };
-        self.supervisor.report(Subject::Run(system_time(due)), cause, started, delay);
+        self.supervisor.report(FailureSubject::Run(system_time(due)), cause, started, delay);
         delay
     }
 

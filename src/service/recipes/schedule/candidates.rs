@@ -32,7 +32,7 @@ use crate::{
     path::Path,
     recipes::layout::sequence,
     service::{
-        Followed, Service, operating::is_placeholder_name, snapshots::Znodes, writes::Origin,
+        Followed, Service, operating::is_placeholder_name, snapshots::Znodes, writes::WriteOrigin,
     },
 };
 
@@ -60,7 +60,7 @@ struct CandidateData<'a> {
 
 /// The answer of the candidate that would lead next.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Successor {
+pub(super) struct NextCandidate {
     /// The time on its clock, in milliseconds since the Unix epoch.
     pub(super) time: u64,
     /// Its first due time after `time`: 0 if its times have ended, and `None` if the candidate runs
@@ -120,7 +120,7 @@ impl Candidates {
         let data = format!("{MARKER}{} {question} {time} {next_due}", self.id).into();
         let set = Op::Set { path: path.clone(), data, version: None };
         // If this write fails, the leader goes on without the answer.
-        drop(self.service.inner.txn(Origin::Service, set.into()));
+        drop(self.service.inner.txn(WriteOrigin::Service, set.into()));
     }
 
     /// Waits for a change of the candidates that this handle has not seen. `witness_paths`,
@@ -166,11 +166,11 @@ impl Candidates {
     }
 
     /// Returns the answer of the first candidate that is asked, once it has given one.
-    pub(super) fn successor(&self, question: &str) -> Option<Successor> {
+    pub(super) fn successor(&self, question: &str) -> Option<NextCandidate> {
         let znodes = self.znodes.get();
         let (_, data) = witnesses(&znodes).into_iter().next()?;
         let time = data.answer_to(question)?;
-        Some(Successor { time, next_due: data.next_due })
+        Some(NextCandidate { time, next_due: data.next_due })
     }
 
     /// Returns the number of candidates, including the leader.

@@ -15,7 +15,7 @@ use super::{as_millis, unix_ms};
 use crate::service::Service;
 
 /// This machine's wall clock, or the time of others if they have outvoted it.
-pub(super) struct Clock {
+pub(super) struct ScheduleClock {
     service: Service,
     /// The clock by which the schedule runs.
     verdict: Verdict,
@@ -59,7 +59,7 @@ pub(super) struct ClockStep {
     pub(super) has_begun_record: bool,
 }
 
-impl Clock {
+impl ScheduleClock {
     pub(super) fn new(service: &Service) -> Self {
         let own = own_offset(service);
         let verdict = Verdict { offset: own, is_confirmed: false };
@@ -232,7 +232,7 @@ mod tests {
             // This machine's clock has made the step too, as after a suspension.
             (false, HOUR, true, false),
         ] {
-            let mut clock = Clock::new(&service);
+            let mut clock = ScheduleClock::new(&service);
             let readings = |own| Readings { own, witnesses: Vec::new(), cluster: None };
             clock.set(&readings(0), Verdict { offset: 0, is_confirmed: was_confirmed });
             let step = clock.set(&readings(own), Verdict { offset: HOUR, is_confirmed });

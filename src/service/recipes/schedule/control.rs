@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures_util::future::try_join4;
 
 use super::{
-    ScheduleEntry, TIME_MAX, candidates, is_outdated, millis_rounded_up, pauses::Pauses, put,
-    record::listed_times, schedule_entries, system_time, upcoming_times,
+    ScheduleEntry, TIME_MAX, candidates, is_outdated, millis_rounded_up, pauses::SchedulePauses,
+    put, record::listed_times, schedule_entries, system_time, upcoming_times,
 };
 use crate::{
     client::Error,
@@ -232,7 +232,7 @@ impl ScheduleControl {
 /// Writes a pause or a resumption to the znode at `path`, unless the schedule is in that state.
 async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(), Error> {
     let command = if is_paused { Bytes::new() } else { Bytes::from_static(RESUME) };
-    let list = path.parent().expect("it is a child of the schedule").join(Pauses::NAME)?;
+    let list = path.parent().expect("it is a child of the schedule").join(SchedulePauses::NAME)?;
     // A further round follows only if the leader or another operator has written meanwhile.
     loop {
         let current = service.inner.read(path.clone()).await?;
@@ -255,7 +255,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
             let with_list = async {
                 let stored = service.inner.read(list.clone()).await?;
                 let parsed =
-                    stored.as_ref().and_then(|(data, stat)| Pauses::from_znode(data, stat));
+                    stored.as_ref().and_then(|(data, stat)| SchedulePauses::from_znode(data, stat));
                 let mut pauses = parsed.unwrap_or_default();
                 pauses.add(&previous, &stat);
                 service.txn(txn.clone().then(put(&list, pauses.encode(), stored.is_some()))).await

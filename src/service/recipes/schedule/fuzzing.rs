@@ -21,8 +21,8 @@ use super::{
     clock::ClockStep,
     control::{encode_request, parse_request},
     outcomes::Outcomes,
-    pauses::Pauses,
-    record::Record,
+    pauses::SchedulePauses,
+    record::ScheduleProgress,
     schedule_entries, system_time, upcoming_times,
 };
 use crate::{
@@ -54,7 +54,7 @@ pub(crate) fn run(input: &[u8]) {
     // seeds.
     let stat = Stat { version: u64::from(!has(NEW)), ctime_ms: NOW - 100_000, ..Stat::default() };
     let mut record =
-        Record::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
+        ScheduleProgress::new(u64::from_be_bytes(*last), &stat, notes, Outcomes::parse(outcomes));
     // Give the times up to `last` their outcomes, and take over the count of attempts. The latest
     // attempt is stored as a child znode, which is assumed to exist.
     record.reconcile(&schedule, &runs);
@@ -74,7 +74,7 @@ pub(crate) fn run(input: &[u8]) {
     // Replace the listed times with those of `schedule`, if they differ.
     record.adopt(&schedule, NOW);
     if has(RESUMED) {
-        let mut pauses = Pauses::parse(pauses).unwrap_or_default();
+        let mut pauses = SchedulePauses::parse(pauses).unwrap_or_default();
         // The resumption is newer than the list of the seeds, whose mzxid is 5.
         pauses.add(RESUME, &Stat { mzxid: Zxid::new(9), mtime_ms: NOW - 5_000, ..stat });
         // The clock that has dated the commands is 1 ms ahead, and this leader has never seen the
@@ -85,7 +85,7 @@ pub(crate) fn run(input: &[u8]) {
         pauses.remove_passed(record.last());
         // The 0 means that no due time is too late to run.
         record.skip_pauses(&schedule, &pauses.ended(), 0, NOW).expect("the interval is valid");
-        assert_eq!(Pauses::parse(&pauses.encode()), Some(pauses));
+        assert_eq!(SchedulePauses::parse(&pauses.encode()), Some(pauses));
     }
     // The times up to `oldest` are too late to run.
     let oldest = if has(LIMITED) { NOW - 10_000 } else { 0 };
@@ -106,7 +106,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for options in [0, AT_MOST_ONCE | LIMITED | CONFIRMED, LIMITED | RESTORED, RESUMED | NEW] {
         let schedule = schedule_with(options);
-        let mut record = Record::new(NOW - 90_000, &Stat::default(), &[], None);
+        let mut record = ScheduleProgress::new(NOW - 90_000, &Stat::default(), &[], None);
         record.adopt(&schedule, NOW - 90_000);
         record.complete(&schedule, NOW - 89_000, ScheduleOutcome::GivenUp);
         // Record the second time as started, punctually, and without an outcome yet.
@@ -147,12 +147,12 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// Runs up to `RUNS_MAX` of the overdue times after `oldest`, and checks the record after each.
-fn catch_up(record: &mut Record, schedule: &Schedule, oldest: u64) {
+fn catch_up(record: &mut ScheduleProgress, schedule: &Schedule, oldest: u64) {
     for _ in 0..RUNS_MAX {
         let next = record.next_due(schedule, oldest, NOW).expect("the interval is valid");
         let Some(due) = next.filter(|due| *due <= NOW) else {
             let runs_soon = next.is_some_and(|due| due <= NOW + SILENCE_MAX_MS);
-            let warns = Record::omits_coming_times(schedule, next, NOW);
+            let warns = ScheduleProgress::omits_coming_times(schedule, next, NOW);
             assert!(runs_soon || warns, "the schedule waits for {next:?} in silence");
             return;
         };

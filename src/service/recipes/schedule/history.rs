@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The leader's copy of the znode `quorate-runs`, which it rewrites after each run.
-pub(super) struct History {
+pub(super) struct RunHistory {
     path: Path,
     /// The leader's term, which fences the writes of the list.
     leadership: Term,
@@ -37,7 +37,7 @@ pub(super) struct History {
 
 /// A run in progress. If it is dropped before it has ended, it was interrupted.
 pub(super) struct RunReport {
-    history: Arc<History>,
+    history: Arc<RunHistory>,
     /// The due time, in milliseconds since the Unix epoch.
     due_ms: u64,
     /// The start of the run by the schedule's clock, in the same unit.
@@ -49,7 +49,7 @@ pub(super) struct RunReport {
     has_ended: AtomicBool,
 }
 
-impl History {
+impl RunHistory {
     /// Continues the list of `runs` that is stored at `path`.
     pub(super) fn new(path: Path, runs: Vec<Run>, leadership: Term, meter: Meter) -> Arc<Self> {
         // Create each series of the counter at 0, so that an alert sees its first increase.
@@ -101,7 +101,7 @@ impl RunReport {
         if self.has_ended.swap(true, Ordering::AcqRel) {
             return;
         }
-        let History { path, leadership, meter, runs } = &*self.history;
+        let RunHistory { path, leadership, meter, runs } = &*self.history;
         meter.add(&RUNS, Some(("outcome", outcome.name())), 1);
 
         let client = leadership.client();

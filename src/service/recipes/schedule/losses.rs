@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use slog::{info, warn};
 
-use super::{ScheduleOutcome, Scheduler, outcome_name, outcomes::Entry};
+use super::{ScheduleOutcome, Scheduler, outcome_name, outcomes::OutcomeEntry};
 use crate::{
-    service::{FailureCause, failure::Subject, meter::Metric},
+    service::{FailureCause, failure::FailureSubject, meter::Metric},
     task::guarded,
 };
 
@@ -24,7 +24,7 @@ impl Scheduler {
     }
 
     /// Logs a loss, counts it, and passes it to the application.
-    pub(super) fn report_loss(&self, loss: &Entry) {
+    pub(super) fn report_loss(&self, loss: &OutcomeEntry) {
         let entry = loss.to_public();
         let logger = self.service.client().shared().logger();
         // An operator has asked for a pause, so it deserves no warning.
@@ -39,7 +39,7 @@ impl Scheduler {
         // The failure policy also learns of a time that is given up. The delay in its report is
         // zero, because no attempt follows.
         if let (ScheduleOutcome::GivenUp, Some(supervisor)) = (entry.outcome, &self.supervisor) {
-            let subject = Subject::Run(*entry.times.start());
+            let subject = FailureSubject::Run(*entry.times.start());
             // An entry that is given up covers a single time, and counts its attempts.
             supervisor.report(subject, FailureCause::GivenUp, loss.attempts, Duration::ZERO);
         }

@@ -11,7 +11,7 @@ use std::{future::pending, time::Duration};
 
 use slog::warn;
 
-use super::{Scheduler, record::Record};
+use super::{Scheduler, record::ScheduleProgress};
 use crate::request::Consistency;
 
 impl Scheduler {
@@ -26,8 +26,11 @@ impl Scheduler {
             let Ok((notes, _)) = client.get(&self.paths.notes, Consistency::Local).await else {
                 continue;
             };
-            mismatches =
-                if Record::has_other_times(&notes, &self.schedule) { mismatches + 1 } else { 0 };
+            mismatches = if ScheduleProgress::has_other_times(&notes, &self.schedule) {
+                mismatches + 1
+            } else {
+                0
+            };
             // A single mismatch is normal during an update. Later ones do not repeat the warning.
             if mismatches == 2 {
                 warn!(client.shared().logger(), "a schedule does not run, because its leader has \

@@ -32,7 +32,7 @@ pub(super) struct Outcomes {
     /// Every due time up to this one has had its outcome, or is the `open` run.
     pub(super) until: u64,
     /// Oldest first. Only [`trim`](Self::trim) removes entries for lack of room.
-    entries: Vec<Entry>,
+    entries: Vec<OutcomeEntry>,
     pub(super) open: Option<OpenRun>,
     /// The latest at-least-once time that was started. If that time is skipped later, its outcome
     /// is `GivenUp`, because `Missed` would claim that the job has not run.
@@ -61,7 +61,7 @@ pub(super) struct Outcomes {
 
 /// The outcome of all due times in a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Entry {
+pub(super) struct OutcomeEntry {
     /// The first and the last due time of the range.
     first: u64,
     last: u64,
@@ -119,7 +119,7 @@ impl Outcomes {
         }
         let open = OpenRun { due, is_requested: flags & REQUESTED != 0, since };
         Some(Self {
-            entries: (0..count).map(|_| Entry::take(&mut data)).collect::<Option<_>>()?,
+            entries: (0..count).map(|_| OutcomeEntry::take(&mut data)).collect::<Option<_>>()?,
             open: if flags & OPEN == 0 { None } else { Some(open) },
             attempted,
             restored_at,
@@ -150,7 +150,7 @@ impl Outcomes {
     pub(super) fn enter(&mut self, times: RangeInclusive<u64>, outcome: ScheduleOutcome) {
         let attempts = self.attempted.of(*times.start()).started;
         let is_requested = false;
-        self.push(Entry::new(times, outcome, is_requested, attempts));
+        self.push(OutcomeEntry::new(times, outcome, is_requested, attempts));
     }
 
     /// Gives the open run its outcome, if there is one.
@@ -158,7 +158,7 @@ impl Outcomes {
         if let Some(OpenRun { due, is_requested, .. }) = self.open.take() {
             // An open run never gets a second attempt.
             let attempts = 1;
-            self.push(Entry::new(due..=due, outcome, is_requested, attempts));
+            self.push(OutcomeEntry::new(due..=due, outcome, is_requested, attempts));
         }
     }
 
@@ -207,13 +207,13 @@ impl Outcomes {
 
     /// Removes the oldest entries, until the rest can be stored. Returns the unreported losses
     /// among them.
-    pub(super) fn trim(&mut self) -> Vec<Entry> {
+    pub(super) fn trim(&mut self) -> Vec<OutcomeEntry> {
         let excess = self.entries.len().saturating_sub(ENTRIES_MAX);
         self.entries.drain(..excess).filter(|entry| entry.is_unreported).collect()
     }
 
     /// Returns the unreported losses, and marks them as reported.
-    pub(super) fn take_unreported(&mut self) -> Vec<Entry> {
+    pub(super) fn take_unreported(&mut self) -> Vec<OutcomeEntry> {
         let mut losses = Vec::new();
         for entry in &mut self.entries {
             if entry.is_unreported {
@@ -230,7 +230,7 @@ impl Outcomes {
 
     /// Returns the entries, oldest first.
     pub(super) fn entries(&self) -> Vec<ScheduleEntry> {
-        self.entries.iter().copied().map(Entry::to_public).collect()
+        self.entries.iter().copied().map(OutcomeEntry::to_public).collect()
     }
 
     /// Returns the stored form of the newest entries that fit.
@@ -278,7 +278,7 @@ impl Outcomes {
     }
 
     /// Appends `entry`, or merges it into the newest entry if it continues that one.
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: OutcomeEntry) {
         match self.entries.last_mut() {
             Some(newest) if newest.is_continued_by(&entry) => newest.last = entry.last,
             Some(_) | None => self.entries.push(entry),
@@ -286,7 +286,7 @@ impl Outcomes {
     }
 }
 
-impl Entry {
+impl OutcomeEntry {
     fn new(
         times: RangeInclusive<u64>,
         outcome: ScheduleOutcome,

@@ -19,7 +19,7 @@ use crate::{op::Stat, service::operating::RESUME};
 
 /// The contents of the znode `quorate-pauses`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Pauses {
+pub(super) struct SchedulePauses {
     /// The czxid of the `quorate-paused` that the list describes. Deleting that znode voids it. It
     /// is 0 in a list that comes from a position, because that list is created in the same
     /// transaction as the znode.
@@ -32,7 +32,7 @@ pub(super) struct Pauses {
     times: Vec<u64>,
 }
 
-impl Pauses {
+impl SchedulePauses {
     /// The name of the znode.
     pub(super) const NAME: &str = "quorate-pauses";
 
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn each_command_is_added_and_converted_once() {
-        let mut pauses = Pauses::default();
+        let mut pauses = SchedulePauses::default();
         // A pause from 10 to 20. The arguments of `convert` are `skew`, `running_at` and `now`.
         for is_new in [true, false] {
             pauses.add(RESUME, &stat(10, 20));
@@ -211,7 +211,7 @@ mod tests {
         assert!(!pauses.convert(100, 135, 999));
         pauses.add(RESUME, &stat(10, 40));
         pauses.convert(100, 0, 999);
-        assert_eq!(Pauses::parse(&pauses.encode()).as_ref(), Some(&pauses));
+        assert_eq!(SchedulePauses::parse(&pauses.encode()).as_ref(), Some(&pauses));
         // A second resumption extends that pause to 160, which `now` limits to 150.
         pauses.add(RESUME, &stat(10, 60));
         pauses.convert(100, 0, 150);
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_pause_without_dates_lasts_from_the_last_sight_of_none_until_now() {
-        let mut pauses = Pauses::default();
+        let mut pauses = SchedulePauses::default();
         pauses.add(RESUME, &Stat { ctime_ms: 0, mtime_ms: 0, ..stat(1, 2) });
         pauses.convert(50, 7, 50);
         assert_eq!(pauses.times, [7, 50]);
@@ -235,14 +235,14 @@ mod tests {
 
     #[test]
     fn a_full_list_extends_its_last_pause_and_a_longer_one_is_invalid() {
-        let mut pauses = Pauses::default();
+        let mut pauses = SchedulePauses::default();
         for time in 1..=40 {
             pauses.add(if time % 2 == 0 { RESUME } else { b"" }, &stat(1, time));
         }
         assert_eq!(pauses.ended()[14..], [29..30, 31..40]);
-        assert_eq!(Pauses::parse(&[&pauses.encode()[..], b" 41"].concat()), None);
+        assert_eq!(SchedulePauses::parse(&[&pauses.encode()[..], b" 41"].concat()), None);
         // This claims two converted times, but has only one time.
-        assert_eq!(Pauses::parse(b"quorate:pauses 1 1 2 5"), None);
-        assert_eq!(Pauses::parse(&pauses.encode()), Some(pauses));
+        assert_eq!(SchedulePauses::parse(b"quorate:pauses 1 1 2 5"), None);
+        assert_eq!(SchedulePauses::parse(&pauses.encode()), Some(pauses));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! The *anchor* is storage outside the cluster. If all members are lost, it lets an instance
 //! *found* the next cluster, with an empty tree. In the rest of this file, the *record* is the
-//! schedule's `Record` of its progress, and not the value in the anchor.
+//! schedule's `ScheduleProgress` of its progress, and not the value in the anchor.
 //!
 //! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
 //! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
@@ -25,8 +25,8 @@ pub(super) use self::coding::Writer;
 #[cfg(feature = "tcp")]
 pub(crate) use self::survey::Survey;
 use super::{
-    Scheduler, attempts::AttemptCount, control::encode_request, outcomes::OpenRun, pauses::Pauses,
-    record::Record,
+    Scheduler, attempts::AttemptCount, control::encode_request, outcomes::OpenRun,
+    pauses::SchedulePauses, record::ScheduleProgress,
 };
 use crate::{
     client::Error,
@@ -38,9 +38,9 @@ use crate::{
 
 /// The state of a schedule at one moment. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Position {
+pub(super) struct SchedulePosition {
     /// The progress of the schedule, and its latest outcomes.
-    pub(super) record: Record,
+    pub(super) record: ScheduleProgress,
     /// The attempts that count against the failure policy.
     attempts: AttemptCount,
     /// The time from which the delay before the next attempt counts, if there is such a delay.
@@ -52,7 +52,7 @@ pub(super) struct Position {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Commands {
     /// The pauses whose due times the record has not skipped yet. The last one may have no end.
-    pauses: Pauses,
+    pauses: SchedulePauses,
     /// The time at which an operator has asked for a run now, which is also the due time of that
     /// run.
     request: Option<u64>,
@@ -62,21 +62,21 @@ struct Commands {
 
 /// A position that the previous cluster has left.
 pub(super) struct Inheritance {
-    pub(super) position: Position,
+    pub(super) position: SchedulePosition,
     /// Whether that cluster has made no run since, because it has had an orderly stop.
     pub(super) is_exact: bool,
 }
 
-impl Position {
+impl SchedulePosition {
     /// Returns `None` if `data` is invalid. A later release may append to it.
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(data)?;
         Some(Self {
-            record: Record::read_position(&mut reader)?,
+            record: ScheduleProgress::read_position(&mut reader)?,
             attempts: reader.count()?,
             attempted_at: reader.optional_time()?,
             commands: Commands {
-                pauses: Pauses::read_position(&mut reader)?,
+                pauses: SchedulePauses::read_position(&mut reader)?,
                 request: reader.optional_time()?,
                 rerun: reader.optional_time()?,
             },
@@ -131,7 +131,7 @@ impl Scheduler {
         };
 
         let stored = StoredPosition::from_znode(key, &data);
-        let position = stored.as_ref().and_then(|stored| Position::decode(&stored.data));
+        let position = stored.as_ref().and_then(|stored| SchedulePosition::decode(&stored.data));
         let (Some(StoredPosition { is_exact, .. }), Some(mut position)) = (stored, position) else {
             warn!(self.service.client().shared().logger(), "a schedule ignores its position from \
                 the anchor, which is invalid"; "path" => %self.path);
@@ -146,7 +146,7 @@ impl Scheduler {
 
     /// Returns the znodes of `position` that must exist as soon as the schedule does. If the first
     /// leader created them, an operator could resume the schedule before its pause is back.
-    pub(super) fn inherited_znodes(&self, position: &Position) -> Vec<(Path, Bytes)> {
+    pub(super) fn inherited_znodes(&self, position: &SchedulePosition) -> Vec<(Path, Bytes)> {
         let Commands { pauses, request, rerun } = &position.commands;
         let mut znodes = Vec::new();
         if !pauses.is_empty() {

@@ -1,7 +1,7 @@
 //! The record of a schedule, and the choice of the next due time (docs/design/schedules.md).
 //!
-//! **Only [`Record::advance`] moves a schedule forward, and it enters an outcome for each due time
-//! that it passes.** All times are in milliseconds since the Unix epoch.
+//! **Only [`ScheduleProgress::advance`] moves a schedule forward, and it enters an outcome for each
+//! due time that it passes.** All times are in milliseconds since the Unix epoch.
 //!
 //! The record does no IO. The schedule's leader, which need not be the Raft leader, changes the
 //! record and then stores it. Much of this file deals with wrong clocks (docs/design/schedules.md,
@@ -53,7 +53,7 @@ use crate::{
 /// The progress of a schedule. Release 0.3 knows only `last`. The `outcomes` have a znode of their
 /// own, and the other fields are the record's *notes*.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Record {
+pub(super) struct ScheduleProgress {
     /// No time up to this one remains to be run.
     last: u64,
     /// The times after `last`, by the schedule of the leader that wrote the record.
@@ -97,7 +97,7 @@ struct Rewind {
     reached: u64,
 }
 
-impl Record {
+impl ScheduleProgress {
     /// Creates a record from its znodes. `stat` is that of the znode with `last`.
     ///
     /// Notes that belong to another `last` are ignored, because an operator or release 0.3 has then
@@ -685,7 +685,7 @@ impl Rewind {
     }
 }
 
-/// The stored form of the fields of a [`Record`].
+/// The stored form of the fields of a [`ScheduleProgress`].
 struct Notes {
     last: u64,
     gap: Range<u64>,

@@ -40,7 +40,7 @@ struct EarlyHandover {
 }
 
 /// The runs of one leadership.
-pub(super) struct Turn<'a> {
+pub(super) struct LeadershipTurn<'a> {
     share: &'a Share,
     runs: u64,
     /// The total duration of the runs.
@@ -58,9 +58,9 @@ impl Share {
         share
     }
 
-    pub(super) fn begin_turn(&self) -> Turn<'_> {
+    pub(super) fn begin_turn(&self) -> LeadershipTurn<'_> {
         self.set_leads(true);
-        Turn { share: self, runs: 0, run_time: Duration::ZERO }
+        LeadershipTurn { share: self, runs: 0, run_time: Duration::ZERO }
     }
 
     /// Notes whether the last run was long, on whichever instance it took place.
@@ -108,7 +108,7 @@ impl Drop for Share {
     }
 }
 
-impl Turn<'_> {
+impl LeadershipTurn<'_> {
     pub(super) fn add_run(&mut self, duration: Duration) {
         self.runs += 1;
         self.run_time += duration;
@@ -165,7 +165,7 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for LeadershipTurn<'_> {
     fn drop(&mut self) {
         self.share.set_leads(false);
     }
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use crate::driver::tests::Testbed;
 
-    fn add_short_runs(turn: &mut Turn<'_>, count: u64) {
+    fn add_short_runs(turn: &mut LeadershipTurn<'_>, count: u64) {
         for _ in 0..count {
             turn.add_run(Duration::ZERO);
         }

@@ -23,7 +23,7 @@ use self::{
     queue::{Key, Part, place_prefix},
 };
 use super::{
-    Attempt, Claim, ClaimRequest, Lock, Recipe, check_range,
+    ClaimAttempt, ClaimRequest, Lock, Recipe, RecipeClaim, check_range,
     definition::{Definition, Size, conflict},
 };
 use crate::{
@@ -202,7 +202,7 @@ impl Semaphore {
     }
 
     /// Acquires the permits, at once if they are free, and otherwise by way of a place.
-    async fn acquire_permits(&self, attempt: &Attempt) -> Result<Claim, Error> {
+    async fn acquire_permits(&self, attempt: &ClaimAttempt) -> Result<RecipeClaim, Error> {
         // A call with a timeout first waits for the deletion of the znodes of this service's ended
         // calls, which could otherwise make it give up although permits are free.
         attempt.await_releases(self.path()).await;
@@ -225,7 +225,7 @@ impl Semaphore {
     }
 
     /// Submits a transaction that creates permits or a place, and returns the claim on them.
-    async fn submit_claim(&self, attempt: &Attempt, txn: Txn) -> Result<Claim, Error> {
+    async fn submit_claim(&self, attempt: &ClaimAttempt, txn: Txn) -> Result<RecipeClaim, Error> {
         let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
         let (_, claim) = (&mut *claiming).await?;
         let claim = claim.ok_or(Error::PlaceLost)?;
@@ -236,7 +236,7 @@ impl Semaphore {
     }
 
     /// Returns whether a caller that arrived now would have to wait.
-    async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
+    async fn is_taken(&self, attempt: &ClaimAttempt) -> Result<bool, Error> {
         let Znodes { definition, mutex, permits } = &self.znodes;
         let client = &attempt.inner().client;
         let stored = client.get(&definition.path, Consistency::Linearizable);
@@ -266,7 +266,7 @@ impl Semaphore {
     ///
     /// An unused semaphore is removed, so a caller can find it absent at any time. It guesses which
     /// of two transactions to submit. Both have guards, so a wrong guess only costs time.
-    async fn create_or_arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
+    async fn create_or_arrive(&self, attempt: &ClaimAttempt) -> Result<RecipeClaim, Error> {
         let service = attempt.inner();
         let mut stored = self.last_stored.lock().clone();
         let mut expects_absent = !self.probably_exists(attempt).await;
@@ -315,7 +315,7 @@ impl Semaphore {
 
     /// Guesses whether the semaphore exists, without a round trip. A member reads its own tree. A
     /// remote client has no tree, and goes by the semaphores that its service has recently seen.
-    async fn probably_exists(&self, attempt: &Attempt) -> bool {
+    async fn probably_exists(&self, attempt: &ClaimAttempt) -> bool {
         let service = attempt.inner();
         if service.client.is_remote() {
             return service.recent_semaphores.contains(self.path(), service.client.now());
@@ -325,7 +325,7 @@ impl Semaphore {
 
     /// Returns the transaction that creates the semaphore together with the permits. If the
     /// semaphore exists after all, it creates a place, which saves the caller a write.
-    fn creation(&self, attempt: &Attempt) -> Result<Txn, Error> {
+    fn creation(&self, attempt: &ClaimAttempt) -> Result<Txn, Error> {
         let mut txn = self.znodes.definition.creation()?;
         for permit in self.create_permits(attempt)? {
             txn = txn.then(permit);
@@ -342,19 +342,19 @@ impl Semaphore {
             .map(Op::Check)
     }
 
-    fn create_place(&self, attempt: &Attempt) -> Result<Op, Error> {
+    fn create_place(&self, attempt: &ClaimAttempt) -> Result<Op, Error> {
         let name = place_prefix(self.layout, &attempt.unique_name(), self.count);
         Ok(attempt.create(self.znodes.mutex.join(&name)?, CreateMode::EphemeralSequential))
     }
 
     /// Returns whether `claim` is on permits, and not on a place.
-    fn has_permits(&self, claim: &Claim) -> bool {
+    fn has_permits(&self, claim: &RecipeClaim) -> bool {
         claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str())
     }
 
     /// Returns the transaction that creates the permits if they are free and the mutex is empty,
     /// and otherwise a place. Both branches fail unless the semaphore has the data `stored`.
-    fn arrival(&self, attempt: &Attempt, stored: &Bytes) -> Result<Txn, Error> {
+    fn arrival(&self, attempt: &ClaimAttempt, stored: &Bytes) -> Result<Txn, Error> {
         let checks = self.checks(stored);
         let create_place = self.create_place(attempt)?;
         let permits_branch = checks.clone().into_iter().chain(self.create_permits(attempt)?);
@@ -368,7 +368,11 @@ impl Semaphore {
     }
 
     /// Waits until the limit covers `place`, and then replaces that with the permits.
-    async fn exchange(&self, attempt: &Attempt, place: &Claim) -> Result<Claim, Error> {
+    async fn exchange(
+        &self,
+        attempt: &ClaimAttempt,
+        place: &RecipeClaim,
+    ) -> Result<RecipeClaim, Error> {
         let client = &attempt.inner().client;
         let place = place.ownership();
         let waiter = Waiter::new(attempt.inner(), &self.znodes, place);
@@ -409,7 +413,11 @@ impl Semaphore {
     }
 
     /// Waits until the limit covers the waiter's place, and returns the data that has this limit.
-    async fn wait_until_covered(&self, attempt: &Attempt, waiter: &Waiter) -> Result<Bytes, Error> {
+    async fn wait_until_covered(
+        &self,
+        attempt: &ClaimAttempt,
+        waiter: &Waiter,
+    ) -> Result<Bytes, Error> {
         let definition = &self.znodes.definition;
         let mut seen = None;
         loop {
@@ -438,7 +446,7 @@ impl Semaphore {
 
     /// Returns the operations that create the permits, with the names that Curator or kazoo
     /// expects.
-    fn create_permits(&self, attempt: &Attempt) -> Result<Vec<Op>, Error> {
+    fn create_permits(&self, attempt: &ClaimAttempt) -> Result<Vec<Op>, Error> {
         let mut creations = Vec::with_capacity(self.count as usize);
         for _ in 0..self.count {
             let id = attempt.unique_name();
@@ -473,7 +481,10 @@ impl Recipe for Semaphore {
         Some("semaphore")
     }
 
-    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
+    fn acquire<'a>(
+        &'a self,
+        attempt: &'a ClaimAttempt,
+    ) -> BoxFuture<'a, Result<RecipeClaim, Error>> {
         Box::pin(self.acquire_permits(attempt))
     }
 }

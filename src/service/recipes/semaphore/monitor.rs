@@ -32,7 +32,7 @@ use crate::{
     id::Zxid,
     op::{Children, Event, Filter, List, Stat},
     path::Path,
-    recipes::follower::{Change, PageRequest, QueueFollower},
+    recipes::follower::{CopyChange, PageRequest, QueueFollower},
     request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
@@ -484,12 +484,12 @@ impl QueueCopy {
         mut on_new_place: impl FnMut(&Key),
     ) -> bool {
         let (part, change) = match cursor.places.follow(event) {
-            Change::Unrelated => (Part::Permits, cursor.permits.follow(event)),
+            CopyChange::Unrelated => (Part::Permits, cursor.permits.follow(event)),
             change => (Part::Mutex, change),
         };
         self.complete_to = cursor.places.complete_to();
         match (change, Key::new(part, event.path.name())) {
-            (Change::Parent | Change::Unrelated, _) => {
+            (CopyChange::Parent | CopyChange::Unrelated, _) => {
                 // A change of the semaphore's own znode after it was read may have changed the
                 // limit.
                 let may_change_limit =
@@ -498,8 +498,8 @@ impl QueueCopy {
             }
             // A gap in the sequence numbers shows that an ACL may have hidden a creation. A hidden
             // place could be ahead of a waiter, whereas a hidden permit is harmless.
-            (Change::JoinedAfterGap, _) if part == Part::Mutex => return false,
-            (Change::Joined | Change::JoinedAfterGap, Some(key)) => {
+            (CopyChange::JoinedAfterGap, _) if part == Part::Mutex => return false,
+            (CopyChange::Joined | CopyChange::JoinedAfterGap, Some(key)) => {
                 if part == Part::Mutex {
                     // The waiter of a new place has no coverage until the copy has reached that
                     // place.
@@ -507,7 +507,7 @@ impl QueueCopy {
                 }
                 self.queue.insert(key);
             }
-            (Change::Left, Some(key)) => self.queue.remove(&key),
+            (CopyChange::Left, Some(key)) => self.queue.remove(&key),
             _ => {}
         }
         true

@@ -23,7 +23,7 @@ use slog::Logger;
 
 use crate::{
     consensus::{
-        Consensus, MembershipChange, OfferId, Options, Process, RaftWrite, RestoredLog, Role,
+        Consensus, MembershipChange, OfferId, Options, Process, RaftRole, RaftWrite, RestoredLog,
     },
     id::NodeId,
     sim::{Rng, anchored::ensure},
@@ -249,7 +249,7 @@ impl Model {
     /// Tells a leader the open offer, which it first makes if the record has none. The leader keeps
     /// that offer until its next read, however the record changes.
     fn read_offer(&mut self, at: usize) {
-        if self.members[at].consensus.role() != Role::Leader {
+        if self.members[at].consensus.role() != RaftRole::Leader {
             return;
         }
         if self.record.is_none_or(|(_, winner)| winner.is_some()) {
@@ -355,7 +355,7 @@ impl Model {
         }
         // A term that is not durable yet can be lost in a crash, and then get another leader. A
         // member is blocked while it writes its term or its vote.
-        if consensus.role() == Role::Leader && !consensus.is_blocked() {
+        if consensus.role() == RaftRole::Leader && !consensus.is_blocked() {
             let leader = *self.leaders.entry(consensus.term()).or_insert(id(at));
             ensure(leader == id(at), "a term has two leaders")?;
         }
@@ -378,7 +378,8 @@ impl Model {
         }
         consensus.applied(entry.index);
         // The other members then have the change, but do not know that it is committed.
-        let has_changed = entry.kind == EntryKind::Membership && consensus.role() == Role::Leader;
+        let has_changed =
+            entry.kind == EntryKind::Membership && consensus.role() == RaftRole::Leader;
         if has_changed && self.rng.chance(self.isolation_ppm) {
             self.isolate(at);
         }

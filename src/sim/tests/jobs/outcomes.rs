@@ -520,8 +520,8 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
     let last = millis(5);
     // The notes have the last time; the start and the end of a period that a clock has leapt over;
     // the time from which changed times apply; the number of *rewinds*, at which the record was set
-    // back; the period that each rewind omits; and the upcoming times (`Record::notes`). `rest`
-    // begins with the time of the change.
+    // back; the period that each rewind omits; and the upcoming times (`ScheduleProgress::notes`).
+    // `rest` begins with the time of the change.
     let notes = |rest: String| ("quorate-times", format!("quorate:times {last} 0 0 {rest}").into());
     // Each case has a znode with its data, and the warning if that stops the schedule.
     let cases: [(Znode, Option<&str>); 7] = [

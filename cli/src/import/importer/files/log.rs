@@ -13,7 +13,7 @@ use std::{
 use adler2::{Adler32, adler32_slice};
 
 use super::super::progress::ReportingFile;
-use super::records::Records;
+use super::records::JuteReader;
 
 /// A reader of the transactions in one log file.
 pub(super) struct Log<R> {
@@ -32,7 +32,7 @@ impl Log<BufReader<ReportingFile>> {
         }
         let mut from = BufReader::with_capacity(ZEROS.len(), ReportingFile::open(path)?);
         // This is the magic number of a log.
-        Records(&mut from).check_header(*b"ZKLG")?;
+        JuteReader(&mut from).check_header(*b"ZKLG")?;
         Ok(Some(Self { from, offset: FILE_HEADER_BYTES, record: Vec::new() }))
     }
 }

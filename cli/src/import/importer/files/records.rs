@@ -7,9 +7,9 @@ use adler2::Adler32;
 
 use super::super::rights::AclItem;
 
-pub(super) struct Records<R>(pub(super) R);
+pub(super) struct JuteReader<R>(pub(super) R);
 
-impl<R: Read> Records<R> {
+impl<R: Read> JuteReader<R> {
     pub(super) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.0.read_exact(&mut bytes)?;

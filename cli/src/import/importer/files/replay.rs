@@ -11,7 +11,7 @@ use super::super::{
     rights::AclTable,
     tree::{Stat, Tree, Znode},
 };
-use super::records::Records;
+use super::records::JuteReader;
 
 /// A transaction whose header has been decoded.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ pub(super) struct Txn<'a> {
 
 impl<'a> Txn<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> io::Result<Self> {
-        let mut from = Records(bytes);
+        let mut from = JuteReader(bytes);
         let session = from.long()?;
         // This is the client's number for the request.
         let _cxid = from.int()?;
@@ -44,7 +44,7 @@ impl<'a> Txn<'a> {
         // In a znode's owner field, some session ids look like the marker of a TTL znode. The tree
         // must know the sessions to recognize their znodes as ephemeral.
         tree.note_session(self.session);
-        let from = &mut Records(self.body);
+        let from = &mut JuteReader(self.body);
         match self.kind {
             CREATE | CREATE_2 | CREATE_CONTAINER | CREATE_TTL => self.create(from, tree, acls)?,
             DELETE | DELETE_CONTAINER => tree.delete(&from.text()?, self.zxid),
@@ -85,7 +85,7 @@ impl<'a> Txn<'a> {
 
     fn create(
         self,
-        from: &mut Records<&[u8]>,
+        from: &mut JuteReader<&[u8]>,
         tree: &mut Tree,
         acls: &mut AclTable,
     ) -> io::Result<()> {
@@ -121,7 +121,7 @@ impl<'a> Txn<'a> {
     /// Applies the operations of a multi, each of which is stored as a type and a body.
     fn apply_parts(
         self,
-        from: &mut Records<&[u8]>,
+        from: &mut JuteReader<&[u8]>,
         tree: &mut Tree,
         acls: &mut AclTable,
     ) -> io::Result<()> {
@@ -147,11 +147,12 @@ impl<'a> Txn<'a> {
     /// snapshot, which is written while transactions go on, may show a later znode with another
     /// owner at such a path. A search by owner would miss that path. Deleting the later znode is
     /// safe, because a later transaction creates it again.
-    fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
+    fn close_session(self, from: &mut JuteReader<&[u8]>, tree: &mut Tree) -> io::Result<()> {
         // The rest is a list of paths, a digest, both or neither. A digest starts with its version,
         // and a list with its length. If the size is that of a digest, a first number of at least
         // `digest::VERSION` (2) is a version, because a list of that many paths would not fit.
-        let is_digest = from.0.len() == DIGEST_BYTES && Records(from.0).int()? >= digest::VERSION;
+        let is_digest =
+            from.0.len() == DIGEST_BYTES && JuteReader(from.0).int()? >= digest::VERSION;
         if !from.0.is_empty() && !is_digest {
             for _ in 0..from.int()? {
                 tree.delete(&from.text()?, self.zxid);

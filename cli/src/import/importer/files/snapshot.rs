@@ -21,7 +21,7 @@ use super::super::{
     tree::{Stat, Tree, Znode},
 };
 use super::{
-    records::{Checksummed, Records},
+    records::{Checksummed, JuteReader},
     snappy::Snappy,
 };
 
@@ -33,7 +33,7 @@ pub(super) struct Snapshot {
 }
 
 pub(super) fn read(path: &Path) -> io::Result<Snapshot> {
-    let mut from = Records(Checksummed::new(open(path)?));
+    let mut from = JuteReader(Checksummed::new(open(path)?));
     let tree = read_tree(&mut from).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => io::Error::other("the file is incomplete"),
         _ => error,
@@ -51,7 +51,7 @@ fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     })
 }
 
-fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
+fn read_tree<R: Read>(from: &mut JuteReader<Checksummed<R>>) -> io::Result<Tree> {
     // This is the magic number of a snapshot.
     from.check_header(*b"ZKSN")?;
     let mut sessions = Vec::new();
@@ -75,7 +75,7 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
         let data = from.buffer()?;
         // One read for all numbers is much faster than a checksum update for each.
         let numbers = from.array::<ACL_ID_AND_STAT_BYTES>()?;
-        let numbers = &mut Records(&numbers[..]);
+        let numbers = &mut JuteReader(&numbers[..]);
         let id = numbers.long()?;
         // An ACL that is newer than the table gets a placeholder, until the log sets it.
         let acl = acls.entry(id).or_insert_with(|| table.share(vec![AclItem::unknown(id)])).clone();
@@ -91,7 +91,7 @@ fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
     Ok(tree)
 }
 
-fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
+fn read_stat(from: &mut JuteReader<&[u8]>) -> io::Result<Stat> {
     Ok(Stat {
         czxid: from.long()?,
         mzxid: from.long()?,
@@ -106,7 +106,7 @@ fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
     })
 }
 
-fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option<(i64, u64)>> {
+fn read_digest<R: Read>(from: &mut JuteReader<Checksummed<R>>) -> io::Result<Option<(i64, u64)>> {
     // `check_seal` has read only the checksum of the seal after the znodes, and has left its `/`.
     let _end_of_seal = from.array::<SEAL_END_BYTES>()?;
     let zxid = from.long()?;
@@ -118,7 +118,7 @@ fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option
 }
 
 /// Reads the checksum in a seal, and compares it with that of all preceding bytes.
-fn check_seal<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<()> {
+fn check_seal<R: Read>(from: &mut JuteReader<Checksummed<R>>) -> io::Result<()> {
     let sum = from.0.sum();
     if from.long()? != sum {
         return Err(io::Error::other("checksum mismatch"));

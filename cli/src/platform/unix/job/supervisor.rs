@@ -82,7 +82,7 @@ impl Supervise {
         // Discard the signals so far. They may have been sent before the command existed, so they
         // do not show that the job has received them too.
         signals.take();
-        let mut supervisor = Supervisor {
+        let mut supervisor = ProcessSupervisor {
             signals,
             relay: Relay::default(),
             withheld: None,
@@ -101,7 +101,7 @@ impl Supervise {
     }
 }
 
-struct Supervisor {
+struct ProcessSupervisor {
     signals: Handlers,
     /// Tells a signal that only the holder has received from one that was sent to all processes.
     relay: Relay,
@@ -125,7 +125,7 @@ struct Supervisor {
     expired: bool,
 }
 
-impl Supervisor {
+impl ProcessSupervisor {
     /// Returns the message for the holder once no process is left.
     fn run(&mut self, channel: &mut Channel) -> Message {
         loop {

@@ -13,11 +13,11 @@
 
 use super::*;
 use crate::{
-    command::{Batch, Command},
+    command::{Command, CommandBatch},
     config::{Config, Limits},
     flow::{Source, WINDOW_BYTES_MIN},
     id::{ClusterId, LeaseId, NodeId, Zxid},
-    node::{requests::rounds::ReadRounds, run_loop::clock::Clock},
+    node::{requests::rounds::ReadRounds, run_loop::clock::NodeClock},
     op::{Op, Outcome},
     request::{Output, RequestError, Seq, Ticket, Unknown},
     time::Now,
@@ -73,9 +73,9 @@ fn tick(pending: &mut PendingCommands, tick: u64) {
     pending.tick(&clock(tick), Some(RESEND), 200, Zxid::ZERO, &mut Vec::new());
 }
 
-fn clock(tick: u64) -> Clock {
+fn clock(tick: u64) -> NodeClock {
     let now = Now { mono: Duration::from_millis(50 * tick), wall_ms: 0 };
-    Clock { now, tick, last_index: 0, counted_until: now.mono }
+    NodeClock { now, tick, last_index: 0, counted_until: now.mono }
 }
 
 /// Takes the commands that are due to be sent, and returns their numbers.
@@ -355,7 +355,7 @@ fn a_paused_session_resumes_with_its_newest_acknowledgement() {
     // Returns the sequence number of each command that is sent, and the one up to which that
     // command acknowledges replies.
     let acknowledgements = |pending: &mut PendingCommands| -> Vec<(u64, u64)> {
-        let decode = |command| match Batch(command).next_command() {
+        let decode = |command| match CommandBatch(command).next_command() {
             Some(Ok(Command::SessionTxn { seq, acked, .. })) => (seq, acked),
             other => panic!("{other:?}"),
         };
@@ -476,7 +476,7 @@ fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_on
     // so only a round that began at tick 6 follows them. That round may still have overtaken one
     // copy, if the copy is sent in pieces.
     for (resends, confirmed_tick, ticks) in [(3, 5, 60), (3, 6, 20), (0, 6, 0)] {
-        let attempt = Attempt { first_tick: 0, tick: 5, resends, resent_bytes };
+        let attempt = CommandAttempt { first_tick: 0, tick: 5, resends, resent_bytes };
         assert_eq!(ResendTiming { confirmed_tick, ..RESEND }.copying_ticks(attempt), ticks);
     }
 }

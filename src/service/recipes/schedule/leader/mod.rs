@@ -45,24 +45,24 @@ pub(super) use self::controls::Controls;
 use self::{
     controls::{RunRequest, Undeletable},
     pausing::Pausing,
-    retries::Backoff,
+    retries::AttemptBackoff,
     takeover::{Takeover, read_downtime},
 };
 use super::{
     ScheduleOutcome, Scheduler, as_millis,
     attempts::{AttemptCount, RunAttempt, end_of_last_attempt},
     candidates::Candidates,
-    clock::{self, Clock, Readings, Verdict},
+    clock::{self, Readings, ScheduleClock, Verdict},
     control::parse_request,
     encode_time,
-    history::History,
+    history::RunHistory,
     is_outdated,
     outcomes::{OpenRun, Outcomes},
-    pauses::Pauses,
+    pauses::SchedulePauses,
     position::Inheritance,
     put,
-    record::Record,
-    share::Turn,
+    record::ScheduleProgress,
+    share::LeadershipTurn,
     system_time,
 };
 use crate::{
@@ -80,14 +80,14 @@ use crate::{
 /// The state of one leadership. It is dropped when the instance resigns or loses its claim.
 pub(super) struct Leader<'a> {
     scheduler: &'a Scheduler,
-    clock: &'a mut Clock,
+    clock: &'a mut ScheduleClock,
     candidates: &'a Candidates,
     controls: &'a Controls,
     /// The claim on the leadership. Its term fences all writes of the record.
     guard: &'a Arc<JobGuard>,
     /// The list of recent runs, for the operator.
-    history: Arc<History>,
-    record: Record,
+    history: Arc<RunHistory>,
+    record: ScheduleProgress,
     /// The value of the znode `last`, as last read or written. The next three fields hold such
     /// values for the other znodes of the record, and are `None` if the znode does not exist.
     stored_last: u64,
@@ -118,7 +118,7 @@ pub(super) struct Leader<'a> {
     /// minimum time since then.
     tenure_began_at: Duration,
     /// Counts the runs of this leadership, which decide when it is over.
-    turn: Turn<'a>,
+    turn: LeadershipTurn<'a>,
     /// An operator's commands that this leader has failed to delete, and now ignores.
     undeletable_commands: SmallMap<Path, Undeletable>,
     pausing: Pausing,
@@ -128,7 +128,7 @@ pub(super) struct Leader<'a> {
     /// its end is unknown. The delay before the next attempt is counted from then.
     inherited_attempt_at: Option<u64>,
     /// The wait before the next attempt at a time that has failed.
-    backoff: Option<Backoff>,
+    backoff: Option<AttemptBackoff>,
     /// Whether, at the last check, the record claimed that coming times have already run. The
     /// warning is logged only when this becomes true.
     omits_times: bool,
@@ -148,7 +148,7 @@ impl<'a> Leader<'a> {
     /// Reads the record, and reports the losses that the last leader has left unreported.
     pub(super) async fn new(
         scheduler: &'a Scheduler,
-        clock: &'a mut Clock,
+        clock: &'a mut ScheduleClock,
         candidates: &'a Candidates,
         controls: &'a Controls,
         guard: &'a Arc<JobGuard>,
@@ -224,8 +224,8 @@ impl<'a> Leader<'a> {
             candidates,
             controls,
             guard,
-            history: History::new(paths.runs.clone(), runs.clone(), leadership, meter),
-            record: Record::new(stored_last, &stat, notes, outcomes),
+            history: RunHistory::new(paths.runs.clone(), runs.clone(), leadership, meter),
+            record: ScheduleProgress::new(stored_last, &stat, notes, outcomes),
             stored_last,
             stored_notes,
             stored_outcomes,
@@ -375,7 +375,7 @@ impl<'a> Leader<'a> {
     fn choose_next_due(&mut self, oldest: u64, now: u64) -> Result<Option<u64>, Error> {
         let Scheduler { schedule, path, .. } = self.scheduler;
         let next = self.record.next_due(schedule, oldest, now)?;
-        let omits_times = Record::omits_coming_times(schedule, next, now);
+        let omits_times = ScheduleProgress::omits_coming_times(schedule, next, now);
         if omits_times && !self.omits_times {
             warn!(self.guard.term().logger(), "a schedule omits its next times, because its record \
                 says that they have run: check the clocks of its instances";

@@ -6,14 +6,14 @@
 //!
 //! The *leader* is the instance that has won the schedule's election, and its *record* is the
 //! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
-//! or a resumption. A separate *list* ([`Pauses`]) has the start and end of each pause. The mtime
-//! of a command comes from the Raft leader's clock, so the schedule's leader *converts* it to the
-//! clock on which the candidates have agreed. Times without a unit are in milliseconds since the
-//! Unix epoch.
+//! or a resumption. A separate *list* ([`SchedulePauses`]) has the start and end of each pause. The
+//! mtime of a command comes from the Raft leader's clock, so the schedule's leader *converts* it to
+//! the clock on which the candidates have agreed. Times without a unit are in milliseconds since
+//! the Unix epoch.
 
 use slog::info;
 
-use super::{Leader, Pauses, Scheduler, put};
+use super::{Leader, SchedulePauses, Scheduler, put};
 use crate::{
     client::Error,
     id::Zxid,
@@ -28,7 +28,7 @@ pub(super) struct Pausing {
     /// command's znode, changes.
     check: Option<PauseCheck>,
     /// The leader's own copy of the list, because a quota or an ACL may refuse the stored one.
-    pauses: Pauses,
+    pauses: SchedulePauses,
     /// The stat of a resumption whose pauses the record has yet to pass.
     resumption: Option<Stat>,
     /// The latest time at which this leader has found the schedule not to be paused. No new pause
@@ -139,7 +139,7 @@ impl Leader<'_> {
             read => read?,
         };
         let mut pauses =
-            match stored.as_ref().and_then(|(data, stat)| Pauses::from_znode(data, stat)) {
+            match stored.as_ref().and_then(|(data, stat)| SchedulePauses::from_znode(data, stat)) {
                 Some(pauses) if pauses.is_newer_than(&self.pausing.pauses) => pauses,
                 Some(_) | None => self.pausing.pauses.clone(),
             };

@@ -20,12 +20,12 @@ use super::{ANSWER_MAX, AttemptCount, Leader, RunAttempt, Scheduler, end_of_last
 use crate::{
     client::Error,
     op::{Op, Txn},
-    service::{Term, operating::Run, writes::Origin},
+    service::{Term, operating::Run, writes::WriteOrigin},
 };
 
 /// The wait before the next attempt at a due time.
 #[derive(Clone, Copy)]
-pub(super) struct Backoff {
+pub(super) struct AttemptBackoff {
     due: u64,
     /// The end of the wait, on the monotonic clock.
     until: Duration,
@@ -122,7 +122,7 @@ impl Leader<'_> {
         let elapsed = Duration::from_millis(self.clock.now().saturating_sub(attempt_at));
         let delay = attempt.supervisor.policy.delay(attempt.count.started);
         let until = self.scheduler.service.now().saturating_add(delay.saturating_sub(elapsed));
-        self.backoff = Some(Backoff { due, until, has_failed_here: false });
+        self.backoff = Some(AttemptBackoff { due, until, has_failed_here: false });
     }
 
     /// Ends the fence of an attempt that has failed, and makes the next one wait for `delay`.
@@ -130,12 +130,12 @@ impl Leader<'_> {
         let service = &self.scheduler.service;
         // Setting the leader's znode changes the mzxid that fences the failed attempt, so that its
         // late writes are refused.
-        let session = Origin::Session(self.guard.term().session().clone());
+        let session = WriteOrigin::Session(self.guard.term().session().clone());
         // If this fails, the next write ends the fence.
         drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
         let until = service.now().saturating_add(delay);
         self.record.outcomes.has_attempt_failed = true;
-        self.backoff = Some(Backoff { due, until, has_failed_here: true });
+        self.backoff = Some(AttemptBackoff { due, until, has_failed_here: true });
     }
 
     /// Returns the time for which the next attempt at `due` must still wait.

@@ -19,7 +19,7 @@ use crate::{
     client::Error,
     mutant::Mutant,
     op::{Check, Field, Guard, Relation},
-    service::{FailureCause, Term, failure::Failure, meter::Metric},
+    service::{FailureCause, Term, failure::TermFailure, meter::Metric},
 };
 
 /// The reason for a run, with its time.
@@ -32,13 +32,13 @@ pub(super) enum Occasion {
 }
 
 /// The end of one attempt.
-enum Ended {
+enum AttemptEnd {
     /// The job has returned.
     Complete,
     /// The job was asked to stop, has lost its term, or was not started.
     Interrupted,
     /// The job has failed, panicked or timed out.
-    Failed(Failure),
+    Failed(TermFailure),
 }
 
 impl Leader<'_> {
@@ -121,24 +121,24 @@ impl Leader<'_> {
         let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
         let is_only_attempt = self.record.outcomes.open.is_some();
         match (self.run_job(occasion, attempt.as_ref(), job).await?, attempt) {
-            (Ended::Complete, _) => {
+            (AttemptEnd::Complete, _) => {
                 self.conclude(due, ScheduleOutcome::Done).await?;
                 Ok(true)
             }
             // Without a policy, a failure ends the call. No outcome is written, because the call
             // must end even if the cluster cannot be written. The next leader finds the failure in
             // the stored list of recent runs, which `history` maintains.
-            (Ended::Failed(failure), None) => Err(failure.raise(service, path)),
+            (AttemptEnd::Failed(failure), None) => Err(failure.raise(service, path)),
             // After an interruption or a timeout, this leader resigns. A timeout needs no report
             // here: the task of `enforce_timeout` has made it, and keeps the leader's claim until
             // the end of the lease that the job was last promised.
-            (Ended::Interrupted, _) | (Ended::Failed(Failure::Timeout), Some(_)) => {
+            (AttemptEnd::Interrupted, _) | (AttemptEnd::Failed(TermFailure::Timeout), Some(_)) => {
                 if is_only_attempt {
                     self.conclude(due, ScheduleOutcome::GivenUp).await?;
                 }
                 Ok(false)
             }
-            (Ended::Failed(failure), Some(attempt)) => {
+            (AttemptEnd::Failed(failure), Some(attempt)) => {
                 // The job has ended, so only the policy determines the delay before a retry.
                 let least_delay = Duration::ZERO;
                 let delay = attempt.report(failure.cause(), least_delay);
@@ -196,7 +196,7 @@ impl Leader<'_> {
         occasion: Occasion,
         attempt: Option<&RunAttempt>,
         job: &mut impl FnMut(SystemTime, Term) -> J,
-    ) -> Result<Ended, Error> {
+    ) -> Result<AttemptEnd, Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
         let is_requested = matches!(occasion, Occasion::Requested(_));
@@ -207,7 +207,7 @@ impl Leader<'_> {
         // an interruption does not use up the attempts.
         let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);
         if !is_recorded && service.inner.shutdown.begun.get().is_some() {
-            return Ok(Ended::Interrupted);
+            return Ok(AttemptEnd::Interrupted);
         }
 
         // The run is fenced by the mzxid of the leader's znode. The leader's next write changes
@@ -219,7 +219,9 @@ impl Leader<'_> {
         // its loop starts no run without one.
         let token = self.token.expect("a leader without a token resigns");
         // There is no term for the run if the lease has run out.
-        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(Ended::Interrupted) };
+        let Some(mut run) = self.guard.nested(token, fence)? else {
+            return Ok(AttemptEnd::Interrupted);
+        };
         refund.set_run(run.term());
         run.term().set_notice(schedule.notice);
         run.stop_on(self.scheduler.must_resign(), schedule.notice);
@@ -239,14 +241,14 @@ impl Leader<'_> {
             (Some(failure), _) => {
                 refund.cancel();
                 report.fail(failure.cause());
-                Ended::Failed(failure)
+                AttemptEnd::Failed(failure)
             }
             (None, Some(())) => {
                 refund.cancel();
                 report.complete();
-                Ended::Complete
+                AttemptEnd::Complete
             }
-            (None, None) => Ended::Interrupted,
+            (None, None) => AttemptEnd::Interrupted,
         })
     }
 }

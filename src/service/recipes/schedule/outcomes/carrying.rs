@@ -9,7 +9,7 @@
 //! attempts at the latest due time that was started. The *flags* hold further state of the
 //! schedule, mostly about a change of its due times.
 
-use super::{ENTRIES_MAX, Entry, Outcomes, ScheduleOutcome};
+use super::{ENTRIES_MAX, OutcomeEntry, Outcomes, ScheduleOutcome};
 use crate::service::recipes::schedule::position::Reader;
 
 impl Outcomes {
@@ -62,7 +62,7 @@ impl Outcomes {
             let attempts = 0;
             let outcome_code = header >> FLAG_BITS;
             // `header` also serves as the flags, because `from_parts` ignores its higher bits.
-            let mut entry = Entry::from_parts(times, attempts, outcome_code, header)?;
+            let mut entry = OutcomeEntry::from_parts(times, attempts, outcome_code, header)?;
             if entry.outcome == ScheduleOutcome::GivenUp {
                 entry.attempts = reader.number_up_to(u32::MAX)?;
             }

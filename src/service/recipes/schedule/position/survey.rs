@@ -16,7 +16,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Commands, Position};
+use super::{Commands, SchedulePosition};
 use crate::{
     collections,
     config::StoredPosition,
@@ -31,8 +31,8 @@ use crate::{
             attempts::{AttemptCount, end_of_last_attempt},
             control::parse_request,
             outcomes::Outcomes,
-            pauses::Pauses,
-            record::Record,
+            pauses::SchedulePauses,
+            record::ScheduleProgress,
         },
     },
 };
@@ -149,7 +149,7 @@ impl Applicant {
             // No leader has taken the inherited position over yet, so it is passed on.
             Some(inherited) => {
                 is_exact &= inherited.is_exact;
-                let mut position = Position::decode(&inherited.data)?;
+                let mut position = SchedulePosition::decode(&inherited.data)?;
                 // The previous cluster may have started the requested runs since it stored this
                 // position.
                 if !inherited.is_exact {
@@ -178,11 +178,12 @@ impl Znodes {
     }
 
     /// Returns the position without its commands, as the next leader would find it.
-    fn progress(&self, view: &View) -> Position {
+    fn progress(&self, view: &View) -> SchedulePosition {
         let data = |path: &Path| view.read(path).map(|(data, _)| data).unwrap_or_default();
         let runs = Run::parse_all(&data(&self.paths.runs));
         let outcomes = Outcomes::parse(&data(&self.paths.outcomes));
-        let mut record = Record::new(self.last, &self.stat, &data(&self.paths.notes), outcomes);
+        let mut record =
+            ScheduleProgress::new(self.last, &self.stat, &data(&self.paths.notes), outcomes);
         // The list of recent runs is not part of a position. A run that was recorded as started
         // therefore gets its outcome from that list now.
         let result = record.outcomes.result_of_open_run(&runs);
@@ -206,16 +207,16 @@ impl Znodes {
         // `runs` may list a failed attempt that the outcomes lack, if its leader stopped before
         // storing the failure there.
         record.outcomes.note_failure(&runs);
-        Position { record, attempts, attempted_at, commands: Commands::default() }
+        SchedulePosition { record, attempts, attempted_at, commands: Commands::default() }
     }
 
     /// Returns the commands that remain for a record that has passed the times up to `last`.
     fn commands(&self, view: &View, last: u64) -> Commands {
         // `paused` has the latest pause or resumption, and a separate list has the earlier ones.
-        let mut pauses = Pauses::default();
+        let mut pauses = SchedulePauses::default();
         if let Ok((command, stat)) = view.read(&self.paths.paused) {
-            if let Some((list, list_stat)) = self.read_child(view, Pauses::NAME) {
-                pauses = Pauses::from_znode(&list, &list_stat).unwrap_or_default();
+            if let Some((list, list_stat)) = self.read_child(view, SchedulePauses::NAME) {
+                pauses = SchedulePauses::from_znode(&list, &list_stat).unwrap_or_default();
             }
             pauses.add(&command, &stat);
             pauses.remove_passed(last);

@@ -34,15 +34,15 @@ fn daily() -> Schedule {
 }
 
 /// Returns the position of a schedule that has run for some weeks.
-fn position_of(schedule: &Schedule) -> Position {
+fn position_of(schedule: &Schedule) -> SchedulePosition {
     // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
-    let mut record = Record::new(NOW, &Stat::default(), &[], None);
+    let mut record = ScheduleProgress::new(NOW, &Stat::default(), &[], None);
     record.adopt(schedule, NOW);
     for _ in 0..20 {
         let due = record.next_due(schedule, 0, NOW).unwrap().unwrap();
         record.complete(schedule, due, ScheduleOutcome::Done);
     }
-    Position {
+    SchedulePosition {
         record,
         attempts: AttemptCount::default(),
         attempted_at: None,
@@ -52,7 +52,7 @@ fn position_of(schedule: &Schedule) -> Position {
 
 /// Returns the position of a schedule that has an unreported loss, fails, is paused, has been
 /// restored, and has a request.
-fn troubled_position() -> Position {
+fn troubled_position() -> SchedulePosition {
     let mut position = position_of(&daily());
     let record = &mut position.record;
     let due = record.next_due(&daily(), 0, NOW).unwrap().unwrap();
@@ -73,14 +73,14 @@ fn troubled_position() -> Position {
 
 /// Returns the number of characters that `position` takes in the anchor's record. Those are a
 /// prefix of two characters, and the base64 of an 8-byte key and the encoding.
-fn characters(position: &Position) -> usize {
+fn characters(position: &SchedulePosition) -> usize {
     " ?".len() + ((8 + position.encode().len()) * 4).div_ceil(3)
 }
 
 #[test]
 fn a_position_keeps_what_the_next_leader_acts_on() {
     let position = troubled_position();
-    let mut read = Position::decode(&position.encode()).unwrap();
+    let mut read = SchedulePosition::decode(&position.encode()).unwrap();
     assert_eq!((read.attempts, read.attempted_at), (position.attempts, position.attempted_at));
     assert_eq!(read.commands.rerun, position.commands.rerun);
     // A pause is *open* while it has no end.
@@ -88,7 +88,7 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
     assert_eq!(read.record.notes(), position.record.notes());
     assert_eq!(read.record.failing_time(), Some(position.attempts.due));
     assert_eq!(read.record.outcomes.restored_at, position.record.outcomes.restored_at);
-    assert_eq!(Position::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
+    assert_eq!(SchedulePosition::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
 
     // A position that was not exact gives up its requested run, whose outcome is then unknown.
     read.give_up_requests();
@@ -108,7 +108,7 @@ fn the_format_is_stable_and_all_places_fit_in_the_record() {
     // The zeros at the end are the rest of an untroubled position: no attempts, pauses or requests.
     assert_eq!(hex.concat(), [record, outcomes, "0000000000"].concat());
     data.extend(b"a later release");
-    assert!(Position::decode(&data).is_some());
+    assert!(SchedulePosition::decode(&data).is_some());
 
     // `StoredPosition::PLACES` assumes these sizes.
     assert!(characters(&position_of(&daily())) <= 66);
@@ -123,7 +123,7 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
         let next = after / 10_000 * 10_000 + if after % 10_000 < 3_000 { 3_000 } else { 10_000 };
         super::super::system_time(next)
     });
-    let mut record = Position::decode(&position_of(&uneven).encode()).unwrap().record;
+    let mut record = SchedulePosition::decode(&position_of(&uneven).encode()).unwrap().record;
     let last = record.last();
     // Losing the later times must not make the same schedule look like a changed one.
     assert!(!record.is_changed_by(&uneven));
@@ -143,14 +143,15 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
 #[test]
 fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
     // The numbers are the last time, the start and the end of the gap, the time of a change, the
-    // count of rewinds, two times for each rewind, and the upcoming times (`Record::notes`). The
-    // *gap* is a period that the clock has jumped over. A *rewind* has set the record back after
-    // such a jump, and its two times enclose the runs that were made early.
+    // count of rewinds, two times for each rewind, and the upcoming times
+    // (`ScheduleProgress::notes`). The *gap* is a period that the clock has jumped over. A *rewind*
+    // has set the record back after such a jump, and its two times enclose the runs that were made
+    // early.
     for numbers in ["50 10 20 0 2 60 70 80 90", "50 0 0 65 0 60", "50 0 0 75 0 60 70"] {
         let notes = format!("quorate:times {numbers}");
-        let record = Record::new(50, &Stat::default(), notes.as_bytes(), None);
-        let position = Position { record, ..position_of(&daily()) };
-        let read = Position::decode(&position.encode()).unwrap().record;
+        let record = ScheduleProgress::new(50, &Stat::default(), notes.as_bytes(), None);
+        let position = SchedulePosition { record, ..position_of(&daily()) };
+        let read = SchedulePosition::decode(&position.encode()).unwrap().record;
         // `has_unlisted_times` would mean that overdue times of the old schedule were cut.
         assert_eq!((read.notes(), read.outcomes.has_unlisted_times), (notes.into(), false));
     }
@@ -189,18 +190,18 @@ fn a_call_restores_the_pause_and_the_attempts_and_only_exact_requests() {
 fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
     let data = troubled_position().encode();
     for length in 0..data.len() {
-        assert_eq!(Position::decode(&data[..length]), None, "{length}");
+        assert_eq!(SchedulePosition::decode(&data[..length]), None, "{length}");
     }
     for index in 0..data.len() {
         for byte in 0..=u8::MAX {
             let mut damaged = data.to_vec();
             damaged[index] = byte;
-            let Some(mut position) = Position::decode(&damaged) else { continue };
+            let Some(mut position) = SchedulePosition::decode(&damaged) else { continue };
             position.give_up_requests();
             position.record.reconcile(&daily(), &[]);
             position.record.adopt(&daily(), NOW);
             position.record.next_due(&daily(), 0, NOW).unwrap();
-            assert!(Position::decode(&position.encode()).is_some());
+            assert!(SchedulePosition::decode(&position.encode()).is_some());
         }
     }
 }
@@ -282,14 +283,14 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
         // Until a leader has continued the schedule, this `last` does not count, but a pause does.
         survey_after("/job/last", encode_time(NOW + 99 * DAY));
         let survey = survey_after("/job/quorate-paused", Bytes::new());
-        let position = Position::decode(&survey.positions[0].data).unwrap();
+        let position = SchedulePosition::decode(&survey.positions[0].data).unwrap();
         assert_eq!(position.record.last(), position_of(&daily()).record.last());
         assert!(position.commands.pauses.is_open());
         assert_eq!((survey.positions[0].is_exact, survey.obsolete), (is_exact, vec![]));
 
         // A leader has continued the schedule once it has written this znode.
         let survey = survey_after("/job/quorate-times", Bytes::new());
-        let position = Position::decode(&survey.positions[0].data).unwrap();
+        let position = SchedulePosition::decode(&survey.positions[0].data).unwrap();
         assert_eq!(position.record.last(), NOW + 99 * DAY);
         assert!(survey.positions[0].is_exact);
         assert_eq!(survey.obsolete, [StoredPosition::path(key("/job"))]);

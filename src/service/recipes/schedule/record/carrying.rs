@@ -13,10 +13,10 @@
 
 use std::collections::VecDeque;
 
-use super::{Outcomes, REWINDS_MAX, Record, Rewind, TIME_MAX, UPCOMING_MAX};
+use super::{Outcomes, REWINDS_MAX, Rewind, ScheduleProgress, TIME_MAX, UPCOMING_MAX};
 use crate::service::recipes::schedule::position::Reader;
 
-impl Record {
+impl ScheduleProgress {
     /// Writes the record, with as many of the upcoming times as are evenly spaced. Those show the
     /// next cluster whether its deployment has changed the times.
     #[cfg(feature = "tcp")]

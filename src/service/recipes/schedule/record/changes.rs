@@ -17,10 +17,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::{LEAP_MS, Notes, Record, Schedule, ScheduleOutcome, UPCOMING_MAX};
+use super::{LEAP_MS, Notes, Schedule, ScheduleOutcome, ScheduleProgress, UPCOMING_MAX};
 use crate::op::Stat;
 
-impl Record {
+impl ScheduleProgress {
     /// Makes `schedule` apply. If the record has the times of another one, those that are due at
     /// `now` remain, and the new ones follow `now`.
     pub(in super::super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
@@ -108,8 +108,8 @@ impl Record {
             return;
         };
         // Dropped times up to `last` are entered now, because an earlier change or a pause has
-        // already moved the record past them. `Record::advance` enters the later ones when it
-        // passes them, guided by the flags set above.
+        // already moved the record past them. `ScheduleProgress::advance` enters the later ones
+        // when it passes them, guided by the flags set above.
         if let Some(times) = schedule.times_between(dropped_after, self.last.min(now)) {
             self.outcomes.enter(times, ScheduleOutcome::Missed);
         }

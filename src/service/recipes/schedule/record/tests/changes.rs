@@ -88,8 +88,8 @@ fn a_restore_does_not_hide_a_run_between_two_calendars() {
 fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on() {
     // The *notes* of a record list the leader's next due times. This schedule has none to list.
     let Job { schedule, record, .. } = Job::new(Schedule::from_fn(|_| None));
-    assert!(!Record::has_other_times(&record.notes(), &schedule));
-    assert!(Record::has_other_times(&record.notes(), &every(1)));
+    assert!(!ScheduleProgress::has_other_times(&record.notes(), &schedule));
+    assert!(ScheduleProgress::has_other_times(&record.notes(), &every(1)));
 }
 
 #[test]

@@ -39,7 +39,7 @@ const STEADY: ClockStep = ClockStep { ms: 0, is_refutation: false, has_begun_rec
 /// A schedule and its record.
 struct Job {
     schedule: Schedule,
-    record: Record,
+    record: ScheduleProgress,
     /// The stat of the znode `last`.
     stat: Stat,
 }
@@ -54,9 +54,10 @@ impl Job {
     fn created_at(schedule: Schedule, created: u64) -> Self {
         let stat = Stat { ctime_ms: ms(created), ..Stat::default() };
         // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
-        let mut record = Record::new(ms(600), &stat, &[], None);
+        let mut record = ScheduleProgress::new(ms(600), &stat, &[], None);
         record.adopt(&schedule, ms(600));
-        // `Record::new` takes version 0 for a new record, which later leaders must not see.
+        // `ScheduleProgress::new` takes version 0 for a new record, which later leaders must not
+        // see.
         Self { schedule, record, stat: Stat { version: 1, ..stat } }
     }
 
@@ -64,7 +65,7 @@ impl Job {
     /// runs that the schedule's znodes list.
     fn reload(&mut self, last_ms: u64, runs: &[Run]) {
         let outcomes = Outcomes::parse(&self.record.outcomes.encode());
-        self.record = Record::new(last_ms, &self.stat, &self.record.notes(), outcomes);
+        self.record = ScheduleProgress::new(last_ms, &self.stat, &self.record.notes(), outcomes);
         self.record.reconcile(&self.schedule, runs);
     }
 
@@ -370,7 +371,7 @@ fn a_run_of_a_listed_time_gets_its_outcome_although_a_rewind_covers_it() {
     // number of rewinds, two times for each rewind, and the upcoming times. Here, one rewind omits
     // the times after 600 up to 605, and the next time is 601.
     let notes = format!("{MARKER}{0} 0 0 0 1 {0} {1} {2}", ms(600), ms(605), ms(601));
-    job.record = Record::new(ms(600), &job.stat, notes.as_bytes(), None);
+    job.record = ScheduleProgress::new(ms(600), &job.stat, notes.as_bytes(), None);
     assert_eq!(job.run_at(601), [601]);
     assert_eq!(job.entries(), [(601, 601, Done)]);
 }
@@ -390,7 +391,11 @@ fn a_next_run_counts_as_omitting_times_only_if_it_is_over_a_minute_late() {
     // excused, because the clocks of two leaders may differ, so 602 is the first time that must
     // run.
     for (next, omits) in [(Some(601), false), (Some(602), false), (Some(603), true), (None, true)] {
-        assert_eq!(Record::omits_coming_times(&every(1), next.map(ms), ms(600)), omits, "{next:?}");
+        assert_eq!(
+            ScheduleProgress::omits_coming_times(&every(1), next.map(ms), ms(600)),
+            omits,
+            "{next:?}"
+        );
     }
 }
 
