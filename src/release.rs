@@ -25,7 +25,7 @@ impl Release {
     pub(crate) const V0_2: Self = Self { major: 0, minor: 2 };
 
     /// Adds [`Op::Put`](crate::Op::Put), [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent) and
-    /// the record of a restored cluster's predecessors.
+    /// the list of a restored cluster's predecessors.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
     /// Adds lists and deletions of a range of children, reads and guards that accept a missing

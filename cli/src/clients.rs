@@ -4,7 +4,7 @@
 //! the differences as rates (docs/design/operating.md, "Load").
 //!
 //! A `Fleet` sends a request to every member, and `Loads` has each member's totals or its error.
-//! `Instances` has the *records*, the znodes in which sessions publish the names of their
+//! `Instances` has the *reports*, the znodes in which sessions publish the names of their
 //! instances. The number passed to `format::text` is the length at which a text is cut, for
 //! readability only.
 
@@ -166,10 +166,10 @@ impl Rate {
         ["CLIENT", "KIND", "ADDRESS", "READS/S", "WRITES/S", "EVENTS/S", "IN/S", "OUT/S", "MEMBER"];
 
     /// Returns the row under [`HEADS`](Self::HEADS). The client gets the most specific name that is
-    /// known, preferably that in the record of one of its sessions.
+    /// known, preferably that in the report of one of its sessions.
     pub(crate) fn cells(&self, instances: &Instances, names: &MemberNames) -> Vec<String> {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
-        let named = sessions.iter().find(|session| instances.record(**session).is_some());
+        let named = sessions.iter().find(|session| instances.report(**session).is_some());
         let name = if let Some(session) = named {
             instances.label(Some(*session))
         } else if let Some(name) = &self.client.name {
@@ -202,16 +202,16 @@ impl Rate {
 
     fn json(&self, instances: &Instances, names: &MemberNames) -> serde_json::Value {
         let ClientLoad { kind, address, sessions, .. } = &self.client;
-        let record = sessions.iter().find_map(|session| instances.record(*session));
+        let report = sessions.iter().find_map(|session| instances.report(*session));
         json!({
             "member": self.member.to_string(),
             "member_address": names.address(self.member),
             "kind": kind_name(*kind),
             "address": address,
             "sessions": sessions.iter().map(ToString::to_string).collect::<Vec<_>>(),
-            "name": record.map(|record| &record.name).or(self.client.name.as_ref()),
-            "host": record.map(|record| &record.host),
-            "pid": record.map(|record| record.pid),
+            "name": report.map(|report| &report.name).or(self.client.name.as_ref()),
+            "host": report.map(|report| &report.host),
+            "pid": report.map(|report| report.pid),
             "reads_per_second": self.load.reads,
             "writes_per_second": self.load.writes,
             "events_per_second": self.events(),

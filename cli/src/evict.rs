@@ -2,11 +2,11 @@
 //!
 //! A *claim* is the znode of a holder or a waiter. An eviction replaces it with a *placeholder*,
 //! which keeps the next holder out until the evicted one's lease has certainly ended
-//! (docs/design/operating.md, "Eviction"). A session's *record* is the znode in which an instance
+//! (docs/design/operating.md, "Eviction"). A session's *report* is the znode in which an instance
 //! publishes its name, and a *selector* is a value of `--instance`.
 //!
-//! A *survey* is one reading of all jobs in a subtree, with their claims and the records.
-//! `Survey::settled` first gives new sessions the time to write their records.
+//! A *survey* is one reading of all jobs in a subtree, with their claims and the reports.
+//! `Survey::settled` first gives new sessions the time to write their reports.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -102,13 +102,13 @@ impl Evict {
             instances.require_readable(jobs.iter().flat_map(|job| job.claims()))?;
             survey.require_complete()?;
         }
-        let selector = |session: &SessionId| match instances.record(*session) {
-            Some(record) => format::shell_word(&format!("{}:{}", record.name, record.pid)),
+        let selector = |session: &SessionId| match instances.report(*session) {
+            Some(report) => format::shell_word(&format!("{}:{}", report.name, report.pid)),
             None => session.to_string(),
         };
         let hosts: BTreeSet<_> = sessions
             .iter()
-            .map(|session| instances.record(*session).map(|record| &record.host))
+            .map(|session| instances.report(*session).map(|report| &report.host))
             .collect();
         let mut selectors: BTreeSet<String> = sessions.iter().map(selector).collect();
         // Processes on different hosts can share a name and a pid, as in containers. Only their
@@ -140,14 +140,14 @@ impl Evict {
         instances: &Instances,
     ) -> Result<(), Failure> {
         let connection = instances.connection(session).map(|(kind, _)| kind);
-        // quorate's own clients stop when their claim is removed. Only they write records, and only
+        // quorate's own clients stop when their claim is removed. Only they write reports, and only
         // they run in a member's process (`Local`) or connect to its member port (`Remote`).
-        let is_native = instances.record(session).is_some()
+        let is_native = instances.report(session).is_some()
             || matches!(connection, Some(ClientKind::Local | ClientKind::Remote));
         if is_native || self.force {
             return Ok(());
         }
-        // Nothing is known of the owner. If an ACL hides its record, that is the better error.
+        // Nothing is known of the owner. If an ACL hides its report, that is the better error.
         if connection.is_none() {
             let claims = jobs.iter().flat_map(|job| job.claims());
             instances.require_readable(claims.filter(|claim| claim.session == Some(session)))?;
@@ -166,7 +166,7 @@ impl Evict {
     }
 
     /// Asks the member for how long the owner of `session` may rely on a claim that has ended. The
-    /// TTL in its record is not trusted, because other clients may have been able to change it.
+    /// TTL in its report is not trusted, because other clients may have been able to change it.
     fn ttl(
         &self,
         client: &Client,
@@ -175,7 +175,7 @@ impl Evict {
     ) -> Result<Duration, Failure> {
         let ttl = ttl_to_await(client, session.lease()).wait()?;
         ttl.or(self.delay).ok_or_else(|| {
-            let example = instances.record(session).map_or(Service::TTL, |record| record.ttl);
+            let example = instances.report(session).map_or(Service::TTL, |report| report.ttl);
             Failure::usage(format!(
                 "the member runs a release before 0.6, and does not tell the TTL of {}: pass it as \
                  --delay, such as {example:?}",
@@ -194,8 +194,8 @@ impl Evict {
             |claim: &&Claim| claim.session.is_some_and(|session| sessions.contains(&session));
         // Without `--instance`, the user has asked only for the job's holder.
         let waiters: &[Claim] = if self.instance.is_some() { &job.waiters } else { &[] };
-        // A `Place` is a claim in a queue, or a permit. The czxid keeps the eviction from taking a
-        // later znode at the same path.
+        // A `Place` is a claim in a queue, or a semaphore permit. The czxid keeps the eviction from
+        // taking a later znode at the same path.
         let replace = |claim: &Claim| match claim.partition {
             Some(_) => Eviction::Partition(claim.path.clone(), claim.czxid),
             None => Eviction::Place(claim.path.clone(), claim.czxid),

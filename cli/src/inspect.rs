@@ -212,7 +212,7 @@ fn facts(
         let term = snapshot.term;
         facts.push(("snapshot", format!("{bytes} bytes, up to entry {index} of term {term}")));
     }
-    // Opening has cut off a damaged last record, which may have been acknowledged.
+    // Opening has cut off a damaged last batch, which may have been acknowledged.
     let verdict = if restored.tail_cut {
         "the last batch is damaged: the member catches up before it votes"
     } else {

@@ -104,18 +104,18 @@ fn show(job: &Job, survey: &Survey, cluster: &Cluster) -> Result<(), Failure> {
 
 impl Target {
     /// Fails if a candidate may ignore the command. Since release 0.5, an instance obeys these
-    /// commands, and also publishes its name in a znode, its *record*. A claim without a record
+    /// commands, and also publishes its name in a znode, its *report*. A claim without a report
     /// therefore suggests an older release. A *placeholder* only stands in for a claim that is
     /// being evicted, so it is no candidate.
     fn check(&self, job: &Job, survey: &Survey) -> Result<(), Failure> {
         let instances = &survey.instances;
         if !self.force {
-            // A record that an ACL hides must not be mistaken for a missing one.
+            // A report that an ACL hides must not be mistaken for a missing one.
             instances.require_readable(job.claims())?;
         }
         match job
             .claims()
-            .find(|claim| instances.record_of(claim).is_none() && !claim.is_placeholder())
+            .find(|claim| instances.report_of(claim).is_none() && !claim.is_placeholder())
         {
             Some(claim) if !self.force => Err(Failure::failed(format!(
                 "the candidate {} has published no name, so it probably runs a release before 0.5, \

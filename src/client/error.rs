@@ -127,8 +127,8 @@ pub enum Error {
     /// The result of the completion was already taken. Keep the first result.
     #[error("the result was already taken")]
     Taken,
-    /// Others held the lock or the permits for longer than the caller was willing to wait. The job
-    /// did not run. Skip it, or try again later.
+    /// Others held the lock or the semaphore permits for longer than the caller was willing to
+    /// wait. The job did not run. Skip it, or try again later.
     #[error("{path} is held by others, and was not acquired within {timeout:?}")]
     #[non_exhaustive]
     NotAcquired {

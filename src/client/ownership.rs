@@ -1,11 +1,11 @@
-//! The shared record of a contender's position in the queue of a lock or an election.
+//! The shared state of a contender's position in the queue of a lock or an election.
 //!
-//! The host writes the record. Guards and terms read it, so they all agree on whether the lock is
+//! The host writes the state. Guards and terms read it, so they all agree on whether the lock is
 //! held.
 //!
 //! A *contender* is one position in such a queue, and has one znode. A job usually holds one such
 //! znode, its *claim*. If it takes several permits of a semaphore, their znodes count as one claim
-//! here, with a record for each znode. The *fence* is the condition (`op::Guard`) that makes a
+//! here, with a state for each znode. The *fence* is the condition (`op::Guard`) that makes a
 //! transaction fail once the holder's znode is gone, and the *token* is the czxid of that znode.
 
 use std::{
@@ -43,9 +43,9 @@ pub(crate) struct Ownership {
     znode: OnceLock<OwnZnode>,
     /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
     has_left: AtomicBool,
-    /// If several znodes make up one claim, the record of the one whose fence guards the job's
-    /// writes. The loss of this record's own znode marks that other record as incomplete.
-    fencing_record: OnceLock<Weak<Self>>,
+    /// If several znodes make up one claim, the state of the one whose fence guards the job's
+    /// writes. The loss of this contender's own znode marks that other state as incomplete.
+    fencing_ownership: OnceLock<Weak<Self>>,
     /// Whether this znode fences a claim of which another znode was lost. If so, this znode does
     /// not count as held either.
     is_incomplete: AtomicBool,
@@ -85,7 +85,7 @@ impl Ownership {
             standing: Mutex::new(Standing::Waiting(None)),
             znode: OnceLock::new(),
             has_left: AtomicBool::new(false),
-            fencing_record: OnceLock::new(),
+            fencing_ownership: OnceLock::new(),
             is_incomplete: AtomicBool::new(false),
             changed: Notify::default(),
         }
@@ -106,10 +106,10 @@ impl Ownership {
     }
 
     /// Makes this znode part of a claim of several znodes, so that losing it ends that claim.
-    /// `fence` is the record of the znode that fences the claim's writes.
+    /// `fence` is the state of the znode that fences the claim's writes.
     pub(crate) fn bind_to(&self, fence: &Arc<Self>) {
         assert!(
-            self.fencing_record.set(Arc::downgrade(fence)).is_ok(),
+            self.fencing_ownership.set(Arc::downgrade(fence)).is_ok(),
             "a znode belongs to one claim"
         );
         // The znode may have been lost while the holder waited for the others.
@@ -124,7 +124,7 @@ impl Ownership {
         if !is_lost || self.has_left() {
             return;
         }
-        if let Some(fence) = self.fencing_record.get().and_then(Weak::upgrade) {
+        if let Some(fence) = self.fencing_ownership.get().and_then(Weak::upgrade) {
             fence.is_incomplete.store(true, Ordering::Release);
             fence.changed.notify_all();
         }

@@ -2,7 +2,7 @@
 //!
 //! Each wraps a `Held`, the one owner of a *position* in the queue of contenders. [`Acquire`] has
 //! it during the wait, and then passes it to a [`LockGuard`] or a [`LeaderGuard`]. The host runs
-//! the protocol, and publishes the position in the shared `Ownership` record that the handles read.
+//! the protocol, and publishes the position in the shared `Ownership` that the handles read.
 
 use std::{
     convert::identity,

@@ -1,4 +1,4 @@
-//! Conversions between records and ACLs, identities and quotas.
+//! Conversions between protobuf messages and ACLs, identities and quotas.
 //!
 //! A *principal* is the party to which an entry of an ACL applies. A *digest* is ZooKeeper's term
 //! for a user name with a password hash, and a *subject* is the name in a certificate. `World`
@@ -20,20 +20,20 @@ use crate::{
     record::put_delimited,
 };
 
-/// Encodes an ACL as length-delimited entries. The result is never empty, so a record can use empty
-/// bytes for a missing ACL.
+/// Encodes an ACL as length-delimited entries. The result is never empty, so a protobuf message can
+/// use empty bytes for a missing ACL.
 pub(crate) fn acl_to_bytes(acl: &Acl) -> Bytes {
     let mut out = BytesMut::new();
     for grant in acl.grants() {
-        use grant_record::Principal as Record;
+        use grant_record::Principal as Proto;
         let principal = match &grant.principal {
-            Principal::World => Record::World(true),
-            Principal::Auth => Record::Auth(true),
-            Principal::Digest(id) => Record::Digest(digest_to_record(id)),
+            Principal::World => Proto::World(true),
+            Principal::Auth => Proto::Auth(true),
+            Principal::Digest(id) => Proto::Digest(digest_to_proto(id)),
             Principal::Ip { addr, bits } => {
-                Record::Ip(proto::IpRecord { addr: ip_to_bytes(addr), bits: u32::from(*bits) })
+                Proto::Ip(proto::IpRecord { addr: ip_to_bytes(addr), bits: u32::from(*bits) })
             }
-            Principal::X509(subject) => Record::X509(text(subject.as_str())),
+            Principal::X509(subject) => Proto::X509(text(subject.as_str())),
         };
         let rights = grant.rights.bits().into();
         put_delimited(&mut out, &proto::GrantRecord { rights, principal: Some(principal) });
@@ -42,29 +42,29 @@ pub(crate) fn acl_to_bytes(acl: &Acl) -> Bytes {
 }
 
 pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
-    use grant_record::Principal as Record;
+    use grant_record::Principal as Proto;
     let invalid = || CommandError::Field("acl");
     let mut grants = Vec::new();
     while bytes.has_remaining() {
         // `Acl::new` checks this bound only at the end. It is checked here too, so that short
-        // records cannot make the decoder allocate without bound.
+        // protobuf messages cannot make the decoder allocate without bound.
         if grants.len() == Acl::GRANTS_MAX {
             return Err(invalid());
         }
-        let record = proto::GrantRecord::decode_length_delimited(&mut bytes)
+        let proto = proto::GrantRecord::decode_length_delimited(&mut bytes)
             .map_err(|_| CommandError::Malformed("grant"))?;
-        let rights = u8::try_from(record.rights).ok().and_then(Rights::from_bits);
-        let principal = match record.principal.ok_or(CommandError::UnknownKind)? {
-            Record::World(true) => Principal::World,
-            Record::Auth(true) => Principal::Auth,
+        let rights = u8::try_from(proto.rights).ok().and_then(Rights::from_bits);
+        let principal = match proto.principal.ok_or(CommandError::UnknownKind)? {
+            Proto::World(true) => Principal::World,
+            Proto::Auth(true) => Principal::Auth,
             // These fields only select a variant, so the encoder always writes `true`.
-            Record::World(false) | Record::Auth(false) => return Err(invalid()),
-            Record::Digest(bytes) => Principal::Digest(digest(&bytes)?),
-            Record::Ip(address) => Principal::Ip {
+            Proto::World(false) | Proto::Auth(false) => return Err(invalid()),
+            Proto::Digest(bytes) => Principal::Digest(digest(&bytes)?),
+            Proto::Ip(address) => Principal::Ip {
                 addr: ip(&address.addr)?,
                 bits: u8::try_from(address.bits).map_err(|_| invalid())?,
             },
-            Record::X509(bytes) => Principal::X509(subject(&bytes)?),
+            Proto::X509(bytes) => Principal::X509(subject(&bytes)?),
         };
         // Do not ignore a permission from a later release: members that know it would grant it.
         grants.push(Grant { principal, rights: rights.ok_or(CommandError::UnknownKind)? });
@@ -72,16 +72,16 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
     Acl::new(grants).map_err(|_| invalid())
 }
 
-/// Encodes identities as length-delimited records.
+/// Encodes identities as length-delimited items.
 pub(crate) fn identities_to_bytes(identities: &Identities) -> Bytes {
     let mut out = BytesMut::new();
     for identity in identities.as_slice() {
-        use identity_record::Kind as Record;
+        use identity_record::Kind as Proto;
         let kind = match identity {
-            Identity::Digest(id) => Record::Digest(digest_to_record(id)),
-            Identity::Ip(addr) => Record::Ip(ip_to_bytes(addr)),
-            Identity::X509(subject) => Record::X509(text(subject.as_str())),
-            Identity::Super => Record::Super(true),
+            Identity::Digest(id) => Proto::Digest(digest_to_proto(id)),
+            Identity::Ip(addr) => Proto::Ip(ip_to_bytes(addr)),
+            Identity::X509(subject) => Proto::X509(text(subject.as_str())),
+            Identity::Super => Proto::Super(true),
         };
         put_delimited(&mut out, &proto::IdentityRecord { kind: Some(kind) });
     }
@@ -89,7 +89,7 @@ pub(crate) fn identities_to_bytes(identities: &Identities) -> Bytes {
 }
 
 pub(crate) fn identities_from_bytes(mut bytes: Bytes) -> Result<Identities, CommandError> {
-    use identity_record::Kind as Record;
+    use identity_record::Kind as Proto;
     let invalid = || CommandError::Field("identities");
     let mut identities = Vec::new();
     while bytes.has_remaining() {
@@ -97,20 +97,20 @@ pub(crate) fn identities_from_bytes(mut bytes: Bytes) -> Result<Identities, Comm
         if identities.len() == Identities::MAX {
             return Err(invalid());
         }
-        let record = proto::IdentityRecord::decode_length_delimited(&mut bytes)
+        let proto = proto::IdentityRecord::decode_length_delimited(&mut bytes)
             .map_err(|_| CommandError::Malformed("identity"))?;
-        identities.push(match record.kind.ok_or(CommandError::UnknownKind)? {
-            Record::Digest(bytes) => Identity::Digest(digest(&bytes)?),
-            Record::Ip(bytes) => Identity::Ip(ip(&bytes)?),
-            Record::X509(bytes) => Identity::X509(subject(&bytes)?),
-            Record::Super(true) => Identity::Super,
-            Record::Super(false) => return Err(invalid()),
+        identities.push(match proto.kind.ok_or(CommandError::UnknownKind)? {
+            Proto::Digest(bytes) => Identity::Digest(digest(&bytes)?),
+            Proto::Ip(bytes) => Identity::Ip(ip(&bytes)?),
+            Proto::X509(bytes) => Identity::X509(subject(&bytes)?),
+            Proto::Super(true) => Identity::Super,
+            Proto::Super(false) => return Err(invalid()),
         });
     }
     Identities::new(identities).map_err(|_| invalid())
 }
 
-pub(crate) fn quota_to_record(quota: &Quota) -> proto::QuotaRecord {
+pub(crate) fn quota_to_proto(quota: &Quota) -> proto::QuotaRecord {
     proto::QuotaRecord {
         nodes_hard: quota.nodes_hard,
         bytes_hard: quota.bytes_hard,
@@ -119,22 +119,21 @@ pub(crate) fn quota_to_record(quota: &Quota) -> proto::QuotaRecord {
     }
 }
 
-pub(crate) fn quota_from_record(record: &proto::QuotaRecord) -> Quota {
+pub(crate) fn quota_from_proto(proto: &proto::QuotaRecord) -> Quota {
     Quota {
-        nodes_hard: record.nodes_hard,
-        bytes_hard: record.bytes_hard,
-        nodes_soft: record.nodes_soft,
-        bytes_soft: record.bytes_soft,
+        nodes_hard: proto.nodes_hard,
+        bytes_hard: proto.bytes_hard,
+        nodes_soft: proto.nodes_soft,
+        bytes_soft: proto.bytes_soft,
     }
 }
 
-fn digest_to_record(id: &DigestId) -> proto::DigestRecord {
+fn digest_to_proto(id: &DigestId) -> proto::DigestRecord {
     proto::DigestRecord { user: text(id.user()), hash: text(id.hash()) }
 }
 
-fn digest(record: &proto::DigestRecord) -> Result<DigestId, CommandError> {
-    DigestId::new(utf8(&record.user)?, utf8(&record.hash)?)
-        .map_err(|_| CommandError::Field("digest"))
+fn digest(proto: &proto::DigestRecord) -> Result<DigestId, CommandError> {
+    DigestId::new(utf8(&proto.user)?, utf8(&proto.hash)?).map_err(|_| CommandError::Field("digest"))
 }
 
 fn subject(bytes: &[u8]) -> Result<Subject, CommandError> {

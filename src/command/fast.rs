@@ -41,8 +41,8 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let TxnBody::One(step) = txn.body() else {
         return None;
     };
-    // Each operation's record has a path, perhaps data, and then up to two varint fields, which are
-    // pairs of a field number and a value.
+    // Each operation's protobuf message has a path, perhaps data, and then up to two varint fields,
+    // which are pairs of a field number and a value.
     let (op_field, path, data, varints) = match &step.op {
         // A TTL, a lease or an ACL other than the open one would need further fields.
         Op::Create { path, data, mode, acl }
@@ -84,25 +84,25 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let zookeeper = u64::from(txn.is_for_zookeeper());
     let creates_parents = u64::from(txn.creates_parents());
 
-    // Each record is preceded by its length, so all lengths are computed first, from the inside
-    // out.
+    // Each protobuf message is preceded by its length, so all lengths are computed first, from the
+    // inside out.
     let op_len = bytes_len(path.as_bytes())
         + data.map_or(0, |data| present_len(data))
         + varints().map(|(_, value)| number_len(value)).sum::<usize>();
     // A flag that is set takes a key and one byte.
     let flags_len = 2 * (usize::from(txn.is_for_zookeeper()) + usize::from(txn.creates_parents()));
     let guard_len = fence.map_or(0, |(path, czxid)| bytes_len(path.as_bytes()) + number_len(czxid));
-    // `TXN_GUARDS` holds a list of records, so the guard has a length prefix of its own.
+    // `TXN_GUARDS` holds a list of protobuf messages, so the guard has a length prefix of its own.
     let guards_len = encoded_len_varint(guard_len as u64) + guard_len;
     let txn_len = fence.map_or(0, |_| field_len(guards_len)) + field_len(op_len) + flags_len;
     // The fields 1 to 4 of `SessionTxn`.
     let numbers = [session.as_u64(), *epoch, *seq, *acked];
     let present = numbers.into_iter().filter(|&value| value != 0);
     let session_txn_len = present.map(number_len).sum::<usize>() + field_len(txn_len);
-    let record_len = field_len(session_txn_len);
+    let proto_len = field_len(session_txn_len);
 
-    make_room(out, record_len + encoded_len_varint(record_len as u64));
-    encode_varint(record_len as u64, out);
+    make_room(out, proto_len + encoded_len_varint(proto_len as u64));
+    encode_varint(proto_len as u64, out);
     put_head(COMMAND_SESSION_TXN, session_txn_len, out);
     for (field, value) in (1..).zip(numbers) {
         put_number(field, value, out);
@@ -182,8 +182,8 @@ fn number_len(value: u64) -> usize {
 
 /// Decodes the `CommandRecord` in the first `length` bytes, if it is a session's transaction
 /// of the kind that [`encode`] writes.
-pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
-    let mut command = Fields::new(record.get(..length)?);
+pub(super) fn session_txn(proto: &Bytes, length: usize) -> Option<Command> {
+    let mut command = Fields::new(proto.get(..length)?);
     let mut fields = Fields::new(command.bytes(COMMAND_SESSION_TXN)?);
     command.end()?;
     // The fields 1 to 4 of `SessionTxn`.
@@ -194,7 +194,7 @@ pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut txn = Fields::new(fields.bytes(SESSION_TXN)?);
     fields.end()?;
     let guards = txn.bytes(TXN_GUARDS);
-    let step = step(record, &mut txn)?;
+    let step = step(proto, &mut txn)?;
     let zookeeper = txn.flag(TXN_ZOOKEEPER)?;
     let creates_parents = txn.flag(TXN_CREATES_PARENTS)?;
     txn.end()?;
@@ -228,8 +228,8 @@ fn fence(guards: &[u8], op: &Op) -> Option<Guard> {
     Some(Guard { path, check: Check::Czxid(czxid) })
 }
 
-/// Decodes the operation that is next in `txn`. Its data shares the memory of `record`.
-fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
+/// Decodes the operation that is next in `txn`. Its data shares the memory of `proto`.
+fn step(proto: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
     if let Some(create) = txn.bytes(TXN_CREATE) {
         let mut fields = Fields::new(create);
         let path = fields.bytes(PATH)?;
@@ -245,7 +245,7 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
             Path::from_bytes(path).ok()?.into()
         };
         let null = data.is_none();
-        let data = record.slice_ref(data.unwrap_or_default());
+        let data = proto.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Create { path, data, mode, acl }, null });
     }
     if let Some(set) = txn.bytes(TXN_SET) {
@@ -256,13 +256,13 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         fields.end()?;
         let path = Path::from_bytes(path).ok()?;
         let null = data.is_none();
-        let data = record.slice_ref(data.unwrap_or_default());
+        let data = proto.slice_ref(data.unwrap_or_default());
         return Some(Step { op: Op::Set { path, data, version }, null });
     }
     if let Some(put) = txn.bytes(TXN_PUT) {
         let mut fields = Fields::new(put);
         let path = Path::from_bytes(fields.bytes(PATH)?).ok()?;
-        let data = record.slice_ref(fields.bytes(DATA).unwrap_or_default());
+        let data = proto.slice_ref(fields.bytes(DATA).unwrap_or_default());
         fields.end()?;
         return Some(Op::Put { path, data }.into());
     }
@@ -279,7 +279,7 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
     Some(Op::Delete { path: Path::from_bytes(path).ok()?, version }.into())
 }
 
-/// A reader for a record's fields in the encoder's order. Field numbers must be below 16.
+/// A reader for a protobuf message's fields in the encoder's order. Field numbers must be below 16.
 struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -344,10 +344,11 @@ fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     None
 }
 
-/// The wire type of bytes and of nested records.
+/// The wire type of bytes and of nested protobuf messages.
 const LENGTH_DELIMITED: u8 = 2;
 
-// The numbers of the fields in proto/quorate.proto, each named by its record and its field.
+// The numbers of the fields in proto/quorate.proto, each named by its protobuf message and its
+// field.
 const COMMAND_SESSION_TXN: u8 = 1;
 /// The field `txn` of `SessionTxn`.
 const SESSION_TXN: u8 = 5;
@@ -380,34 +381,34 @@ mod tests {
         proto,
     };
 
-    fn session_txn(record: &Bytes) -> Option<Command> {
-        super::session_txn(record, record.len())
+    fn session_txn(proto: &Bytes) -> Option<Command> {
+        super::session_txn(proto, proto.len())
     }
 
-    /// Decodes `record` with the generated codec, which is the reference.
-    fn generated(record: &Bytes) -> Option<Command> {
-        let record = proto::CommandRecord::decode(record.clone()).ok()?;
-        Command::from_record(record).ok()
+    /// Decodes `proto` with the generated codec, which is the reference.
+    fn generated(proto: &Bytes) -> Option<Command> {
+        let proto = proto::CommandRecord::decode(proto.clone()).ok()?;
+        Command::from_proto(proto).ok()
     }
 
-    /// Like `record_of`, for a transaction of `op` and `guards`.
-    fn record(op: Op, guards: &[Guard], numbers: [u64; 4]) -> Bytes {
+    /// Like `proto_of`, for a transaction of `op` and `guards`.
+    fn proto(op: Op, guards: &[Guard], numbers: [u64; 4]) -> Bytes {
         let txn = guards.iter().fold(Txn::new(op), |txn, guard| txn.guard(guard.clone()));
-        record_of(txn, numbers)
+        proto_of(txn, numbers)
     }
 
     /// Encodes a session's transaction with the generated codec. `numbers` are the session's id,
     /// its epoch, the sequence number, and the acknowledged sequence number.
-    fn record_of(txn: Txn, numbers: [u64; 4]) -> Bytes {
+    fn proto_of(txn: Txn, numbers: [u64; 4]) -> Bytes {
         let [id, epoch, seq, acked] = numbers;
         let session = SessionId::new(id).expect("valid");
         let command = Command::SessionTxn { session, epoch, seq, acked, txn };
-        command.to_record().encode_to_vec().into()
+        command.to_proto().encode_to_vec().into()
     }
 
-    /// Returns records of every shape that the fast codec handles. The sizes and numbers are chosen
-    /// so that lengths and varints of one byte and of several bytes occur.
-    fn records() -> Vec<Bytes> {
+    /// Returns protobuf messages of every shape that the fast codec handles. The sizes and numbers
+    /// are chosen so that lengths and varints of one byte and of several bytes occur.
+    fn protos() -> Vec<Bytes> {
         let path = Path::new("/app/config").expect("valid");
         let prefix = Path::sequential_prefix("/app/").expect("valid");
         let data = Bytes::from(vec![200; 300]);
@@ -447,20 +448,20 @@ mod tests {
                 fences.into_iter().chain(flags)
             })
         });
-        txns.flat_map(|txn| numbers.map(|numbers| record_of(txn.clone(), numbers))).collect()
+        txns.flat_map(|txn| numbers.map(|numbers| proto_of(txn.clone(), numbers))).collect()
     }
 
     #[test]
     fn reads_what_the_encoder_writes() {
-        for record in records() {
-            let command = session_txn(&record);
-            assert!(command.is_some(), "{record:?}");
-            assert_eq!(command, generated(&record));
+        for proto in protos() {
+            let command = session_txn(&proto);
+            assert!(command.is_some(), "{proto:?}");
+            assert_eq!(command, generated(&proto));
         }
         let guard = Guard { path: Path::root(), check: Check::Exists(true) };
         let op = Op::Delete { path: Path::new("/a").expect("valid"), version: None };
         assert_eq!(
-            session_txn(&record(op, &[guard], [1; 4])),
+            session_txn(&proto(op, &[guard], [1; 4])),
             None,
             "other guards take the long way"
         );
@@ -482,33 +483,33 @@ mod tests {
             Op::Get { path: path() },
             Op::DeleteTree { path: path() },
         ];
-        // Each case is a record, and whether the fast codec handles it.
-        let slow = slow.map(|op| (record(op, &[], [1; 4]), false));
-        let mut quick: Vec<_> = records().into_iter().map(|record| (record, true)).collect();
+        // Each case is a protobuf message, and whether the fast codec handles it.
+        let slow = slow.map(|op| (proto(op, &[], [1; 4]), false));
+        let mut quick: Vec<_> = protos().into_iter().map(|proto| (proto, true)).collect();
         let mode = CreateMode::Container;
         let container = Op::Create { path: path().into(), data: Bytes::new(), mode, acl: None };
-        quick.push((record(container, &[], [1; 4]), true));
+        quick.push((proto(container, &[], [1; 4]), true));
         quick.extend(slow);
-        for (record, is_quick) in quick {
-            let command = generated(&record).expect("valid");
+        for (proto, is_quick) in quick {
+            let command = generated(&proto).expect("valid");
             let written = encode(&command, &mut BytesMut::new());
             assert_eq!(written.is_some(), is_quick, "{command:?}");
             let mut expected = BytesMut::new();
-            crate::record::put_delimited(&mut expected, &command.to_record());
+            crate::record::put_delimited(&mut expected, &command.to_proto());
             assert_eq!(command.encode(), expected);
-            assert_eq!(session_txn(&record).is_some(), is_quick);
+            assert_eq!(session_txn(&proto).is_some(), is_quick);
         }
     }
 
-    /// Flips each bit of each record. If the fast decoder accepts the result, the generated one
-    /// must decode the same command.
+    /// Flips each bit of each protobuf message. If the fast decoder accepts the result, the
+    /// generated one must decode the same command.
     #[test]
     fn never_differs_from_the_generated_codec() {
         let mut taken = 0;
-        for record in records() {
-            for at in 0..record.len() {
+        for proto in protos() {
+            for at in 0..proto.len() {
                 for bit in 0..8 {
-                    let mut bytes = record.to_vec();
+                    let mut bytes = proto.to_vec();
                     bytes[at] ^= 1 << bit;
                     let bytes = Bytes::from(bytes);
                     if let Some(command) = session_txn(&bytes) {
@@ -516,7 +517,7 @@ mod tests {
                         assert_eq!(Some(command), generated(&bytes), "byte {at}, bit {bit}");
                     }
                 }
-                let cut = record.slice(..at);
+                let cut = proto.slice(..at);
                 assert!(session_txn(&cut).is_none(), "a record that is cut off is none");
             }
         }
@@ -527,9 +528,9 @@ mod tests {
     #[test]
     fn a_field_after_the_transaction_is_left_to_the_generated_codec() {
         let op = Op::Delete { path: Path::new("/a").expect("valid"), version: None };
-        let original = record(op, &[], [1; 4]);
+        let original = proto(op, &[], [1; 4]);
         // Append the field 3, `seq`, a second time with the value 9, which replaces the first. Byte
-        // 1 is the length of the `SessionTxn` record, which grows by these two bytes.
+        // 1 is the length of the `SessionTxn` message, which grows by these two bytes.
         let mut bytes = [&original[..], &[3 << 3, 9]].concat();
         bytes[1] += 2;
         let bytes = Bytes::from(bytes);

@@ -38,8 +38,8 @@ use crate::{
 
 use self::access::{identities_from_bytes, identities_to_bytes};
 #[cfg(feature = "driver")]
-pub(crate) use self::txn::{list_from_record, list_to_record, step_from_record, step_to_record};
-pub(crate) use self::txn::{mode_code, txn_from_record, txn_to_record};
+pub(crate) use self::txn::{list_from_proto, list_to_proto, step_from_proto, step_to_proto};
+pub(crate) use self::txn::{mode_code, txn_from_proto, txn_to_proto};
 
 /// The content of a normal log entry. An entry without data is a new leader's no-op instead.
 #[derive(Clone, PartialEq, Debug)]
@@ -194,20 +194,20 @@ impl Entry {
     /// Returns the release that has written an entry, if it is later than that of this build. A
     /// member that cannot apply the entry reports it as the release to install.
     pub(crate) fn needs(bytes: Bytes) -> Option<Release> {
-        let record = proto::EntryRecord::decode(bytes).ok()?;
-        Release::from_u32(record.needs_release).filter(|needs| *needs > Release::OWN)
+        let proto = proto::EntryRecord::decode(bytes).ok()?;
+        Release::from_u32(proto.needs_release).filter(|needs| *needs > Release::OWN)
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, CommandError> {
-        let record =
+        let proto =
             proto::EntryRecord::decode(bytes).map_err(|_| CommandError::Malformed("log entry"))?;
-        if record.version != ENTRY_VERSION {
-            return Err(CommandError::Version { version: record.version });
+        if proto.version != ENTRY_VERSION {
+            return Err(CommandError::Version { version: proto.version });
         }
         Ok(Self {
-            advance_us: record.advance_us,
-            wall_ms: record.wall_ms,
-            commands: CommandBatch(record.commands),
+            advance_us: proto.advance_us,
+            wall_ms: proto.wall_ms,
+            commands: CommandBatch(proto.commands),
         })
     }
 }
@@ -230,8 +230,8 @@ impl CommandBatch {
             self.0.advance(length);
             return Some(Ok(command));
         }
-        let record = proto::CommandRecord::decode(self.0.split_to(length));
-        Some(record.map_err(|_| CommandError::Malformed("command")).and_then(Command::from_record))
+        let proto = proto::CommandRecord::decode(self.0.split_to(length));
+        Some(proto.map_err(|_| CommandError::Malformed("command")).and_then(Command::from_proto))
     }
 }
 
@@ -244,14 +244,14 @@ impl Command {
     /// Like `encode`, but uses the spare capacity of the empty `block` if that is sufficient.
     pub(crate) fn encode_in(&self, block: &mut BytesMut) -> Bytes {
         if fast::encode(self, block).is_none() {
-            let record = self.to_record();
-            make_room(block, record.encoded_len() + LENGTH_BYTES_MAX);
-            put_delimited(block, &record);
+            let proto = self.to_proto();
+            make_room(block, proto.encoded_len() + LENGTH_BYTES_MAX);
+            put_delimited(block, &proto);
         }
         block.split().freeze()
     }
 
-    fn to_record(&self) -> proto::CommandRecord {
+    fn to_proto(&self) -> proto::CommandRecord {
         let kind = match self {
             Self::SessionTxn { session, epoch, seq, acked, txn } => {
                 Kind::SessionTxn(proto::SessionTxn {
@@ -259,17 +259,17 @@ impl Command {
                     epoch: *epoch,
                     seq: *seq,
                     acked: *acked,
-                    txn: Some(txn_to_record(txn)),
+                    txn: Some(txn_to_proto(txn)),
                 })
             }
             Self::PlainTxn { origin, identities, txn } => Kind::PlainTxn(proto::PlainTxn {
-                origin: Some(origin_to_record(origin)),
-                txn: Some(txn_to_record(txn)),
+                origin: Some(origin_to_proto(origin)),
+                txn: Some(txn_to_proto(txn)),
                 identities: identities_to_bytes(identities),
             }),
             Self::OpenSession { origin, secret, ttl_us, identities } => {
                 Kind::OpenSession(proto::OpenSession {
-                    origin: Some(origin_to_record(origin)),
+                    origin: Some(origin_to_proto(origin)),
                     secret_hash: Bytes::copy_from_slice(&secret.0),
                     ttl_us: *ttl_us,
                     identities: identities_to_bytes(identities),
@@ -277,7 +277,7 @@ impl Command {
             }
             Self::AttachSession { origin, session, secret, epoch, identities } => {
                 Kind::AttachSession(proto::AttachSession {
-                    origin: Some(origin_to_record(origin)),
+                    origin: Some(origin_to_proto(origin)),
                     session: session.as_u64(),
                     secret_hash: Bytes::copy_from_slice(&secret.0),
                     epoch: *epoch,
@@ -293,7 +293,7 @@ impl Command {
                 // The capacity is a guess at the size of a typical keep-alive.
                 let mut bytes = BytesMut::with_capacity(items.len() * 24);
                 for item in items {
-                    put_delimited(&mut bytes, &item.to_record());
+                    put_delimited(&mut bytes, &item.to_proto());
                 }
                 Kind::KeepAlives(proto::KeepAlives { items: bytes.freeze() })
             }
@@ -325,69 +325,69 @@ impl Command {
             Self::AllowShortSessions => Kind::AllowShortSessions(true),
             Self::SetRecovery(wait) => Kind::SetRecovery(wait.map_or(0, RecoveryWait::encode)),
             Self::SetLimits { origin, limits } => Kind::SetLimits(proto::SetLimits {
-                origin: Some(origin_to_record(origin)),
-                limits: Some(limits.to_record()),
+                origin: Some(origin_to_proto(origin)),
+                limits: Some(limits.to_proto()),
             }),
             Self::RaiseRelease { origin, release } => Kind::RaiseRelease(proto::RaiseRelease {
-                origin: origin.as_ref().map(origin_to_record),
+                origin: origin.as_ref().map(origin_to_proto),
                 release: release.to_u32(),
             }),
         };
         proto::CommandRecord { kind: Some(kind) }
     }
 
-    fn from_record(record: proto::CommandRecord) -> Result<Self, CommandError> {
-        Ok(match record.kind.ok_or(CommandError::UnknownKind)? {
-            Kind::SessionTxn(record) => Self::SessionTxn {
-                session: session(record.session)?,
-                epoch: record.epoch,
-                seq: record.seq,
-                acked: record.acked,
-                txn: txn_from_record(record.txn)?,
+    fn from_proto(proto: proto::CommandRecord) -> Result<Self, CommandError> {
+        Ok(match proto.kind.ok_or(CommandError::UnknownKind)? {
+            Kind::SessionTxn(proto) => Self::SessionTxn {
+                session: session(proto.session)?,
+                epoch: proto.epoch,
+                seq: proto.seq,
+                acked: proto.acked,
+                txn: txn_from_proto(proto.txn)?,
             },
-            Kind::PlainTxn(record) => Self::PlainTxn {
-                origin: origin(record.origin)?,
-                identities: identities_from_bytes(record.identities)?,
-                txn: txn_from_record(record.txn)?,
+            Kind::PlainTxn(proto) => Self::PlainTxn {
+                origin: origin(proto.origin)?,
+                identities: identities_from_bytes(proto.identities)?,
+                txn: txn_from_proto(proto.txn)?,
             },
-            Kind::OpenSession(record) => Self::OpenSession {
-                origin: origin(record.origin)?,
-                secret: secret(&record.secret_hash)?,
-                ttl_us: record.ttl_us,
-                identities: identities_from_bytes(record.identities)?,
+            Kind::OpenSession(proto) => Self::OpenSession {
+                origin: origin(proto.origin)?,
+                secret: secret(&proto.secret_hash)?,
+                ttl_us: proto.ttl_us,
+                identities: identities_from_bytes(proto.identities)?,
             },
-            Kind::AttachSession(record) => Self::AttachSession {
-                origin: origin(record.origin)?,
-                session: session(record.session)?,
-                secret: secret(&record.secret_hash)?,
-                epoch: record.epoch,
-                identities: identities_from_bytes(record.identities)?,
+            Kind::AttachSession(proto) => Self::AttachSession {
+                origin: origin(proto.origin)?,
+                session: session(proto.session)?,
+                secret: secret(&proto.secret_hash)?,
+                epoch: proto.epoch,
+                identities: identities_from_bytes(proto.identities)?,
             },
-            Kind::CloseSession(record) => Self::CloseSession {
-                session: session(record.session)?,
-                epoch: record.epoch,
-                seq: record.seq,
+            Kind::CloseSession(proto) => Self::CloseSession {
+                session: session(proto.session)?,
+                epoch: proto.epoch,
+                seq: proto.seq,
             },
             Kind::KeepAlives(batch) => Self::KeepAlives(keep_alives(batch.items)?),
             Kind::Expire(expire) => Self::Expire { lease: lease(expire.lease)? },
-            Kind::ReapNode(record) => {
-                Self::ReapNode { path: path(&record.path)?, czxid: Zxid::new(record.czxid) }
+            Kind::ReapNode(proto) => {
+                Self::ReapNode { path: path(&proto.path)?, czxid: Zxid::new(proto.czxid) }
             }
-            Kind::ReapUnused(record) => Self::ReapUnused {
-                paths: unused_paths(&record.paths)?,
-                since: Zxid::new(record.since),
+            Kind::ReapUnused(proto) => Self::ReapUnused {
+                paths: unused_paths(&proto.paths)?,
+                since: Zxid::new(proto.since),
             },
-            Kind::PinStore(record) => Self::PinStore {
-                node: NodeId::new(record.node).ok_or(CommandError::Field("node"))?,
+            Kind::PinStore(proto) => Self::PinStore {
+                node: NodeId::new(proto.node).ok_or(CommandError::Field("node"))?,
                 store: StoreId::from_bytes(
-                    record.store[..].try_into().map_err(|_| CommandError::Field("store"))?,
+                    proto.store[..].try_into().map_err(|_| CommandError::Field("store"))?,
                 ),
             },
-            Kind::CompareStates(record) => {
-                let proto::CompareStates { index, version, digest } = record;
+            Kind::CompareStates(proto) => {
+                let proto::CompareStates { index, version, digest } = proto;
                 Self::CompareStates { index, version, digest }
             }
-            Kind::AwaitVoters(record) => Self::AwaitVoters { count: record.count },
+            Kind::AwaitVoters(proto) => Self::AwaitVoters { count: proto.count },
             Kind::AllowShortSessions(_) => Self::AllowShortSessions,
             // 0 is no valid wait, and encodes its removal.
             Kind::SetRecovery(0) => Self::SetRecovery(None),
@@ -395,28 +395,28 @@ impl Command {
                 let wait = RecoveryWait::decode(seconds).ok_or(CommandError::Field("recovery"))?;
                 Self::SetRecovery(Some(wait))
             }
-            Kind::SetLimits(record) => Self::SetLimits {
-                origin: origin(record.origin)?,
-                limits: record
+            Kind::SetLimits(proto) => Self::SetLimits {
+                origin: origin(proto.origin)?,
+                limits: proto
                     .limits
-                    .map(Parameters::from_record)
+                    .map(Parameters::from_proto)
                     .filter(Parameters::are_possible)
                     .ok_or(CommandError::Field("limits"))?,
             },
             // Under a later release's rules, even known commands may have a different meaning.
-            Kind::RaiseRelease(record) if record.release > Release::OWN.to_u32() => {
+            Kind::RaiseRelease(proto) if proto.release > Release::OWN.to_u32() => {
                 return Err(CommandError::UnknownKind);
             }
-            Kind::RaiseRelease(record) => Self::RaiseRelease {
-                origin: record.origin.map(|sender| origin(Some(sender))).transpose()?,
-                release: Release::from_u32(record.release).ok_or(CommandError::Field("release"))?,
+            Kind::RaiseRelease(proto) => Self::RaiseRelease {
+                origin: proto.origin.map(|sender| origin(Some(sender))).transpose()?,
+                release: Release::from_u32(proto.release).ok_or(CommandError::Field("release"))?,
             },
         })
     }
 }
 
 impl KeepAlive {
-    fn to_record(self) -> proto::KeepAlive {
+    fn to_proto(self) -> proto::KeepAlive {
         proto::KeepAlive {
             session: self.session.as_u64(),
             epoch: self.epoch,
@@ -428,7 +428,7 @@ impl KeepAlive {
     }
 }
 
-fn origin_to_record(origin: &Origin) -> proto::Origin {
+fn origin_to_proto(origin: &Origin) -> proto::Origin {
     proto::Origin {
         node: origin.node.as_u64(),
         boot_nonce: origin.boot_nonce,
@@ -436,12 +436,12 @@ fn origin_to_record(origin: &Origin) -> proto::Origin {
     }
 }
 
-fn origin(record: Option<proto::Origin>) -> Result<Origin, CommandError> {
-    let record = record.ok_or(CommandError::Field("origin"))?;
+fn origin(proto: Option<proto::Origin>) -> Result<Origin, CommandError> {
+    let proto = proto.ok_or(CommandError::Field("origin"))?;
     Ok(Origin {
-        node: NodeId::new(record.node).ok_or(CommandError::Field("origin"))?,
-        boot_nonce: record.boot_nonce,
-        counter: record.counter,
+        node: NodeId::new(proto.node).ok_or(CommandError::Field("origin"))?,
+        boot_nonce: proto.boot_nonce,
+        counter: proto.counter,
     })
 }
 
@@ -452,18 +452,18 @@ fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
         if items.len() == KEEP_ALIVES_MAX {
             return Err(CommandError::Field("number of keep-alives"));
         }
-        let record = proto::KeepAlive::decode_length_delimited(&mut bytes)
+        let proto = proto::KeepAlive::decode_length_delimited(&mut bytes)
             .map_err(|_| CommandError::Malformed("keep-alive"))?;
         items.push(KeepAlive {
-            session: session(record.session)?,
-            lease: match record.lease {
+            session: session(proto.session)?,
+            lease: match proto.lease {
                 0 => None,
                 id => Some(lease(id)?),
             },
-            epoch: record.epoch,
-            number: record.number,
-            acked: record.acked,
-            short_ttl_us: NonZeroU64::new(record.short_ttl_us),
+            epoch: proto.epoch,
+            number: proto.number,
+            acked: proto.acked,
+            short_ttl_us: NonZeroU64::new(proto.short_ttl_us),
         });
     }
     Ok(items)

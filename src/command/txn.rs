@@ -1,4 +1,4 @@
-//! Conversions between transactions and records.
+//! Conversions between transactions and protobuf messages.
 //!
 //! The fields and their numeric codes are described in proto/quorate.proto. A [`Step`] is an
 //! operation, with a flag for *null* data, which ZooKeeper clients tell from empty data. The *open*
@@ -16,7 +16,7 @@ use prost::Message as _;
 
 use super::{
     CommandError,
-    access::{acl_from_bytes, acl_to_bytes, quota_from_record, quota_to_record},
+    access::{acl_from_bytes, acl_to_bytes, quota_from_proto, quota_to_proto},
     lease, path,
 };
 use crate::{
@@ -32,13 +32,13 @@ use crate::{
     time::as_micros,
 };
 
-pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
+pub(crate) fn txn_to_proto(txn: &Txn) -> proto::TxnRecord {
     let mut guards = BytesMut::new();
     for guard in txn.guards() {
-        put_delimited(&mut guards, &guard_to_record(guard));
+        put_delimited(&mut guards, &guard_to_proto(guard));
     }
     let op = match txn.body() {
-        TxnBody::One(step) => match step_to_record(step) {
+        TxnBody::One(step) => match step_to_proto(step) {
             // The usual operations have their own fields, which saves a level of nesting.
             op_record::Kind::Create(op) => txn_record::Op::Create(op),
             op_record::Kind::Set(op) => txn_record::Op::Set(op),
@@ -57,19 +57,20 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
     proto::TxnRecord { guards: guards.freeze(), op: Some(op), zookeeper, creates_parents }
 }
 
-pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, CommandError> {
-    use txn_record::Op as Record;
-    let record = record.ok_or(CommandError::Field("txn"))?;
-    let body = match record.op.ok_or(CommandError::UnknownKind)? {
-        Record::Create(op) => TxnBody::One(create(op)?),
-        Record::Set(op) => TxnBody::One(set(op)?),
-        Record::Delete(op) => TxnBody::One(step_from_record(op_record::Kind::Delete(op))?),
-        Record::Put(op) => TxnBody::One(step_from_record(op_record::Kind::Put(op))?),
-        Record::DeleteIfPresent(op) => {
-            TxnBody::One(step_from_record(op_record::Kind::DeleteIfPresent(op))?)
+pub(crate) fn txn_from_proto(proto: Option<proto::TxnRecord>) -> Result<Txn, CommandError> {
+    use txn_record::Op as Proto;
+    let proto = proto.ok_or(CommandError::Field("txn"))?;
+    let body = match proto.op.ok_or(CommandError::UnknownKind)? {
+        Proto::Create(op) => TxnBody::One(create(op)?),
+        Proto::Set(op) => TxnBody::One(set(op)?),
+        Proto::Delete(op) => TxnBody::One(step_from_proto(op_record::Kind::Delete(op))?),
+        Proto::Put(op) => TxnBody::One(step_from_proto(op_record::Kind::Put(op))?),
+        Proto::DeleteIfPresent(op) => {
+            TxnBody::One(step_from_proto(op_record::Kind::DeleteIfPresent(op))?)
         }
-        Record::Other(other) => match other.kind.ok_or(CommandError::UnknownKind)? {
-            // These have a dedicated record, and each transaction must have only one encoding.
+        Proto::Other(other) => match other.kind.ok_or(CommandError::UnknownKind)? {
+            // These have a dedicated protobuf message, and each transaction must have only one
+            // encoding.
             op_record::Kind::Create(_)
             | op_record::Kind::Set(_)
             | op_record::Kind::Delete(_)
@@ -77,27 +78,27 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
             | op_record::Kind::DeleteIfPresent(_) => {
                 return Err(CommandError::Field("op"));
             }
-            other => TxnBody::One(step_from_record(other)?),
+            other => TxnBody::One(step_from_proto(other)?),
         },
-        Record::Branches(record) => {
+        Proto::Branches(proto) => {
             // `then` runs if all guards hold, and `otherwise` if one fails.
-            let then = steps_from_bytes(record.then, 0)?;
-            let otherwise = record.otherwise.map(|bytes| steps_from_bytes(bytes, then.len()));
+            let then = steps_from_bytes(proto.then, 0)?;
+            let otherwise = proto.otherwise.map(|bytes| steps_from_bytes(bytes, then.len()));
             TxnBody::Many { then, otherwise: otherwise.transpose()? }
         }
     };
-    let mut txn = Txn::with_body(body).with_parents(record.creates_parents);
-    if record.zookeeper {
+    let mut txn = Txn::with_body(body).with_parents(proto.creates_parents);
+    if proto.zookeeper {
         txn = txn.for_zookeeper();
     }
-    let mut guards = record.guards;
+    let mut guards = proto.guards;
     while guards.has_remaining() {
         if txn.guards().len() == Txn::GUARDS_MAX {
             return Err(CommandError::Field("guards"));
         }
-        let record = proto::GuardRecord::decode_length_delimited(&mut guards)
+        let proto = proto::GuardRecord::decode_length_delimited(&mut guards)
             .map_err(|_| CommandError::Malformed("guard"))?;
-        txn = txn.guard(guard_from_record(record)?);
+        txn = txn.guard(guard_from_proto(proto)?);
     }
     Ok(txn)
 }
@@ -105,7 +106,7 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
 fn steps_to_bytes(steps: &[Step]) -> Bytes {
     let mut out = BytesMut::new();
     for step in steps {
-        put_delimited(&mut out, &proto::OpRecord { kind: Some(step_to_record(step)) });
+        put_delimited(&mut out, &proto::OpRecord { kind: Some(step_to_proto(step)) });
     }
     out.freeze()
 }
@@ -118,17 +119,17 @@ fn steps_from_bytes(mut bytes: Bytes, earlier_steps: usize) -> Result<Vec<Step>,
         if (earlier_steps + steps.len()) as u64 == TXN_OPS_MAX {
             return Err(CommandError::Field("operations"));
         }
-        let record = proto::OpRecord::decode_length_delimited(&mut bytes)
+        let proto = proto::OpRecord::decode_length_delimited(&mut bytes)
             .map_err(|_| CommandError::Malformed("operation"))?;
-        steps.push(step_from_record(record.kind.ok_or(CommandError::UnknownKind)?)?);
+        steps.push(step_from_proto(proto.kind.ok_or(CommandError::UnknownKind)?)?);
     }
     Ok(steps)
 }
 
-pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
-    use op_record::Kind as Record;
+pub(crate) fn step_to_proto(step: &Step) -> op_record::Kind {
+    use op_record::Kind as Proto;
     match &step.op {
-        Op::Create { path, data, mode, acl } => Record::Create(proto::CreateRecord {
+        Op::Create { path, data, mode, acl } => Proto::Create(proto::CreateRecord {
             path: text(path.as_str()),
             // `given` returns `None` for null data.
             data: step.given(data).cloned(),
@@ -141,105 +142,105 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
             lease: mode.lease().map_or(0, LeaseId::as_u64),
             open: acl.as_ref().is_some_and(Acl::is_open),
         }),
-        Op::Set { path, data, version } => Record::Set(proto::SetRecord {
+        Op::Set { path, data, version } => Proto::Set(proto::SetRecord {
             path: text(path.as_str()),
             data: step.given(data).cloned(),
             version: *version,
         }),
         Op::Delete { path, version } => {
-            Record::Delete(proto::DeleteRecord { path: text(path.as_str()), version: *version })
+            Proto::Delete(proto::DeleteRecord { path: text(path.as_str()), version: *version })
         }
         Op::Put { path, data } => {
-            Record::Put(proto::PutRecord { path: text(path.as_str()), data: data.clone() })
+            Proto::Put(proto::PutRecord { path: text(path.as_str()), data: data.clone() })
         }
         Op::DeleteIfPresent { path } => {
-            Record::DeleteIfPresent(proto::DeleteIfPresentRecord { path: text(path.as_str()) })
+            Proto::DeleteIfPresent(proto::DeleteIfPresentRecord { path: text(path.as_str()) })
         }
-        Op::DeleteTree { path } => Record::DeleteTree(text(path.as_str())),
-        Op::Check(guard) => Record::Check(guard_to_record(guard)),
-        Op::Get { path } => Record::Get(text(path.as_str())),
-        Op::Exists { path } => Record::Exists(text(path.as_str())),
-        Op::GetIfPresent { path } => Record::GetIfPresent(text(path.as_str())),
-        Op::PutLeased { path, data, lease } => Record::PutLeased(proto::PutLeasedRecord {
+        Op::DeleteTree { path } => Proto::DeleteTree(text(path.as_str())),
+        Op::Check(guard) => Proto::Check(guard_to_proto(guard)),
+        Op::Get { path } => Proto::Get(text(path.as_str())),
+        Op::Exists { path } => Proto::Exists(text(path.as_str())),
+        Op::GetIfPresent { path } => Proto::GetIfPresent(text(path.as_str())),
+        Op::PutLeased { path, data, lease } => Proto::PutLeased(proto::PutLeasedRecord {
             path: text(path.as_str()),
             data: data.clone(),
             lease: lease.map_or(0, LeaseId::as_u64),
         }),
-        Op::PutWithTtl { path, data, ttl } => Record::PutWithTtl(proto::PutWithTtlRecord {
+        Op::PutWithTtl { path, data, ttl } => Proto::PutWithTtl(proto::PutWithTtlRecord {
             path: text(path.as_str()),
             data: data.clone(),
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
         }),
-        Op::DeleteRange(range) => Record::DeleteRange(proto::DeleteRangeRecord {
+        Op::DeleteRange(range) => Proto::DeleteRange(proto::DeleteRangeRecord {
             path: text(range.path.as_str()),
             prefix: text(&range.prefix),
             start: range.start.as_deref().map(text),
             end: range.end.as_deref().map(text),
             limit: range.limit,
         }),
-        Op::List(list) => Record::List(list_to_record(list)),
-        Op::SetAcl { path, acl, version } => Record::SetAcl(proto::SetAclRecord {
+        Op::List(list) => Proto::List(list_to_proto(list)),
+        Op::SetAcl { path, acl, version } => Proto::SetAcl(proto::SetAclRecord {
             path: text(path.as_str()),
             acl: acl_to_bytes(acl),
             version: *version,
         }),
-        Op::GetAcl { path } => Record::GetAcl(text(path.as_str())),
-        Op::SetQuota { path, quota } => Record::SetQuota(proto::SetQuotaRecord {
+        Op::GetAcl { path } => Proto::GetAcl(text(path.as_str())),
+        Op::SetQuota { path, quota } => Proto::SetQuota(proto::SetQuotaRecord {
             path: text(path.as_str()),
-            quota: quota.as_ref().map(quota_to_record),
+            quota: quota.as_ref().map(quota_to_proto),
         }),
-        Op::Grant { ttl } => Record::Grant(as_micros(*ttl)),
-        Op::Revoke { lease } => Record::Revoke(lease.as_u64()),
+        Op::Grant { ttl } => Proto::Grant(as_micros(*ttl)),
+        Op::Revoke { lease } => Proto::Revoke(lease.as_u64()),
     }
 }
 
-pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandError> {
-    use op_record::Kind as Record;
-    Ok(Step::from(match record {
-        Record::Create(op) => return create(op),
-        Record::Set(op) => return set(op),
-        Record::Delete(op) => Op::Delete { path: path(&op.path)?, version: op.version },
-        Record::Put(op) => Op::Put { path: path(&op.path)?, data: op.data },
-        Record::DeleteIfPresent(op) => Op::DeleteIfPresent { path: path(&op.path)? },
-        Record::DeleteTree(bytes) => Op::DeleteTree { path: path(&bytes)? },
-        Record::Check(guard) => Op::Check(guard_from_record(guard)?),
-        Record::Get(bytes) => Op::Get { path: path(&bytes)? },
-        Record::Exists(bytes) => Op::Exists { path: path(&bytes)? },
-        Record::GetIfPresent(record) => Op::GetIfPresent { path: path(&record)? },
-        Record::PutLeased(record) => Op::PutLeased {
-            path: path(&record.path)?,
-            data: record.data,
-            lease: (record.lease != 0).then(|| lease(record.lease)).transpose()?,
+pub(crate) fn step_from_proto(proto: op_record::Kind) -> Result<Step, CommandError> {
+    use op_record::Kind as Proto;
+    Ok(Step::from(match proto {
+        Proto::Create(op) => return create(op),
+        Proto::Set(op) => return set(op),
+        Proto::Delete(op) => Op::Delete { path: path(&op.path)?, version: op.version },
+        Proto::Put(op) => Op::Put { path: path(&op.path)?, data: op.data },
+        Proto::DeleteIfPresent(op) => Op::DeleteIfPresent { path: path(&op.path)? },
+        Proto::DeleteTree(bytes) => Op::DeleteTree { path: path(&bytes)? },
+        Proto::Check(guard) => Op::Check(guard_from_proto(guard)?),
+        Proto::Get(bytes) => Op::Get { path: path(&bytes)? },
+        Proto::Exists(bytes) => Op::Exists { path: path(&bytes)? },
+        Proto::GetIfPresent(proto) => Op::GetIfPresent { path: path(&proto)? },
+        Proto::PutLeased(proto) => Op::PutLeased {
+            path: path(&proto.path)?,
+            data: proto.data,
+            lease: (proto.lease != 0).then(|| lease(proto.lease)).transpose()?,
         },
-        Record::PutWithTtl(record) => Op::PutWithTtl {
-            path: path(&record.path)?,
-            data: record.data,
-            ttl: Duration::from_millis(record.ttl_ms),
+        Proto::PutWithTtl(proto) => Op::PutWithTtl {
+            path: path(&proto.path)?,
+            data: proto.data,
+            ttl: Duration::from_millis(proto.ttl_ms),
         },
-        Record::DeleteRange(record) => Op::DeleteRange(ChildRange {
-            path: path(&record.path)?,
-            prefix: name(&record.prefix)?.into(),
-            start: bound(record.start)?,
-            end: bound(record.end)?,
-            limit: record.limit,
+        Proto::DeleteRange(proto) => Op::DeleteRange(ChildRange {
+            path: path(&proto.path)?,
+            prefix: name(&proto.prefix)?.into(),
+            start: bound(proto.start)?,
+            end: bound(proto.end)?,
+            limit: proto.limit,
         }),
-        Record::List(record) => Op::List(list_from_record(record)?),
-        Record::SetAcl(record) => Op::SetAcl {
-            path: path(&record.path)?,
-            acl: acl_from_bytes(record.acl)?,
-            version: record.version,
+        Proto::List(proto) => Op::List(list_from_proto(proto)?),
+        Proto::SetAcl(proto) => Op::SetAcl {
+            path: path(&proto.path)?,
+            acl: acl_from_bytes(proto.acl)?,
+            version: proto.version,
         },
-        Record::GetAcl(bytes) => Op::GetAcl { path: path(&bytes)? },
-        Record::SetQuota(record) => Op::SetQuota {
-            path: path(&record.path)?,
-            quota: record.quota.as_ref().map(quota_from_record),
+        Proto::GetAcl(bytes) => Op::GetAcl { path: path(&bytes)? },
+        Proto::SetQuota(proto) => Op::SetQuota {
+            path: path(&proto.path)?,
+            quota: proto.quota.as_ref().map(quota_from_proto),
         },
-        Record::Grant(ttl_us) => Op::Grant { ttl: Duration::from_micros(ttl_us) },
-        Record::Revoke(id) => Op::Revoke { lease: lease(id)? },
+        Proto::Grant(ttl_us) => Op::Grant { ttl: Duration::from_micros(ttl_us) },
+        Proto::Revoke(id) => Op::Revoke { lease: lease(id)? },
     }))
 }
 
-pub(crate) fn list_to_record(list: &List) -> proto::ListRecord {
+pub(crate) fn list_to_proto(list: &List) -> proto::ListRecord {
     proto::ListRecord {
         path: text(list.path.as_str()),
         after: list.after.as_deref().map(text),
@@ -259,57 +260,56 @@ pub(crate) fn list_to_record(list: &List) -> proto::ListRecord {
     }
 }
 
-pub(crate) fn list_from_record(record: proto::ListRecord) -> Result<List, CommandError> {
+pub(crate) fn list_from_proto(proto: proto::ListRecord) -> Result<List, CommandError> {
     Ok(List {
-        path: path(&record.path)?,
-        after: record.after.as_deref().map(name).transpose()?,
-        prefix: name(&record.prefix)?,
-        only: match record.only {
+        path: path(&proto.path)?,
+        after: proto.after.as_deref().map(name).transpose()?,
+        prefix: name(&proto.prefix)?,
+        only: match proto.only {
             0 => Children::All,
             1 => Children::Persistent,
             2 => Children::Ephemeral,
             _ => return Err(CommandError::UnknownKind),
         },
-        limit: record.limit,
-        with_stat: record.with_stat,
-        with_data: record.with_data,
-        range: NameRange::new(bound(record.start)?, bound(record.end)?),
-        is_recursive: record.recursive,
-        with_count: record.with_count,
+        limit: proto.limit,
+        with_stat: proto.with_stat,
+        with_data: proto.with_data,
+        range: NameRange::new(bound(proto.start)?, bound(proto.end)?),
+        is_recursive: proto.recursive,
+        with_count: proto.with_count,
         // Only the client enforces this limit, so it is not encoded.
         scan_limit: u32::MAX,
     })
 }
 
-fn create(record: proto::CreateRecord) -> Result<Step, CommandError> {
-    let lease = (record.lease != 0).then(|| lease(record.lease)).transpose()?;
-    let mode =
-        mode_from_code(record.mode, record.ttl_ms, lease).ok_or(CommandError::UnknownKind)?;
+fn create(proto: proto::CreateRecord) -> Result<Step, CommandError> {
+    let lease = (proto.lease != 0).then(|| lease(proto.lease)).transpose()?;
+    let mode = mode_from_code(proto.mode, proto.ttl_ms, lease).ok_or(CommandError::UnknownKind)?;
     // The prefix of a sequential znode may end with a slash.
     let path = if mode.is_sequential() {
-        PathPrefix::from_bytes(&record.path).map_err(|_| CommandError::Field("path"))?
+        PathPrefix::from_bytes(&proto.path).map_err(|_| CommandError::Field("path"))?
     } else {
-        path(&record.path)?.into()
+        path(&proto.path)?.into()
     };
     // Without grants and without the flag, the znode inherits its parent's ACL.
-    let listed = (!record.acl.is_empty()).then(|| acl_from_bytes(record.acl)).transpose()?;
-    let acl = match (listed, record.open) {
+    let listed = (!proto.acl.is_empty()).then(|| acl_from_bytes(proto.acl)).transpose()?;
+    let acl = match (listed, proto.open) {
         // The open ACL must be encoded with the `open` flag alone.
         (Some(acl), open) if open || acl.is_open() => return Err(CommandError::Field("acl")),
         (listed, open) => listed.or_else(|| open.then(Acl::open)),
     };
-    let null = record.data.is_none();
-    let data = record.data.unwrap_or_default();
+    let null = proto.data.is_none();
+    let data = proto.data.unwrap_or_default();
     Ok(Step { op: Op::Create { path, data, mode, acl }, null })
 }
 
-fn set(record: proto::SetRecord) -> Result<Step, CommandError> {
-    let null = record.data.is_none();
-    let data = record.data.unwrap_or_default();
-    Ok(Step { op: Op::Set { path: path(&record.path)?, data, version: record.version }, null })
+fn set(proto: proto::SetRecord) -> Result<Step, CommandError> {
+    let null = proto.data.is_none();
+    let data = proto.data.unwrap_or_default();
+    Ok(Step { op: Op::Set { path: path(&proto.path)?, data, version: proto.version }, null })
 }
 
-/// Returns the code of a mode in records. Its TTL or its lease is a separate field.
+/// Returns the code of a mode in protobuf messages. Its TTL or its lease is a separate field.
 pub(crate) fn mode_code(mode: CreateMode) -> u32 {
     match mode {
         CreateMode::Persistent => 0,
@@ -346,17 +346,17 @@ pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> 
     })
 }
 
-fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
-    use proto::guard_record::Kind as Record;
+fn guard_to_proto(guard: &Guard) -> proto::GuardRecord {
+    use proto::guard_record::Kind as Proto;
     // `AbsentOr` is encoded as a flag on the check that it wraps.
     let kind = match guard.check.if_present() {
         Check::AbsentOr(_) => unreachable!("`if_present` has removed it"),
-        Check::Exists(exists) => Record::Exists(*exists),
-        Check::Unwritten => Record::Unwritten(true),
-        Check::Version(version) => Record::Version(*version),
-        Check::Czxid(czxid) => Record::Czxid(czxid.as_u64()),
-        Check::Owner(owner) => Record::Owner(owner.as_u64()),
-        Check::Compare { field, is, to } => Record::Compare(proto::CompareRecord {
+        Check::Exists(exists) => Proto::Exists(*exists),
+        Check::Unwritten => Proto::Unwritten(true),
+        Check::Version(version) => Proto::Version(*version),
+        Check::Czxid(czxid) => Proto::Czxid(czxid.as_u64()),
+        Check::Owner(owner) => Proto::Owner(owner.as_u64()),
+        Check::Compare { field, is, to } => Proto::Compare(proto::CompareRecord {
             // `FIELDS` lists every field. One that it lacked would get a code that no decoder
             // accepts.
             field: FIELDS.iter().position(|known| known == field).unwrap_or(FIELDS.len()) as u32,
@@ -364,32 +364,32 @@ fn guard_to_record(guard: &Guard) -> proto::GuardRecord {
             to: *to,
         }),
         Check::Value { is, to } => {
-            Record::Value(proto::ValueRecord { relation: relation_code(*is), to: to.clone() })
+            Proto::Value(proto::ValueRecord { relation: relation_code(*is), to: to.clone() })
         }
     };
     let or_absent = matches!(guard.check, Check::AbsentOr(_));
     proto::GuardRecord { path: text(guard.path.as_str()), kind: Some(kind), or_absent }
 }
 
-fn guard_from_record(record: proto::GuardRecord) -> Result<Guard, CommandError> {
-    use proto::guard_record::Kind as Record;
-    let check = match record.kind.ok_or(CommandError::UnknownKind)? {
-        Record::Exists(exists) => Check::Exists(exists),
-        Record::Unwritten(true) => Check::Unwritten,
+fn guard_from_proto(proto: proto::GuardRecord) -> Result<Guard, CommandError> {
+    use proto::guard_record::Kind as Proto;
+    let check = match proto.kind.ok_or(CommandError::UnknownKind)? {
+        Proto::Exists(exists) => Check::Exists(exists),
+        Proto::Unwritten(true) => Check::Unwritten,
         // This field only selects a variant, so the encoder always writes `true`.
-        Record::Unwritten(false) => return Err(CommandError::Field("unwritten")),
-        Record::Version(version) => Check::Version(version),
-        Record::Czxid(czxid) => Check::Czxid(Zxid::new(czxid)),
-        Record::Owner(owner) => Check::Owner(lease(owner)?),
-        Record::Compare(record) => Check::Compare {
-            field: *FIELDS.get(record.field as usize).ok_or(CommandError::UnknownKind)?,
-            is: relation(record.relation)?,
-            to: record.to,
+        Proto::Unwritten(false) => return Err(CommandError::Field("unwritten")),
+        Proto::Version(version) => Check::Version(version),
+        Proto::Czxid(czxid) => Check::Czxid(Zxid::new(czxid)),
+        Proto::Owner(owner) => Check::Owner(lease(owner)?),
+        Proto::Compare(proto) => Check::Compare {
+            field: *FIELDS.get(proto.field as usize).ok_or(CommandError::UnknownKind)?,
+            is: relation(proto.relation)?,
+            to: proto.to,
         },
-        Record::Value(value) => Check::Value { is: relation(value.relation)?, to: value.to },
+        Proto::Value(value) => Check::Value { is: relation(value.relation)?, to: value.to },
     };
-    let check = if record.or_absent { Check::AbsentOr(Box::new(check)) } else { check };
-    Ok(Guard { path: path(&record.path)?, check })
+    let check = if proto.or_absent { Check::AbsentOr(Box::new(check)) } else { check };
+    Ok(Guard { path: path(&proto.path)?, check })
 }
 
 fn relation_code(relation: Relation) -> u32 {
@@ -428,7 +428,7 @@ fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// The fields of a stat that a guard can compare, indexed by their codes in records.
+/// The fields of a stat that a guard can compare, indexed by their codes in protobuf messages.
 const FIELDS: [Field; 8] = [
     Field::Version,
     Field::Cversion,

@@ -94,10 +94,10 @@ macro_rules! settings {
                 }
             }
 
-            pub(crate) fn from_record(record: proto::ParametersRecord) -> Self {
+            pub(crate) fn from_proto(proto: proto::ParametersRecord) -> Self {
                 Self {
-                    $($interval_us: record.$interval_us,)*
-                    $($($parameter: record.$parameter,)?)*
+                    $($interval_us: proto.$interval_us,)*
+                    $($($parameter: proto.$parameter,)?)*
                 }
             }
 
@@ -119,7 +119,7 @@ macro_rules! settings {
                 Limits { $($($limit: limit!($type, self.$parameter),)?)* ..own.clone() }
             }
 
-            pub(crate) fn to_record(self) -> proto::ParametersRecord {
+            pub(crate) fn to_proto(self) -> proto::ParametersRecord {
                 proto::ParametersRecord {
                     $($interval_us: self.$interval_us,)*
                     $($($parameter: self.$parameter,)?)*
@@ -155,7 +155,7 @@ macro_rules! number {
     };
 }
 
-/// Converts a number in a record to a limit.
+/// Converts a number in a protobuf message to a limit.
 macro_rules! limit {
     (Duration, $number:expr) => {
         Duration::from_micros($number)
@@ -219,7 +219,7 @@ settings! {
     /// Maximum number of znodes in the tree (*replicated*). Default: 16,777,216.
     nodes_max: usize = 1 << 24, "nodes of the tree", 1..=1 << 32 => 18 nodes_max;
     /// Maximum number of unacknowledged responses per session (*replicated*). The cluster caches
-    /// them, in the session's *window*, to answer a repeated write. Default: 8,192.
+    /// them, in the session's *reply window*, to answer a repeated write. Default: 8,192.
     window_count_max: usize = 8_192, "window count", 1..=1 << 20 => 7 window_count_max;
     /// Maximum size of the unacknowledged responses per session, in bytes (*replicated*). Default:
     /// 4 MiB. It must be at least twice `payload_bytes_max`, plus 16 KiB.
@@ -342,20 +342,21 @@ mod tests {
     #[test]
     fn settings_are_in_the_order_of_the_record_fields() {
         for number in 1..=PARAMETERS {
-            // A record in which only the field `number` is set. The value 7 marks that field.
+            // A protobuf message in which only the field `number` is set. The value 7 marks that
+            // field.
             let mut bytes = Vec::new();
             encoding::uint64::encode(number as u32, &7, &mut bytes);
-            let record = proto::ParametersRecord::decode(&bytes[..]).unwrap();
-            let parameters = Parameters::from_record(record);
+            let proto = proto::ParametersRecord::decode(&bytes[..]).unwrap();
+            let parameters = Parameters::from_proto(proto);
             let settings = parameters.settings();
             let given = settings.iter().position(|(_, value)| *value == 7);
             assert_eq!(given, Some(number - 1), "{settings:?}");
-            assert_eq!(parameters.to_record().encode_to_vec(), bytes);
+            assert_eq!(parameters.to_proto().encode_to_vec(), bytes);
             // `words` yields the input of the digest, which omits the zeros after the last field
             // that is set. A field that a later release adds thus leaves older digests unchanged.
             assert_eq!(parameters.words().count(), number, "what follows is younger");
         }
-        let names: BTreeSet<_> = Parameters::from_record(proto::ParametersRecord::default())
+        let names: BTreeSet<_> = Parameters::from_proto(proto::ParametersRecord::default())
             .settings()
             .map(|(name, _)| name)
             .into();

@@ -94,7 +94,7 @@ pub struct Config {
     pub(crate) never_found: bool,
     /// Whether the node may bootstrap, if its owner has checked for an existing cluster in place of
     /// the node. With `None`, the node checks by itself.
-    pub(crate) owner_permits: Option<bool>,
+    pub(crate) owner_approves: Option<bool>,
     /// Whether the node's owner chooses the voters. The node then refuses the promotions and
     /// demotions that others request, because the owner would undo them.
     pub(crate) owner_chooses_voters: bool,
@@ -337,7 +337,7 @@ impl ConfigBuilder {
                 accept_cut_tail: false,
                 found_at_once: false,
                 never_found: false,
-                owner_permits: None,
+                owner_approves: None,
                 owner_chooses_voters: false,
                 heals: false,
                 addresses_by_number: false,
@@ -516,8 +516,8 @@ impl ConfigBuilder {
     /// Tells the node whether it may bootstrap, because its owner has looked for an existing
     /// cluster. The node then does not listen for one itself.
     #[cfg(feature = "tcp")]
-    pub(crate) fn checked_by_owner(mut self, permits: bool) -> Self {
-        self.config.owner_permits = Some(permits);
+    pub(crate) fn checked_by_owner(mut self, approves: bool) -> Self {
+        self.config.owner_approves = Some(approves);
         self.found_at_once(true)
     }
 

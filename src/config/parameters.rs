@@ -15,7 +15,7 @@ impl Parameters {
     /// advance the replicated clock.
     ///
     /// This ensures that derived values cannot overflow, and that a snapshot cannot allow longer
-    /// records than a valid configuration does.
+    /// items than a valid configuration does.
     pub(crate) fn are_possible(&self) -> bool {
         let intervals =
             [self.tick_us, self.advance_us_max, self.renewal_us, self.container_grace_us];
@@ -64,7 +64,7 @@ impl Parameters {
         Self { ttl_us_min: self.ttl_us_min.min(other.ttl_us_min), ..self.max(other) }
     }
 
-    /// Returns the values in the order of their record field numbers, for the state digest.
+    /// Returns the values in the order of their protobuf field numbers, for the state digest.
     ///
     /// A store has 0 for limits that were introduced after it was created. Trailing zeros are
     /// omitted so that its digest does not change.

@@ -45,7 +45,7 @@ impl Confirmation {
         claimants.find(|process| process.member == member).map(|process| process.boot_nonce)
     }
 
-    fn to_record(self) -> proto::ConfirmationRecord {
+    fn to_proto(self) -> proto::ConfirmationRecord {
         proto::ConfirmationRecord {
             offer: self.offer.get(),
             leader: self.leader.member.as_u64(),
@@ -55,13 +55,13 @@ impl Confirmation {
         }
     }
 
-    fn from_record(record: proto::ConfirmationRecord) -> Option<Self> {
+    fn from_proto(proto: proto::ConfirmationRecord) -> Option<Self> {
         let leader =
-            Process { member: NodeId::new(record.leader)?, boot_nonce: record.leader_boot_nonce };
+            Process { member: NodeId::new(proto.leader)?, boot_nonce: proto.leader_boot_nonce };
         // 0 is not a valid id, and encodes `None`.
-        let follower = NodeId::new(record.follower)
-            .map(|member| Process { member, boot_nonce: record.follower_boot_nonce });
-        Some(Self { offer: OfferId::new(record.offer)?, leader, follower })
+        let follower = NodeId::new(proto.follower)
+            .map(|member| Process { member, boot_nonce: proto.follower_boot_nonce });
+        Some(Self { offer: OfferId::new(proto.offer)?, leader, follower })
     }
 }
 
@@ -80,23 +80,22 @@ pub(super) struct MembershipEntry {
 impl MembershipEntry {
     pub(super) fn encode(self) -> Bytes {
         debug_assert!(self.change.is_some() || self.confirmation.is_some(), "the entry is empty");
-        let change = self.change.map(MembershipChange::to_record).unwrap_or_default();
-        let confirmation = self.confirmation.map(Confirmation::to_record);
+        let change = self.change.map(MembershipChange::to_proto).unwrap_or_default();
+        let confirmation = self.confirmation.map(Confirmation::to_proto);
         proto::ChangeMember { context: self.context, confirmation, ..change }.encode_to_vec().into()
     }
 
     /// Returns `None` if the data is malformed.
     pub(super) fn decode(data: Bytes) -> Option<Self> {
-        let record = proto::ChangeMember::decode(data).ok()?;
-        let confirmation = match record.confirmation {
-            Some(confirmation) => Some(Confirmation::from_record(confirmation)?),
+        let proto = proto::ChangeMember::decode(data).ok()?;
+        let confirmation = match proto.confirmation {
+            Some(confirmation) => Some(Confirmation::from_proto(confirmation)?),
             None => None,
         };
         // `node_id` is the member that the change affects, so 0 means that there is no change.
-        let only_confirms = confirmation.is_some() && record.node_id == 0;
-        let change =
-            if only_confirms { None } else { Some(MembershipChange::from_record(&record)?) };
-        Some(Self { change, confirmation, context: record.context })
+        let only_confirms = confirmation.is_some() && proto.node_id == 0;
+        let change = if only_confirms { None } else { Some(MembershipChange::from_proto(&proto)?) };
+        Some(Self { change, confirmation, context: proto.context })
     }
 }
 
@@ -136,14 +135,14 @@ mod tests {
 
     #[test]
     fn an_entry_without_a_change_needs_an_offer_and_a_leader() {
-        let valid = confirmation(true).to_record();
+        let valid = confirmation(true).to_proto();
         for confirmation in [
             None,
             Some(proto::ConfirmationRecord { offer: 0, ..valid }),
             Some(proto::ConfirmationRecord { leader: 0, ..valid }),
         ] {
-            let record = proto::ChangeMember { confirmation, ..Default::default() };
-            assert_eq!(MembershipEntry::decode(record.encode_to_vec().into()), None);
+            let proto = proto::ChangeMember { confirmation, ..Default::default() };
+            assert_eq!(MembershipEntry::decode(proto.encode_to_vec().into()), None);
         }
     }
 }

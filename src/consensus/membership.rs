@@ -121,18 +121,18 @@ impl MembershipChange {
     /// Encodes the change and its context, for a request or a membership entry. The context is an
     /// id by which the proposer recognizes the outcome of its change.
     pub(crate) fn encode(self, context: Bytes) -> Bytes {
-        proto::ChangeMember { context, ..self.to_record() }.encode_to_vec().into()
+        proto::ChangeMember { context, ..self.to_proto() }.encode_to_vec().into()
     }
 
     /// Decodes a requested change and its context, or returns `None` if they are malformed.
     pub(crate) fn decode(data: Bytes) -> Option<(Self, Bytes)> {
-        let record = proto::ChangeMember::decode(data).ok()?;
-        Some((Self::from_record(&record)?, record.context))
+        let proto = proto::ChangeMember::decode(data).ok()?;
+        Some((Self::from_proto(&proto)?, proto.context))
     }
 
-    /// Returns the record of this change. raft parses proposed changes, so the fields match those
-    /// of its `ConfChange`.
-    pub(super) fn to_record(self) -> proto::ChangeMember {
+    /// Returns the protobuf message of this change. raft parses proposed changes, so the fields
+    /// match those of its `ConfChange`.
+    pub(super) fn to_proto(self) -> proto::ChangeMember {
         // raft ignores the field `id`, so it is free to mark a demotion.
         let (change_type, id) = match self {
             Self::Promote(_) => (ADD_VOTER, 0),
@@ -144,13 +144,13 @@ impl MembershipChange {
         proto::ChangeMember { id, change_type, node_id, ..proto::ChangeMember::default() }
     }
 
-    /// Returns `None` if the record has an invalid member id or an unknown type.
-    pub(super) fn from_record(record: &proto::ChangeMember) -> Option<Self> {
-        let node = NodeId::new(record.node_id)?;
-        match record.change_type {
+    /// Returns `None` if the protobuf message has an invalid member id or an unknown type.
+    pub(super) fn from_proto(proto: &proto::ChangeMember) -> Option<Self> {
+        let node = NodeId::new(proto.node_id)?;
+        match proto.change_type {
             ADD_VOTER => Some(Self::Promote(node)),
             REMOVE => Some(Self::Remove(node)),
-            ADD_LEARNER if record.id == DEMOTION => Some(Self::Demote(node)),
+            ADD_LEARNER if proto.id == DEMOTION => Some(Self::Demote(node)),
             ADD_LEARNER => Some(Self::AddLearner(node)),
             _ => None,
         }

@@ -483,8 +483,8 @@ impl Consensus {
         }
 
         // raft has no demotion or promotion of its own: adding an existing member changes its role.
-        let mut record = ConfChange { node_id: change.node().as_u64(), ..ConfChange::default() };
-        record.set_change_type(match change {
+        let mut proto = ConfChange { node_id: change.node().as_u64(), ..ConfChange::default() };
+        proto.set_change_type(match change {
             MembershipChange::AddLearner(_) | MembershipChange::Demote(_) => {
                 ConfChangeType::AddLearnerNode
             }
@@ -502,7 +502,7 @@ impl Consensus {
                 let term = raw.raft.term;
                 raw.raft.become_follower(term, raft::INVALID_ID);
             }
-            raw.apply_conf_change(&record)
+            raw.apply_conf_change(&proto)
         });
         if let Some(Err(error)) = result {
             let what = format!("cannot apply membership change {change:?} at {index}: {error}");

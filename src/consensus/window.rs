@@ -1,8 +1,8 @@
 //! The number of appends in flight to a peer that has lost one (docs/design/raft.md, "Lost
 //! appends").
 //!
-//! After a loss, raft refills its whole window at once. A transport with a short queue drops most
-//! of that burst, so the peer would never catch up under load. The window is therefore reduced
+//! After a loss, raft refills its whole append window at once. A transport with a short queue drops
+//! most of that burst, so the peer would never catch up under load. The window is therefore reduced
 //! after a loss and grows again with each acknowledgement, as TCP's congestion window does.
 
 use std::collections::BTreeSet;
@@ -13,16 +13,16 @@ use crate::{
     id::NodeId,
 };
 
-/// The reduced windows. All other peers have the configured one.
+/// The reduced append windows. All other peers have the configured one.
 pub(super) type Windows = SmallMap<NodeId, AppendWindow>;
 
-/// The reduced window of one peer.
+/// The reduced append window of one peer.
 #[derive(Debug)]
 pub(super) struct AppendWindow {
     /// The number of appends that may be in flight.
     messages: usize,
-    /// The size up to which the window doubles with each round trip. Above it, the window grows
-    /// slowly.
+    /// The size up to which the append window doubles with each round trip. Above it, the window
+    /// grows slowly.
     threshold: usize,
     /// The number of acknowledgements since the loss.
     acknowledgements: usize,
@@ -36,7 +36,8 @@ impl Consensus {
         self.congested = peers;
     }
 
-    /// Adapts the window of `peer` to its response to an append. `before` is its earlier progress.
+    /// Adapts the append window of `peer` to its response to an append. `before` is its earlier
+    /// progress.
     pub(super) fn adapt_window(&mut self, peer: NodeId, before: &Progress) {
         let Some(after) = self.progress(peer) else { return };
         let max = self.options.inflight_max;
@@ -46,7 +47,7 @@ impl Consensus {
         if is_loss {
             let messages = self.windows.get(&peer).map_or(max, |window| window.messages.min(max));
             // On a congested link, even two messages can overflow a short queue. Other losses, as
-            // in most reconnects, say little about the link, so the window stays larger.
+            // in most reconnects, say little about the link, so the append window stays larger.
             let min = if self.congested.contains(&peer) { 1 } else { MESSAGES_MIN };
             self.windows.insert(peer, AppendWindow::after_loss(messages, min));
         }
@@ -59,7 +60,7 @@ impl Consensus {
         self.set_window(peer, messages);
     }
 
-    /// Restores the window of each peer that has kept up without a loss for several election
+    /// Restores the append window of each peer that has kept up without a loss for several election
     /// timeouts (`lag_ticks_max`).
     pub(super) fn tick_windows(&mut self) {
         for window in self.windows.values_mut() {
@@ -88,16 +89,16 @@ impl Consensus {
 }
 
 impl AppendWindow {
-    /// Returns the window that follows one of `messages`. It starts small, grows quickly to half of
-    /// the earlier size, and is never below `min`.
+    /// Returns the append window that follows one of `messages`. It starts small, grows quickly to
+    /// half of the earlier size, and is never below `min`.
     fn after_loss(messages: usize, min: usize) -> Self {
         let threshold = (messages / 2).max(min);
         let messages = threshold.min(FIRST_BURST_MAX);
         Self { messages, threshold, acknowledgements: 0, ticks_since_loss: 0 }
     }
 
-    /// Counts an acknowledgement. One more message for each of them doubles the window per round
-    /// trip.
+    /// Counts an acknowledgement. One more message for each of them doubles the append window per
+    /// round trip.
     fn grow(&mut self) {
         self.acknowledgements += 1;
         if self.messages < self.threshold || self.acknowledgements % ACKS_PER_SLOW_STEP == 0 {
@@ -106,10 +107,10 @@ impl AppendWindow {
     }
 }
 
-/// The smallest window, unless the link is congested.
+/// The smallest append window, unless the link is congested.
 const MESSAGES_MIN: usize = 4;
-/// The largest window directly after a loss, which raft fills in one burst. This is 1 MiB with the
-/// default size of a message.
+/// The largest append window directly after a loss, which raft fills in one burst. This is 1 MiB
+/// with the default size of a message.
 const FIRST_BURST_MAX: usize = 16;
-/// Above its threshold, a window grows by one message for this many acknowledgements.
+/// Above its threshold, an append window grows by one message for this many acknowledgements.
 const ACKS_PER_SLOW_STEP: usize = 8;

@@ -6,7 +6,7 @@
 //!
 //! The cluster caches the reply to each write, so that a retry is not applied twice. Each later
 //! command *acknowledges* the replies that have arrived, which removes them from the session's
-//! *window* of cached replies. A session whose window is full cannot write.
+//! *reply window* of cached replies. A session whose window is full cannot write.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -259,9 +259,9 @@ impl Sessions {
     /// Records that a write has timed out.
     ///
     /// If the write is applied later, the cluster caches its reply, which may fill the session's
-    /// window. This host is not told when that happens, so an early keep-alive acknowledges the
-    /// reply. The keep-alive that is already scheduled keeps its time, and the one after it follows
-    /// within `LATE_REPLY_INTERVAL`.
+    /// reply window. This host is not told when that happens, so an early keep-alive acknowledges
+    /// the reply. The keep-alive that is already scheduled keeps its time, and the one after it
+    /// follows within `LATE_REPLY_INTERVAL`.
     pub(super) fn timed_out(&mut self, write: SessionWrite) {
         let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.acknowledge(write);
@@ -576,5 +576,6 @@ const SHORTENING_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The time between two further warnings.
 const SHORTENING_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest time from a keep-alive that finds `timed_out_writes` above zero to the next one.
-/// Without it, a late reply could keep the session's window full until the next regular keep-alive.
+/// Without it, a late reply could keep the session's reply window full until the next regular
+/// keep-alive.
 const LATE_REPLY_INTERVAL: Duration = Duration::from_millis(500);

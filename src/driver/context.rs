@@ -23,8 +23,8 @@ pub(crate) struct HostContext {
     /// The system's clock, from which the host's loop takes its time outside a simulation. It is
     /// never simulated. The clock that the handles read, which may be, is in `shared`.
     pub(crate) clock: SystemClock,
-    /// This process's record of whether the cluster has permitted it to stop. Only one voter at a
-    /// time has that permission, which a pre-stop probe requests with `may_stop`.
+    /// This process's knowledge of whether the cluster has permitted it to stop. Only one voter at
+    /// a time has that permission, which a pre-stop probe requests with `may_stop`.
     pub(crate) stop_permission: Arc<Permission>,
 }
 

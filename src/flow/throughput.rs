@@ -107,7 +107,7 @@ const HORIZON_USUAL: Duration = Duration::from_millis(300);
 /// The longest horizon: twice the 1.2 s that a write through a follower takes if round trips and
 /// disk commits take 300 ms each, which is the most that the defaults support.
 const HORIZON_MAX: Duration = Duration::from_millis(2_400);
-/// The interval within which arrivals are added up in one record.
+/// The interval within which arrivals are added up in one sample.
 const RESOLUTION: Duration = Duration::from_millis(10);
 
 #[cfg(test)]

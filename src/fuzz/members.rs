@@ -72,7 +72,8 @@ pub(super) struct Disk {
     store: u8,
     /// The number of times that it has been opened.
     boots: u64,
-    /// The record in which the node keeps its own state beside the log. It is opaque to the disk.
+    /// The local record in which the node keeps its own state beside the log. It is opaque to the
+    /// disk.
     pub(super) local: Option<Bytes>,
     pub(super) hard_state: Option<HardState>,
     pub(super) entries: Vec<LogEntry>,

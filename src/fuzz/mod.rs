@@ -27,7 +27,7 @@ mod parse;
 #[cfg(any(test, fuzzing))]
 mod peers;
 #[cfg(any(test, fuzzing))]
-mod records;
+mod protos;
 #[cfg(any(test, fuzzing))]
 mod roles;
 #[cfg(any(test, fuzzing))]

@@ -15,7 +15,7 @@ use slog::Logger;
 use super::{
     input::Input,
     members::{Disk, Members, TICK, config, drained, id},
-    records,
+    protos,
 };
 use crate::{
     consensus::{Consensus, ConsensusFault, MembershipChange, Options, RestoredLog},
@@ -191,7 +191,7 @@ fn change(disk: &mut Disk, input: &mut Input) {
         2 => disk.hard_state = Some(HardState { vote: input.number(&near), ..hard_state }),
         3 => {
             let record = disk.local.take().unwrap_or_default();
-            disk.local = Some(records::mutated(&record, &near, input).into());
+            disk.local = Some(protos::mutated(&record, &near, input).into());
         }
         4 => match &mut disk.snapshot {
             Some((index, _, _)) if input.below(2) == 0 => *index = input.number(&[*index]),
@@ -210,7 +210,7 @@ fn change(disk: &mut Disk, input: &mut Input) {
                 return;
             };
             if choice == 6 {
-                entry.data = records::mutated(&entry.data, &near, input).into();
+                entry.data = protos::mutated(&entry.data, &near, input).into();
                 return;
             }
             let (mut next, mut term) = (entry.index, entry.term);

@@ -68,7 +68,7 @@ pub(super) fn entry_seeds() -> Vec<Vec<u8>> {
 pub(super) fn snapshot(data: &[u8]) {
     for bytes in [data.to_vec(), edited(real_snapshot(), data)] {
         let mut decoder = Decoder::new(cluster());
-        // A small, odd size makes records span the chunks.
+        // A small, odd size makes items span the chunks.
         let fed = bytes.chunks(97).try_for_each(|it| decoder.feed(Bytes::copy_from_slice(it)));
         if let (Ok(()), Ok((mut namespace, ..))) = (fed, decoder.finish()) {
             // The times of the entry are arbitrary. 99 is the number of the request, and one that

@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use super::{
     input::Input,
     members::{Member, Members, NodeInput, TICK, id},
-    records,
+    protos,
     roles::{ROLES, RoleFixture, role_fixture},
     samples,
 };
@@ -103,7 +103,7 @@ fn message(role_fixture: &RoleFixture, status: &Status, input: &mut Input) -> No
     let near = [status.term, status.last_index, status.commit];
     let mut body = body.to_vec();
     for _ in 0..input.below(4) {
-        body = records::mutated(&body, &near, input);
+        body = protos::mutated(&body, &near, input);
     }
     let kind = match input.below(16) {
         0 => input.byte(),

@@ -180,8 +180,8 @@ fn dense_messages(bytes: usize) -> Vec<Reading> {
     // Empty entries, entries with only an index and a term, and entries of one byte. Each starts
     // with its length, and the protobuf keys 16, 24 and 34 precede the term, the index and the
     // data.
-    let records: [&[u8]; 3] = [&[0], &[4, 16, 1, 24, 1], &[7, 16, 1, 24, 1, 34, 1, 9]];
-    records.map(|record| message(&record.repeat(bytes / record.len()))).into()
+    let items: [&[u8]; 3] = [&[0], &[4, 16, 1, 24, 1], &[7, 16, 1, 24, 1, 34, 1, 9]];
+    items.map(|item| message(&item.repeat(bytes / item.len()))).into()
 }
 
 /// Prepares a log entry or, if the input is none, a batch of commands.

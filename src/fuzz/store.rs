@@ -159,7 +159,7 @@ fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
 fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) {
     let mut bytes = fs.contents(segment).unwrap_or_default();
     if let Some(sector) = bytes.get_mut(at..at + 512) {
-        // The choices 0 to 11 select a 64-bit number in the batch's header or record. The other two
+        // The choices 0 to 11 select a 64-bit number in the batch's header or item. The other two
         // select any of the 504 bytes after the stamp.
         let place = input.below(14);
         match place {
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_sealed_hard_state_is_read() {
         let VoteOnlyStore { fs, segment, at, .. } = VoteOnlyStore::new();
-        // The term follows the commit index, in the 24 bytes of the record that start at offset 64.
+        // The term follows the commit index, in the 24 bytes of the item that start at offset 64.
         // It is at offset 80, which the choice 9 selects. The 3 selects a 16-bit value, here 77.
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");

@@ -35,8 +35,7 @@ use crate::{
 pub(super) enum Decision {
     /// Wait, for this reason.
     Wait(String),
-    /// Bootstrap the cluster as the founder with this id. The `BootstrapApproval` is the bootstrap
-    /// check's permission to do so, and is unrelated to a leader's permit to serve.
+    /// Bootstrap the cluster as the founder with this id.
     Bootstrap(NodeId, BootstrapApproval),
     Join(Cluster),
 }
@@ -281,10 +280,10 @@ impl Discovery<'_> {
             }
             Ok(Some(cluster)) => Decision::Join(cluster),
             Ok(None) => match self.check.decide(self.now) {
-                // The permit names the founder address that leads to this instance.
-                Ok(permit) => Decision::Bootstrap(
-                    self.settings.founder_id(&permit.founder.to_string()),
-                    permit,
+                // The approval names the founder address that leads to this instance.
+                Ok(approval) => Decision::Bootstrap(
+                    self.settings.founder_id(&approval.founder.to_string()),
+                    approval,
                 ),
                 Err(wait) => Decision::Wait(self.explain(&wait)),
             },

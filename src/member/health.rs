@@ -264,11 +264,11 @@ pub(crate) fn readiness(
         Some(reason) => reason.to_owned(),
         None => controller.describe(cause),
     });
-    // A node is stalled if its cluster commits nothing. With an anchor, the stalled node may be one
-    // of two voters that still hear each other but cannot commit, as when a disk is full. The node
-    // would then blame an election or the transport, and the controller knows the real reason.
-    let is_stalled = status.is_stalled && controller.settings().anchor.is_some();
-    if is_stalled && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
+    // A node's commit is overdue if its cluster commits nothing. With an anchor, such a node may be
+    // one of two voters that still hear each other but cannot commit, as when a disk is full. The
+    // node would then blame an election or the transport, and the controller knows the real reason.
+    let is_commit_overdue = status.is_commit_overdue && controller.settings().anchor.is_some();
+    if is_commit_overdue && matches!(result, Err(Unhealthy::NoLeader | Unhealthy::NotReady(_))) {
         if let Some(reason) = controller.waiting() {
             let cause = Waiting::Cluster(reason.to_owned());
             return Err(Unhealthy::Waiting { cause, message: reason.to_owned() });

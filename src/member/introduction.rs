@@ -180,13 +180,13 @@ impl Introduction {
         for peer in &self.peers {
             // The peers may fill half of a probe. The other half is left for the remaining fields.
             if places.len() < PROBE_BYTES_MAX / 2 {
-                put_delimited(&mut places, &peer.to_record());
+                put_delimited(&mut places, &peer.to_proto());
             }
         }
 
         let succeeded = self.succeeded.iter().take(LINEAGES_MAX).map(Lineage::to_string);
         let predecessors = self.predecessors.iter().take(LINEAGES_MAX);
-        let record = proto::IntroductionRecord {
+        let proto = proto::IntroductionRecord {
             version: VERSION,
             nonce: self.nonce,
             stage: self.stage as u32,
@@ -211,15 +211,15 @@ impl Introduction {
             confirmed: self.confirmed.unwrap_or(0),
             original: self.original.clone().unwrap_or_default(),
             vacancy: self.vacancy.clone(),
-            anchored: self.anchored.as_ref().map(Anchored::to_record),
+            anchored: self.anchored.as_ref().map(Anchored::to_proto),
         };
-        record.encode_to_vec()
+        proto.encode_to_vec()
     }
 
     /// Returns `None` if the bytes are not an introduction.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let record = proto::IntroductionRecord::decode(bytes).ok()?;
-        let stage = match record.stage {
+        let proto = proto::IntroductionRecord::decode(bytes).ok()?;
+        let stage = match proto.stage {
             1 => InstanceStage::Empty,
             2 => InstanceStage::Bootstrapping,
             3 => InstanceStage::Joining,
@@ -227,49 +227,49 @@ impl Introduction {
             _ => return None,
         };
 
-        let mut rest = record.places;
+        let mut rest = proto.places;
         let mut peers = Vec::new();
         while !rest.is_empty() && peers.len() < LOCATIONS_MAX {
             let peer = proto::PlaceRecord::decode_length_delimited(&mut rest).ok()?;
-            peers.push(PeerEntry::from_record(peer)?);
+            peers.push(PeerEntry::from_proto(peer)?);
         }
 
         Some(Self {
-            nonce: record.nonce,
+            nonce: proto.nonce,
             stage,
-            id: NodeId::new(record.id),
+            id: NodeId::new(proto.id),
             location: Location {
-                address: record.address,
-                alternates: record.alternates.lines().map(str::to_owned).collect(),
-                founder: Some(record.founder).filter(|founder| !founder.is_empty()),
-                boot: record.opening,
-                leaves: record.leaves,
+                address: proto.address,
+                alternates: proto.alternates.lines().map(str::to_owned).collect(),
+                founder: Some(proto.founder).filter(|founder| !founder.is_empty()),
+                boot: proto.opening,
+                leaves: proto.leaves,
             },
-            founders: record.founders.lines().map(str::to_owned).collect_set(),
-            seen: record.seen,
-            lineage: decode_lineage(&record.lineage),
-            predecessors: record
+            founders: proto.founders.lines().map(str::to_owned).collect_set(),
+            seen: proto.seen,
+            lineage: decode_lineage(&proto.lineage),
+            predecessors: proto
                 .predecessors
                 .chunks(LINEAGE_BYTES)
                 .filter_map(decode_lineage)
                 .collect_set(),
-            succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect_set(),
-            is_serving: record.serving,
-            cannot_vote: record.cannot_vote,
-            stopping: NodeId::new(record.stopping),
-            log_end: LogPosition { term: record.last_term, index: record.last_index },
+            succeeded: proto.succeeded.lines().filter_map(Lineage::from_hex).collect_set(),
+            is_serving: proto.serving,
+            cannot_vote: proto.cannot_vote,
+            stopping: NodeId::new(proto.stopping),
+            log_end: LogPosition { term: proto.last_term, index: proto.last_index },
             peers,
-            challenge: Some(record.challenge).filter(|challenge| *challenge != 0),
-            confirmed: Some(record.confirmed).filter(|challenge| *challenge != 0),
-            original: Some(record.original).filter(|address| !address.is_empty()),
-            vacancy: record.vacancy,
-            anchored: record.anchored.map(Anchored::from_record),
+            challenge: Some(proto.challenge).filter(|challenge| *challenge != 0),
+            confirmed: Some(proto.confirmed).filter(|challenge| *challenge != 0),
+            original: Some(proto.original).filter(|address| !address.is_empty()),
+            vacancy: proto.vacancy,
+            anchored: proto.anchored.map(Anchored::from_proto),
         })
     }
 }
 
 impl Anchored {
-    fn to_record(&self) -> proto::AnchoredRecord {
+    fn to_proto(&self) -> proto::AnchoredRecord {
         let (lineage, log_end) = self.data.unzip();
         let log_end = log_end.unwrap_or_default();
         proto::AnchoredRecord {
@@ -291,21 +291,19 @@ impl Anchored {
         }
     }
 
-    fn from_record(record: proto::AnchoredRecord) -> Self {
-        let lineage = decode_lineage(&record.data_lineage);
-        let log_end = LogPosition { term: record.data_term, index: record.data_index };
+    fn from_proto(proto: proto::AnchoredRecord) -> Self {
+        let lineage = decode_lineage(&proto.data_lineage);
+        let log_end = LogPosition { term: proto.data_term, index: proto.data_index };
         Self {
-            machine: record.machine,
-            leader: NodeId::new(record.leader),
+            machine: proto.machine,
+            leader: NodeId::new(proto.leader),
             data: lineage.map(|lineage| (lineage, log_end)),
-            has_applied: record.has_applied,
-            lists_caller: record.lists_caller,
-            reaches_anchor: record.reaches_anchor,
-            asks_with_call_time: record
-                .asks_with_call_ms
-                .map(|ms| Duration::from_millis(ms.into())),
-            founding: decode_lineage(&record.founding_lineage),
-            outage: match record.outage_seconds {
+            has_applied: proto.has_applied,
+            lists_caller: proto.lists_caller,
+            reaches_anchor: proto.reaches_anchor,
+            asks_with_call_time: proto.asks_with_call_ms.map(|ms| Duration::from_millis(ms.into())),
+            founding: decode_lineage(&proto.founding_lineage),
+            outage: match proto.outage_seconds {
                 0 => None,
                 seconds => Some(Duration::from_secs(seconds.into())),
             },
@@ -314,7 +312,7 @@ impl Anchored {
 }
 
 impl PeerEntry {
-    fn to_record(&self) -> proto::PlaceRecord {
+    fn to_proto(&self) -> proto::PlaceRecord {
         proto::PlaceRecord {
             id: self.id.as_u64(),
             address: self.location.address.clone(),
@@ -329,22 +327,22 @@ impl PeerEntry {
         }
     }
 
-    fn from_record(record: proto::PlaceRecord) -> Option<Self> {
+    fn from_proto(proto: proto::PlaceRecord) -> Option<Self> {
         let location = Location {
-            address: record.address,
-            alternates: record.alternates.lines().map(str::to_owned).collect(),
-            founder: Some(record.founder).filter(|founder| !founder.is_empty()),
-            boot: record.opening,
-            leaves: record.leaves,
+            address: proto.address,
+            alternates: proto.alternates.lines().map(str::to_owned).collect(),
+            founder: Some(proto.founder).filter(|founder| !founder.is_empty()),
+            boot: proto.opening,
+            leaves: proto.leaves,
         };
-        let id = NodeId::new(record.id)?;
+        let id = NodeId::new(proto.id)?;
         Some(Self {
             id,
             location,
-            is_member: record.member,
-            is_learner: record.learner,
-            is_synced: record.synced,
-            is_unreachable: record.unreachable,
+            is_member: proto.member,
+            is_learner: proto.learner,
+            is_synced: proto.synced,
+            is_unreachable: proto.unreachable,
         })
     }
 }

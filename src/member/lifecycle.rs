@@ -88,7 +88,9 @@ impl Lifecycle {
         // The old state is moved out, so that its contents can pass to the new one. `Starting` only
         // fills the gap.
         *self = match (mem::replace(self, Self::Starting), event) {
-            (Self::Starting | Self::Discovering(_), LifecycleEvent::BootstrapStarted) => Self::Bootstrapping,
+            (Self::Starting | Self::Discovering(_), LifecycleEvent::BootstrapStarted) => {
+                Self::Bootstrapping
+            }
             (Self::Starting, LifecycleEvent::StoreFound(check)) => Self::Verifying(check),
             // A rescue that was requested during the check has waited for its end.
             (Self::Verifying(check), LifecycleEvent::Admitted) => match check.rescue {

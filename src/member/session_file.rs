@@ -1,13 +1,13 @@
 //! The `SESSION` file, with which a restarted instance closes the session of its predecessor
 //! (docs/design/instances.md, "Reclaiming a session").
 //!
-//! Invariant: a record is written only under the file's lock, and that lock is held for as long as
+//! Invariant: the file is written only under its lock, and that lock is held for as long as
 //! a job can run in the recorded session.
 //!
 //! The *predecessor* here is the previous process in the same data directory. Closing its session
 //! releases its locks before their TTL has passed, which is safe only if the predecessor is dead.
-//! The proof is that this process holds the same file lock that the predecessor held. The *record*
-//! is the content of the file: the identity of that lock, and the key of the session.
+//! The proof is that this process holds the same file lock that the predecessor held. The file has:
+//! the identity of that lock, and the key of the session.
 
 use std::{
     fs::File,
@@ -97,20 +97,20 @@ impl SessionFile {
         let [device, inode] = platform::file::identity(&file)?;
         let lock_id = [boot_id, &device.to_le_bytes(), &inode.to_le_bytes()].concat();
 
-        // A record with another lock id may be that of a process that still runs: the file may be
+        // A file with another lock id may be that of a process that still runs: the file may be
         // a copy, or its volume may have moved here from another machine.
-        let mut record = Vec::new();
-        (&file).take(RECORD_BYTES_MAX).read_to_end(&mut record)?;
-        let key = record.strip_prefix(&lock_id[..]).and_then(decode);
+        let mut contents = Vec::new();
+        (&file).take(FILE_BYTES_MAX).read_to_end(&mut contents)?;
+        let key = contents.strip_prefix(&lock_id[..]).and_then(decode);
         Ok((Self { file, lock_id }, key))
     }
 
-    /// Replaces the record. It is not synced, because it is void after a reboot.
+    /// Replaces the contents. They are not synced, because they are void after a reboot.
     pub(super) fn record(&self, key: SessionKey) -> io::Result<()> {
         let session = key.session.as_u64().to_le_bytes();
         let epoch = key.epoch.to_le_bytes();
-        let record = [&self.lock_id[..], &session, &epoch, &key.secret.to_bytes()].concat();
-        platform::file::write_all_at(&self.file, &record, 0)
+        let contents = [&self.lock_id[..], &session, &epoch, &key.secret.to_bytes()].concat();
+        platform::file::write_all_at(&self.file, &contents, 0)
     }
 }
 
@@ -124,8 +124,8 @@ fn decode(bytes: &[u8]) -> Option<SessionKey> {
 }
 
 const NAME: &str = "SESSION";
-/// The limit on a read of the file. A real record has less than 100 bytes.
-const RECORD_BYTES_MAX: u64 = 1 << 10;
+/// The limit on a read of the file. A real one has less than 100 bytes.
+const FILE_BYTES_MAX: u64 = 1 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 // Windows has neither the mode nor the identity of a file.
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_with_a_wrong_secret_is_given_up() {
+    fn a_session_with_a_wrong_secret_is_given_up() {
         let member = Member::standalone().start().unwrap();
         let client = member.client();
         // `leave` detaches the session without closing it, and returns its key.

@@ -115,7 +115,7 @@ impl RescuedState {
     }
 }
 
-/// The record of the clusters that this one has replaced, in `/quorate/succeeded`.
+/// The list of the clusters that this one has replaced, in `/quorate/succeeded`.
 #[derive(Debug)]
 pub(super) struct Succession {
     /// Writes below `/quorate`, which ordinary clients may not change.

@@ -4,7 +4,7 @@
 //! Such a cluster may replace a lost one, its *predecessor*. It starts with an empty tree, or with
 //! the tree of a *survivor*, which is a remaining member of the predecessor.
 //!
-//! A schedule keeps its progress in znodes, its *records*. So that this progress outlives the tree,
+//! A schedule keeps its progress in znodes. So that this progress outlives the tree,
 //! the anchor has a short form of it, the schedule's *position*. A position is *exact* if the
 //! schedule cannot have moved since. The *downtime* is the period between the two clusters, whose
 //! runs a schedule without a position reports as unknown (docs/design/schedules.md, "A lost tree").
@@ -75,10 +75,10 @@ impl Namespace {
         self.state.store_recovery(start.recovery);
         let data = format!("{} {origin}", start.lineage).into();
         self.change_initial_state(Op::Put { path: founded(), data })?;
-        // The downtime is only needed if a schedule may lack its records. The records that remain
-        // in a survivor's tree show where their schedules have stopped.
-        let lacks_records = self.delete_superseded_records(&start.positions) || !has_survivor;
-        if let (true, Some(period)) = (lacks_records, start.downtime) {
+        // The downtime is only needed if a schedule may lack its progress. The progress that
+        // remains in a survivor's tree show where their schedules have stopped.
+        let lacks_progress = self.delete_superseded_progress(&start.positions) || !has_survivor;
+        if let (true, Some(period)) = (lacks_progress, start.downtime) {
             let put = Op::Put { path: downtime(), data: period.encode().into() };
             // Limits that leave no room for this znode must not prevent the founding.
             let _ = self.change_initial_state(put);
@@ -94,10 +94,10 @@ impl Namespace {
         Ok(Self::from_frozen(self.state))
     }
 
-    /// Deletes the records of the schedules that have an exact position, and returns whether there
-    /// were any. The records may be older than the position: a survivor that has lost a tie-break
+    /// Deletes the progress of the schedules that have an exact position, and returns whether there
+    /// was any. The progress may be older than the position: a survivor that has lost a tie-break
     /// lacks all runs and commands since.
-    fn delete_superseded_records(&mut self, positions: &[StoredPosition]) -> bool {
+    fn delete_superseded_progress(&mut self, positions: &[StoredPosition]) -> bool {
         let mut has_deleted = false;
         for schedule in self.state.tree.schedules.clone() {
             let key = StoredPosition::key_of(&valid_path(&schedule));
@@ -107,9 +107,9 @@ impl Namespace {
             has_deleted = true;
             for name in StoredPosition::ZNODES {
                 let Ok(path) = Path::new(&format!("{schedule}/{name}")) else { continue };
-                // The deletion fails if the record has an unexpected child. The remaining records
-                // then stay, and the schedule continues from them, as after a restore from a
-                // backup.
+                // The deletion fails if the progress has an unexpected child. The remaining
+                // progress then stays, and the schedule continues from them, as after a restore
+                // from a backup.
                 if self.change_initial_state(Op::DeleteIfPresent { path }).is_err() {
                     break;
                 }

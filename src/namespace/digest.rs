@@ -16,7 +16,7 @@ use prost::Message as _;
 use crate::{
     command::{
         access::{acl_to_bytes, identities_to_bytes},
-        mode_code, txn_to_record,
+        mode_code, txn_to_proto,
     },
     config::Parameters,
     id::{LeaseId, Lineage, SessionId, Zxid},
@@ -24,8 +24,8 @@ use crate::{
         access::StoredAcl,
         history::{Change, Parent},
         lease::Lease,
+        protos::reply_to_bytes,
         quota::Metered,
-        record::reply_to_bytes,
         restore::Ancestry,
         session::Session,
         znode::Znode,
@@ -62,9 +62,9 @@ impl Fingerprint {
             // `creates_parents` is left out. Until the cluster is upgraded to release 0.6, a member
             // removes that option at submission. A retry after an upgrade may thus have it although
             // its original did not.
-            let record = TxnRecord { creates_parents: false, ..txn_to_record(txn) };
+            let proto = TxnRecord { creates_parents: false, ..txn_to_proto(txn) };
             let mut hash = Hash::new(Kind::EncodedTxn);
-            hash.bytes(&record.encode_to_vec());
+            hash.bytes(&proto.encode_to_vec());
             hash.end()
         });
         // The hash 0 is replaced by 1, because 0 encodes a missing fingerprint in a snapshot.

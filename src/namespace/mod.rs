@@ -42,10 +42,10 @@ mod overflow;
 mod past;
 mod positions;
 mod prompt_removal;
+mod protos;
 mod put;
 mod quota;
 mod range;
-mod record;
 mod replica;
 mod replies;
 mod restore;
@@ -70,8 +70,8 @@ use std::{fmt, num::NonZeroU64, sync::Arc};
 #[cfg(feature = "driver")]
 pub(crate) use self::contents::Contents;
 #[cfg(feature = "driver")]
-pub(crate) use self::record::{
-    limit_name, limit_named, reply_from_record, reply_to_record, stat_from_record, stat_to_record,
+pub(crate) use self::protos::{
+    limit_name, limit_named, reply_from_proto, reply_to_proto, stat_from_proto, stat_to_proto,
 };
 #[cfg(feature = "driver")]
 pub(crate) use self::session::FIRST_EPOCH;
@@ -91,7 +91,7 @@ pub(crate) use self::{
 };
 pub use self::{
     past::{Diff, Difference, DifferenceKind, Past, PastError},
-    record::ScanPage,
+    protos::ScanPage,
     replica::Replica,
     view::View,
 };
@@ -432,9 +432,9 @@ impl Namespace {
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
-    /// Returns whether the parent of the *session records* exists, and has a restrictive ACL. Those
+    /// Returns whether the parent of the *session reports* exists, and has a restrictive ACL. Those
     /// are the reserved znodes in which services describe their sessions to an operator.
-    pub(crate) fn protects_session_records(&self) -> bool {
+    pub(crate) fn protects_session_reports(&self) -> bool {
         let parent = self.state.tree.get(crate::op::reserved::SESSIONS);
         parent.is_some_and(|znode| znode.acl().is_some())
     }

@@ -15,7 +15,7 @@ use crate::{
     mutant::Mutant,
     namespace::{
         Change, Namespace, ScanPage, View, history::VALUE_BYTES, list::PageProgress,
-        record::put_child, znode::Value,
+        protos::put_child, znode::Value,
     },
     op::{Identities, List, OpError, Page, Stat},
 };

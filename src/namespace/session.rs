@@ -2,9 +2,9 @@
 //!
 //! See docs/design/sessions.md for the rules. Each command of a session has a sequence number. Its
 //! reply is cached until the client acknowledges it, so that a retry is answered and not applied
-//! again. The cached replies are the session's *window*, whose count and size are limited. The
-//! *replicated clock* is the time that log entries advance, and is the same on all members at each
-//! entry.
+//! again. The cached replies are the session's *reply window*, whose count and size are limited.
+//! The *replicated clock* is the time that log entries advance, and is the same on all members at
+//! each entry.
 //!
 //! Invariants:
 //! - A session caches exactly the replies to the sequence numbers after `acked`, up to `last_seq`.
@@ -133,7 +133,8 @@ impl Session {
         if seq > expected {
             return SequenceAdmission::Refuse(OpError::Gap { expected, actual: seq });
         }
-        // This comes before the check of the window, because the acknowledgement may make room.
+        // This comes before the check of the reply window, because the acknowledgement may make
+        // room.
         if let Some(window) = window {
             self.acknowledge(window.acked);
         }
@@ -298,7 +299,7 @@ pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
     // path has at most `FIRST_PATH_BYTES_MAX` bytes, the limit of release 0.1. In place of a longer
     // one, the error names a path from the request.
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
-    // The results of reads, or of several operations, may take up to half of the window.
+    // The results of reads, or of several operations, may take up to half of the reply window.
     let results = if txn.may_have_large_result() { parameters.window_bytes_max / 2 } else { 0 };
     REPLY_BYTES + path.max(results)
 }

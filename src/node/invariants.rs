@@ -172,7 +172,7 @@ mod tests {
 
     /// Drains a node that must neither write nor send, and returns its outputs.
     fn drain_without_writes(node: &mut Node) -> Vec<Output> {
-        // This changes the member's own durable record, which a running node would have to write.
+        // This changes the member's local record, which a running node would have to write.
         node.admission.set_recovering(true);
         let mut outputs = Vec::new();
         while let Some(ready) = node.ready() {

@@ -164,11 +164,11 @@ use crate::{
         cluster::releases::Releases,
         cluster::ties::Ties,
         invariants::LogEnd,
+        replication::commit_progress::CommitProgress,
         replication::entries::Unapplied,
         replication::leader::Leadership,
         replication::log::AppliedLog,
         replication::promises::Promises,
-        replication::stall::CommitProgress,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
         requests::claims::Claims,
@@ -349,7 +349,7 @@ impl Node {
 
         self.tick_freshness(previous);
         self.drain.is_due = true;
-        self.warn_of_stalled_write();
+        self.warn_of_hung_write();
         self.tick_consensus();
         self.tick_commit_progress();
         self.update_tie();

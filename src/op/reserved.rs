@@ -1,7 +1,7 @@
 //! The znodes that members maintain themselves, and the operations that would interfere with them.
 //!
 //! A transaction of a client is checked against these rules when it is submitted. Besides the
-//! members' znodes, they protect the *records* below [`SESSIONS`], each of which only its own
+//! members' znodes, they protect the *reports* below [`SESSIONS`], each of which only its own
 //! session may write.
 
 use super::{Check, ChildRange, CreateMode, Guard, Op};
@@ -19,7 +19,7 @@ pub(crate) const FOUNDED: &str = "/quorate/founded";
 /// In a cluster that has started again with an empty tree, holds the preceding period in which no
 /// job could run.
 pub(crate) const DOWNTIME: &str = "/quorate/founded/downtime";
-/// Has the records in which services describe their sessions, each named by its session.
+/// Has the reports in which services describe their sessions, each named by its session.
 pub(crate) const SESSIONS: &str = "/quorate/sessions";
 
 /// The data that marks a znode as a schedule. It is not reserved, so any client may write it. The
@@ -83,11 +83,11 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
     (contains(path) || (path == ROOT && affects_children)).then_some(path)
 }
 
-/// Returns the path of `op` if it changes the data of the record of a session other than `writer`.
+/// Returns the path of `op` if it changes the data of the report of a session other than `writer`.
 ///
 /// ACLs cannot prevent that: all services must be allowed to write below `SESSIONS`, and each
-/// record inherits that ACL.
-pub(super) fn foreign_record(op: &Op, writer: Option<SessionId>) -> Option<&str> {
+/// report inherits that ACL.
+pub(super) fn foreign_report(op: &Op, writer: Option<SessionId>) -> Option<&str> {
     let (Op::Set { path, .. }
     | Op::Put { path, .. }
     | Op::PutLeased { path, .. }
@@ -102,10 +102,10 @@ pub(super) fn foreign_record(op: &Op, writer: Option<SessionId>) -> Option<&str>
     if is_own { None } else { Some(path.as_str()) }
 }
 
-/// Returns the path of `op` if it can create a znode below [`SESSIONS`] that is not the record of
+/// Returns the path of `op` if it can create a znode below [`SESSIONS`] that is not the report of
 /// `writer`.
 ///
-/// Session ids count up, so such a znode could take the place of a later session's record.
+/// Session ids count up, so such a znode could take the place of a later session's report.
 pub(super) fn foreign_creation(op: &Op, writer: Option<SessionId>) -> Option<&str> {
     let (path, is_sequential) = match op {
         Op::Create { path, mode, .. } => (path.as_str(), mode.is_sequential()),
@@ -199,15 +199,15 @@ mod tests {
     #[test]
     fn a_session_may_create_and_change_only_its_own_record() {
         let owner = SessionId::new(7).unwrap();
-        let record = format!("{SESSIONS}/{owner}");
-        let put = Op::Put { path: path(&record), data: Bytes::new() };
+        let report = format!("{SESSIONS}/{owner}");
+        let put = Op::Put { path: path(&report), data: Bytes::new() };
         for (writer, is_foreign) in [(Some(owner), false), (SessionId::new(8), true), (None, true)]
         {
-            assert_eq!(foreign_record(&put, writer).is_some(), is_foreign, "{writer:?}");
+            assert_eq!(foreign_report(&put, writer).is_some(), is_foreign, "{writer:?}");
             assert_eq!(foreign_creation(&put, writer).is_some(), is_foreign, "{writer:?}");
         }
         // The numeric suffix would turn the owner's id in the name into that of another session.
-        let numbered = create(&record, CreateMode::EphemeralSequential);
+        let numbered = create(&report, CreateMode::EphemeralSequential);
         assert!(foreign_creation(&numbered, Some(owner)).is_some());
     }
 }

@@ -366,8 +366,8 @@ impl Txn {
     }
 
     /// Returns the first path that this transaction must not change, because it belongs to the
-    /// members or is the record of a session other than `writer`, the one that submits it. A
-    /// session's *record* is its znode below `/quorate/sessions`.
+    /// members or is the report of a session other than `writer`, the one that submits it. A
+    /// session's *report* is its znode below `/quorate/sessions`.
     ///
     /// A deletion of the whole subtree `/quorate` is let through if guards can make it safe. The
     /// caller must add those with [`sparing_reserved`](Self::sparing_reserved).
@@ -381,13 +381,13 @@ impl Txn {
             if can_be_guarded && reserved::deletes_root(op) {
                 return None;
             }
-            reserved::touched_by(op).or_else(|| reserved::foreign_record(op, writer))
+            reserved::touched_by(op).or_else(|| reserved::foreign_report(op, writer))
         })
     }
 
     /// Returns the first path below `/quorate/sessions` that this transaction could create, and
-    /// that is not the record of the session `writer`. Such a znode could take the place of a later
-    /// session's record.
+    /// that is not the report of the session `writer`. Such a znode could take the place of a later
+    /// session's report.
     pub(crate) fn foreign_creation(&self, writer: Option<SessionId>) -> Option<&str> {
         self.ops().find_map(|op| reserved::foreign_creation(op, writer))
     }

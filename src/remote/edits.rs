@@ -7,8 +7,8 @@
 //! A *follower* keeps a client's copy of a znode up to date. Its watch delivers the znode's
 //! *initial content*, and then an event with the new data for each change. Large values often
 //! change in only a few lines, so the member can send *edits* instead, from which the client
-//! *restores* the data. The client's *window* is the amount of data that it allows the member to
-//! send.
+//! *restores* the data. The client's *receive window* is the amount of data that it allows the
+//! member to send.
 
 use std::{collections::BTreeMap, io::BufRead};
 
@@ -32,8 +32,8 @@ pub(super) struct EditEncoder {
     bases: BTreeMap<u64, Option<Base>>,
     /// The size of the data in `bases`.
     base_bytes: usize,
-    /// The full size of the values that were sent as edits since the client last moved its window,
-    /// by allowing more data to be sent.
+    /// The full size of the values that were sent as edits since the client last moved its receive
+    /// window, by allowing more data to be sent.
     restored_bytes: usize,
 }
 
@@ -58,7 +58,7 @@ impl EditEncoder {
         }
     }
 
-    /// Records that the client has moved its window, which shows that it has not paused.
+    /// Records that the client has moved its receive window, which shows that it has not paused.
     pub(super) fn window_moved(&mut self) {
         self.restored_bytes = 0;
     }
@@ -72,7 +72,8 @@ impl EditEncoder {
         let old = self.replace(watch, Base::of(events))?;
         let new = self.bases.get(&watch)?.as_ref()?;
         let bytes = new.data.len();
-        // A window full of edits could otherwise expand to gigabytes on a client that has paused.
+        // A receive window full of edits could otherwise expand to gigabytes on a client that has
+        // paused.
         if self.restored_bytes + bytes > RESTORED_BYTES_MAX {
             return None;
         }
@@ -204,7 +205,7 @@ const LINES_MAX: usize = 32_768;
 /// The most data that a connection keeps in its bases. A base takes memory of its own only once its
 /// znode has changed, because it shares its bytes with the tree.
 const BASE_BYTES_MAX: usize = 4 << 20;
-/// The most data that edits may stand for until the client moves its window.
+/// The most data that edits may stand for until the client moves its receive window.
 const RESTORED_BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]

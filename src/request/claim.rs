@@ -10,8 +10,8 @@ use crate::{
     path::Path,
 };
 
-/// An ephemeral znode that stands for a lock, a leadership, a permit or a partition, or for a place
-/// in the queue of one.
+/// An ephemeral znode that stands for a lock, a leadership, a semaphore permit or a partition, or
+/// for a place in the queue of one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Claim {
     /// The session that owns the znode.

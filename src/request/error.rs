@@ -56,7 +56,7 @@ pub enum SubmitError {
     /// The path is invalid. A non-sequential znode needs a complete path, not a prefix.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// The request would change a znode that the members maintain themselves, or the record of
+    /// The request would change a znode that the members maintain themselves, or the report of
     /// another session. Use another path.
     #[error("cannot change {path}: it is reserved for the cluster's members; use another path")]
     Reserved {
@@ -93,7 +93,7 @@ pub enum SubmitError {
          closes are accepted while the log has room)"
     )]
     DiskFull,
-    /// A disk write on this node has stalled, and no requests are accepted until it completes. Use
+    /// A disk write on this node hangs, and no requests are accepted until it completes. Use
     /// another node in the meantime.
     #[error("the disk of this member hangs: a write has been in progress for {waited:?}")]
     DiskHangs {

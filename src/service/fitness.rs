@@ -11,7 +11,7 @@
 //! calls. It checks the member's status, and drives the reports and warnings about those jobs.
 //!
 //! A *marker* is the znode with which an operator drains this instance of a job
-//! (`drain_marker.rs`). A job is identified by its path. The *record* of the session is the znode
+//! (`drain_marker.rs`). A job is identified by its path. The *report* of the session is the znode
 //! in which the service describes its jobs to the operator (`reporter/`).
 
 use std::{
@@ -114,7 +114,7 @@ struct Symptoms {
     /// The member's disk is not full.
     has_space_since: Option<Duration>,
     /// The session is suspended, and the member lacks entries that the cluster has committed.
-    stalled_since: Option<Duration>,
+    lagging_since: Option<Duration>,
 }
 
 impl Inner {
@@ -298,7 +298,7 @@ impl Fitness {
         }
     }
 
-    /// Returns whether there is a sign of a full disk, and clears the record of refused writes.
+    /// Returns whether there is a sign of a full disk, and forgets the refused writes.
     fn take_disk_suspicion(&self) -> bool {
         let mut state = self.0.state.lock();
         let was_refused = mem::take(&mut state.was_write_refused);
@@ -384,7 +384,7 @@ impl Drop for Monitored {
 async fn monitor(weak: Weak<Inner>, client: Client) {
     let mut symptoms = Symptoms::default();
 
-    // The first write of the session's record does not wait for the first regular check. That
+    // The first write of the session's report does not wait for the first regular check. That
     // shortens the time for which the start of a job goes on changing the tree.
     client.sleep(FIRST_REPORT_DELAY).await;
     if let Some(service) = weak.upgrade() {
@@ -402,7 +402,7 @@ async fn monitor(weak: Weak<Inner>, client: Client) {
             return;
         }
         // The monitor ends once no call needs it. After a job has failed or finished, it first
-        // stays until the record of the session shows that.
+        // stays until the report of the session shows that.
         if !service.reporter.has_recent_end(client.now()) && service.fitness.retire_unused() {
             return;
         }
@@ -465,7 +465,8 @@ impl Symptoms {
             _ => false,
         };
         let now = service.client.now();
-        if track_duration(&mut self.stalled_since, is_suspended && is_lagging, now) >= STALL_MIN {
+        if track_duration(&mut self.lagging_since, is_suspended && is_lagging, now) >= LAG_TIME_MIN
+        {
             // The keep-alives stop, so the session expires and its places in the queues are freed.
             service.session.abandon();
         }
@@ -484,7 +485,7 @@ fn track_duration(since: &mut Option<Duration>, holds: bool, now: Duration) -> D
 
 /// The interval of the monitor's checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay before the record of the session is first written. A job that ends sooner costs no
+/// The delay before the report of the session is first written. A job that ends sooner costs no
 /// write.
 const FIRST_REPORT_DELAY: Duration = Duration::from_millis(250);
 /// The time for which the disk must be full before jobs move. It is long enough to learn of other
@@ -495,7 +496,7 @@ const FULL_DISK_MIN: Duration = Duration::from_millis(1_500);
 const FREE_SPACE_MIN: Duration = Duration::from_secs(5);
 /// The time for which a member must lag with a suspended lease before its session is given up. It
 /// is long enough for a member to catch up after an outage of the whole cluster.
-const STALL_MIN: Duration = Duration::from_secs(5);
+const LAG_TIME_MIN: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
@@ -562,8 +563,8 @@ mod tests {
         lag.entries = 1;
 
         // Each letter is the status at one check: healthy, lagging, or waiting for the disk. It is
-        // a capital if the lease is held at that time. Checks are a second apart, so `STALL_MIN` (5
-        // s) is reached at the sixth.
+        // a capital if the lease is held at that time. Checks are a second apart, so `LAG_TIME_MIN`
+        // (5 s) is reached at the sixth.
         for (checks, is_given_up) in [
             ("llllll", true),
             ("lllddl", true),

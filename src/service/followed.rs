@@ -48,8 +48,8 @@ use crate::{
 ///
 /// [`changed`](Self::changed), [`next_timeout`](Self::next_timeout) and the iterator wait for a
 /// value that this handle has not seen, starting with the initial one. A slow reader skips to the
-/// newest value, and a reported value may equal the previous one. Each clone keeps its own record
-/// of what it has seen.
+/// newest value, and a reported value may equal the previous one. Each clone keeps track of what it
+/// has seen.
 ///
 /// Handles that follow the same path with the same identities share one watch, so a write does not
 /// take longer with their number. A handle updates its copy only when it is read.

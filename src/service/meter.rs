@@ -129,7 +129,7 @@ fn with_recorder(record: impl FnOnce(&dyn Recorder)) {
     guarded(|| metrics::with_recorder(record));
 }
 
-/// Returns the label of `path`. An application may have a lock for each of its records, and the
+/// Returns the label of `path`. An application may have a lock for each of its samples, and the
 /// `metrics` crate cannot delete a series, so only the first [`PATHS_MAX`] paths of each recipe get
 /// one of their own. All later ones share the value `other`.
 #[cfg(feature = "metrics")]

@@ -30,7 +30,7 @@ pub(super) struct GracefulShutdown {
     guards: Arc<Guards>,
 }
 
-/// The record of all existing [`ShutdownGuard`]s.
+/// The registry of all existing [`ShutdownGuard`]s.
 #[derive(Default)]
 struct Guards {
     /// The number of guards, indexed by their [`Start`].

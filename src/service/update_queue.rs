@@ -4,9 +4,9 @@
 //! The calls of one service wait in a local queue. Once any service has had repeated conflicts, the
 //! first call of each service also waits for a lock in the cluster. Both queues only prevent
 //! conflicts. Each write is still conditional, so it is safe for the others to go on without a
-//! caller that has stalled.
+//! caller that has overrun.
 //!
-//! A caller has *stalled* if it takes much longer than an attempt should, for example because the
+//! A caller has *overrun* if it takes much longer than an attempt should, for example because the
 //! application does not poll it.
 
 use std::{collections::BTreeMap, str, time::Duration};
@@ -29,8 +29,8 @@ pub(super) struct LocalQueue {
     /// The calls by their ids, which grow in order of arrival, each with its `became_first`. The
     /// first may make attempts.
     calls: BTreeMap<u64, Notify>,
-    /// The time at which the first call counts as stalled, and the others stop waiting for it.
-    stalls_at: Duration,
+    /// The time at which the first call has overrun, and the others stop waiting for it.
+    overruns_at: Duration,
     /// The lock in the cluster, if the service holds it. It passes from call to call.
     cluster_lock: Option<ClusterLock>,
 }
@@ -62,7 +62,7 @@ impl<'a> QueuedUpdate<'a> {
         let mut locked = queue.lock();
         let id = service.client.next_id();
         if locked.calls.is_empty() {
-            locked.stalls_at = service.client.now() + stall_timeout(service, Duration::ZERO);
+            locked.overruns_at = service.client.now() + overrun_timeout(service, Duration::ZERO);
         }
         locked.calls.insert(id, became_first.clone());
         drop(locked);
@@ -72,11 +72,11 @@ impl<'a> QueuedUpdate<'a> {
         Self { service, queue, id, became_first, cluster_queue: Path::new(&text).ok() }
     }
 
-    /// Waits until this call is the first of its service, or the first has stalled.
+    /// Waits until this call is the first of its service, or the first has overrun.
     pub(super) async fn wait(&self) {
         let client = &self.service.client;
         while !self.is_first() && !client.is_stopped() {
-            let left = self.queue.lock().stalls_at.saturating_sub(client.now());
+            let left = self.queue.lock().overruns_at.saturating_sub(client.now());
             if left.is_zero() {
                 return;
             }
@@ -89,9 +89,9 @@ impl<'a> QueuedUpdate<'a> {
     /// Asks the later calls to wait for another attempt, which takes about `attempt_duration`.
     pub(super) fn extend(&self, attempt_duration: Duration) {
         if self.is_first() {
-            let stalls_at =
-                self.service.client.now() + stall_timeout(self.service, attempt_duration);
-            self.queue.lock().stalls_at = stalls_at;
+            let overruns_at =
+                self.service.client.now() + overrun_timeout(self.service, attempt_duration);
+            self.queue.lock().overruns_at = overruns_at;
         }
     }
 
@@ -120,7 +120,7 @@ impl<'a> QueuedUpdate<'a> {
     ) -> Result<(), Error> {
         let Some(path) = self.queue_to_join().cloned() else { return Ok(()) };
         let client = &self.service.client;
-        let timeout = client.sleep(stall_timeout(self.service, Duration::ZERO));
+        let timeout = client.sleep(overrun_timeout(self.service, Duration::ZERO));
         // The lock needs a session. Without one, go on, and let the update's own write report the
         // cause.
         let Ok(Ok(session)) = self.service.session().until(timeout).await else { return Ok(()) };
@@ -130,7 +130,7 @@ impl<'a> QueuedUpdate<'a> {
         let sharing_time = SHARING_TIME_MIN.max(client.shared().write_latency.allowance(2));
         // The last call to inherit the lock may start just before the sharing ends. The data of the
         // claim tells the waiters the total.
-        let hold_time = sharing_time + stall_timeout(self.service, attempt_duration);
+        let hold_time = sharing_time + overrun_timeout(self.service, attempt_duration);
         // All services must name the lock's znodes alike, whichever layout their own locks use.
         let place = session.lock_with(Layout::Curator, &path, hold_time.as_millis().to_string());
 
@@ -157,7 +157,7 @@ impl<'a> QueuedUpdate<'a> {
     ) -> Result<Option<LockGuard>, Error> {
         let client = &self.service.client;
         // Joining the queue takes several requests, so it gets twice the usual time.
-        let joins_by = client.now() + 2 * stall_timeout(self.service, Duration::ZERO);
+        let joins_by = client.now() + 2 * overrun_timeout(self.service, Duration::ZERO);
         // The name of the holder's znode, and the time at which a listing first showed it.
         let mut holder = String::new();
         let mut holder_since = client.now();
@@ -237,7 +237,7 @@ impl Drop for QueuedUpdate<'_> {
             return;
         }
 
-        queue.stalls_at = now + stall_timeout(self.service, Duration::ZERO);
+        queue.overruns_at = now + overrun_timeout(self.service, Duration::ZERO);
         let next = queue.calls.values().next().cloned();
         // The next call inherits the lock in the cluster, but only for a while, so that other
         // services are not starved.
@@ -252,17 +252,17 @@ impl Drop for QueuedUpdate<'_> {
     }
 }
 
-/// Returns the time after which a caller whose attempts take about `attempt_duration` has stalled.
+/// Returns the time after which a caller whose attempts take about `attempt_duration` has overrun.
 /// It allows for two writes and for three attempts, since their time varies.
-fn stall_timeout(service: &Inner, attempt_duration: Duration) -> Duration {
-    STALL_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt_duration
+fn overrun_timeout(service: &Inner, attempt_duration: Duration) -> Duration {
+    OVERRUN_TIMEOUT_MIN + service.client.shared().write_latency.allowance(2) + 3 * attempt_duration
 }
 
 /// Returns the time for which a holder may keep the lock, which its claim's data has in
-/// milliseconds. Invalid data stands for `STALL_TIMEOUT_MIN`.
+/// milliseconds. Invalid data stands for `OVERRUN_TIMEOUT_MIN`.
 fn announced_time(data: Option<&[u8]>) -> Duration {
     let millis = data.and_then(|data| str::from_utf8(data).ok()?.parse().ok());
-    millis.map_or(STALL_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX)
+    millis.map_or(OVERRUN_TIMEOUT_MIN, Duration::from_millis).min(ANNOUNCED_MAX)
 }
 
 /// The parent of the queues in the cluster. They are not beside the values, where they would appear
@@ -270,12 +270,12 @@ fn announced_time(data: Option<&[u8]>) -> Duration {
 const CLUSTER_QUEUES: &str = "/quorate-updates";
 /// The least time for which the calls of a service pass the lock in the cluster on to each other.
 const SHARING_TIME_MIN: Duration = Duration::from_millis(50);
-/// The part of the stall timeout that does not depend on the latency. It covers an ordinary delay
+/// The part of the overrun timeout that does not depend on the latency. It covers an ordinary delay
 /// in scheduling the caller.
-const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const OVERRUN_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest time that a holder can announce. Any client can write the data, and must not be able
 /// to block the queue for good.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a waiter in the cluster looks at the holder. Each look is a linearizable
-/// read, and a stalled holder is deleted up to two intervals late.
+/// read, and a holder that has overrun is deleted up to two intervals late.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

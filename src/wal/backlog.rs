@@ -3,8 +3,8 @@
 //! Recovery, the reading of the log when a store is opened, verifies all of it, but keeps only its
 //! end. The committed entries before that are read a second time while the node applies them.
 //!
-//! The end that stays in memory is the *window*. An entry that leaves it is *released*, and the
-//! released entries form the *backlog*. A *batch* is the data of one write to the log, and the
+//! The entries that stay in memory are *retained*. One that is dropped from them is *released*, and
+//! the released entries form the *backlog*. A *batch* is the data of one write to the log, and the
 //! *manifest* lists the log's files and snapshots, the current snapshot first.
 
 use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
@@ -21,9 +21,9 @@ pub(super) struct RetainedEntries {
     pub(super) entries: VecDeque<LogEntry>,
     /// Invariant: the total size of `entries`.
     bytes: usize,
-    /// The size above which committed entries leave the window.
+    /// The size above which committed entries are released.
     bytes_max: usize,
-    /// The index of the last entry that has left the window, or 0.
+    /// The index of the last entry that was released, or 0.
     pub(super) last_released: u64,
 }
 
@@ -52,7 +52,7 @@ impl RetainedEntries {
         self.entries.extend(entries);
     }
 
-    /// Removes the oldest entry if the window is too large, and the entry is committed and not the
+    /// Removes the oldest entry if too much is retained, and the entry is committed and not the
     /// last one. An uncommitted entry must stay, because a later batch may replace it. The last
     /// entry must stay, because recovery checks that the next batch follows on from it.
     pub(super) fn release(&mut self, commit: u64) -> Option<LogEntry> {
@@ -98,7 +98,7 @@ pub(super) fn backlog(
                 take(mem::take(&mut piece));
             }
         };
-        // A window of size 0 releases every entry as soon as it is committed. Opening has already
+        // A limit of 0 releases every entry as soon as it is committed. Opening has already
         // checked that no durable batch is missing, so this pass needs no watermark (the last batch
         // known to be durable).
         let no_watermark = 0;
@@ -110,9 +110,8 @@ pub(super) fn backlog(
             RetainedEntries::new(0),
             &mut add,
         );
-        // Recovery never releases the last entry or uncommitted ones, so they are still in its
-        // window.
-        for entry in rest.map_err(|error| error.to_string())?.window.entries {
+        // Recovery never releases the last entry or uncommitted ones, so they are still retained.
+        for entry in rest.map_err(|error| error.to_string())?.retained.entries {
             add(entry);
         }
         if next <= last {

@@ -521,10 +521,10 @@ impl Wal {
             self.buffer.put(&header.encode(stamp)[STAMP..]);
         }
 
-        // `encode_batch` fills in `records` and `crc`.
+        // `encode_batch` fills in `items` and `crc`.
         let header = BatchHeader {
             body_bytes: segment::body_bytes(write, carried) as u32,
-            records: 0,
+            items: 0,
             lsn: self.next_lsn,
             sequence: segment.sequence,
             synced_index: self.last_index,
@@ -568,7 +568,7 @@ impl Wal {
 
     /// Switches to a new segment of at least `bytes`.
     ///
-    /// The segment is durably recorded in the manifest before its first record is written, so that
+    /// The segment is durably recorded in the manifest before its first item is written, so that
     /// recovery detects a missing segment.
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let fits = |spare: &Spare| spare.length >= bytes;

@@ -52,16 +52,16 @@ pub(super) fn open(
 
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
     let watermark = watermark::read(&*lock, dir, &manifest)?;
-    let window = RetainedEntries::new(options.window_bytes());
-    // Recovery keeps only the end of a long log, the window, and releases the earlier entries.
+    let retained = RetainedEntries::new(options.retained_bytes());
+    // Recovery keeps only the end of a long log, and releases the earlier entries.
     let mut first_released = None;
     let mut released = |entry: LogEntry| first_released = first_released.or(Some(entry.index));
-    let mut recovered = recover::recover(&*fs, dir, &manifest, watermark, window, &mut released)?;
-    let first = first_released.or(recovered.window.entries.front().map(|entry| entry.index));
+    let mut recovered = recover::recover(&*fs, dir, &manifest, watermark, retained, &mut released)?;
+    let first = first_released.or(recovered.retained.entries.front().map(|entry| entry.index));
     check_state(dir, &manifest, &recovered, first)?;
     check_not_rolled_back(&*fs, dir, &manifest, &recovered, &names)?;
     if Mutant::TailCutTooFar.active() && !recovered.cut_sectors.is_empty() {
-        recovered.window.entries.pop_back();
+        recovered.retained.entries.pop_back();
     }
 
     // The store has passed all checks. Only the code below modifies it.
@@ -73,7 +73,7 @@ pub(super) fn open(
         manifest.write(&*fs, dir)?;
     } else if recovered.local_after_cut {
         // The node has written its local record (its own unreplicated data) since an earlier cut.
-        // That record says whether it may vote, so the manifest need not remember the cut.
+        // That local record says whether it may vote, so the manifest need not remember the cut.
         manifest.tail_cut_lsn = 0;
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
@@ -96,11 +96,11 @@ pub(super) fn open(
     restored.local = recovered.carried.local.clone();
     restored.snapshot = snapshot;
     restored.tail_cut = manifest.tail_cut_lsn != 0;
-    restored.entries = std::mem::take(&mut recovered.window.entries).into();
+    restored.entries = std::mem::take(&mut recovered.retained.entries).into();
     // The released entries are read again in pieces (`backlog`) while the node applies them. A
-    // piece should add little to the window's memory.
-    let piece_bytes = options.window_bytes() / 4;
-    let released = recovered.window.last_released;
+    // piece should add little to the memory of the retained entries.
+    let piece_bytes = options.retained_bytes() / 4;
+    let released = recovered.retained.last_released;
     restored.backlog =
         backlog(Arc::clone(&fs), dir.to_path_buf(), manifest.clone(), released, piece_bytes);
 
@@ -247,7 +247,7 @@ fn check_state(
             "the log begins at {first:?}, but the snapshot ends at {snapshot}"
         ));
     }
-    let last = log.window.last_index().unwrap_or(snapshot);
+    let last = log.retained.last_index().unwrap_or(snapshot);
     if last < snapshot {
         return corrupt(format!("the log ends at {last}, before snapshot index {snapshot}"));
     }
@@ -264,7 +264,7 @@ fn check_state(
     Ok(())
 }
 
-/// Checks that no segment after the active one has new records, which would mean that the manifest
+/// Checks that no segment after the active one has new items, which would mean that the manifest
 /// was replaced by an older copy.
 fn check_not_rolled_back(
     fs: &dyn Fs,

@@ -66,8 +66,12 @@ pub struct WalStatus {
 impl WalOptions {
     /// Returns the size above which recovery does not keep committed entries in memory. A small
     /// `segment_bytes` lowers it, so that a short log can be read in pieces too.
-    pub(super) fn window_bytes(&self) -> usize {
-        if self.stream_entries { self.segment_bytes.min(WINDOW_BYTES) as usize } else { usize::MAX }
+    pub(super) fn retained_bytes(&self) -> usize {
+        if self.stream_entries {
+            self.segment_bytes.min(RETAINED_BYTES) as usize
+        } else {
+            usize::MAX
+        }
     }
 
     pub(super) fn check(&self) -> Result<(), WalError> {
@@ -96,6 +100,6 @@ impl Default for WalOptions {
 
 pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 32 << 20;
 /// The size of the committed entries that recovery keeps in memory with `stream_entries`.
-const WINDOW_BYTES: u64 = 2 << 20;
+const RETAINED_BYTES: u64 = 2 << 20;
 const SEGMENT_BYTES_MIN: u64 = 4096;
 const SEGMENT_BYTES_MAX: u64 = 1 << 40;

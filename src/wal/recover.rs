@@ -59,7 +59,7 @@ pub(super) struct Recovered {
     /// The checksum of the last valid batch, which seeds that of the next.
     pub(super) previous_crc: u32,
     /// The newest entries, which stay in memory.
-    pub(super) window: RetainedEntries,
+    pub(super) retained: RetainedEntries,
     /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
     /// The latest hard state and local record (the member's own unreplicated data).
@@ -79,14 +79,14 @@ pub(super) struct Recovered {
 }
 
 /// Reads all segments listed in the manifest. `watermark` is the LSN of a batch that is known to
-/// have been durable, or 0. `window` keeps the newest entries in memory, and the older ones that
+/// have been durable, or 0. `retained` keeps the newest entries in memory, and the older ones that
 /// leave it are passed to `released`.
 pub(super) fn recover(
     fs: &dyn Fs,
     dir: &std::path::Path,
     manifest: &Manifest,
     watermark: u64,
-    window: RetainedEntries,
+    retained: RetainedEntries,
     released: &mut dyn FnMut(LogEntry),
 ) -> Result<Recovered, WalError> {
     let mut log = Recovered {
@@ -94,7 +94,7 @@ pub(super) fn recover(
         offset: 0,
         next_lsn: manifest.first_lsn,
         previous_crc: 0,
-        window,
+        retained,
         last_index: 0,
         carried: Carried::default(),
         last_batch: None,
@@ -103,14 +103,14 @@ pub(super) fn recover(
         local_after_cut: false,
     };
     let sequences = manifest.first_segment..=manifest.active_segment;
-    if log.window.keeps_all() {
-        // Allocate once, because growing the window would need up to three times its size.
-        let mut records = 0;
+    if log.retained.keeps_all() {
+        // Allocate once, because growing the buffer would need up to three times its size.
+        let mut items = 0;
         for sequence in sequences.clone() {
             let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
-            records += reader.records(sequence)?;
+            items += reader.items(sequence)?;
         }
-        log.window.entries.reserve_exact(records);
+        log.retained.entries.reserve_exact(items);
     }
 
     // The file and offset at which the previous segment ended. If the next batch is missing, the
@@ -138,7 +138,7 @@ pub(super) fn recover(
         }
         while begun && log.read_batch(&reader, manifest, sequence)? {
             let commit = log.carried.hard_state.map_or(0, |state| state.commit);
-            while let Some(entry) = log.window.release(commit) {
+            while let Some(entry) = log.retained.release(commit) {
                 released(entry);
             }
         }
@@ -234,7 +234,7 @@ impl Recovered {
 
     /// Checks that a batch with a valid checksum is consistent with the preceding batches.
     fn check(&self, batch: &DecodedBatch, header: &BatchHeader) -> Result<(), String> {
-        let last = self.window.last_index();
+        let last = self.retained.last_index();
         // Each batch records the index at which the log ended before that batch was written.
         if last.is_some_and(|last| last != header.synced_index) {
             return Err(format!(
@@ -249,8 +249,8 @@ impl Recovered {
         if gap || first == Some(0) || !is_consecutive {
             return Err(format!("batch {} leaves a gap after entry {last:?}", header.lsn));
         }
-        // Only committed entries leave the window, and Raft never replaces those.
-        if let Some(first) = first.filter(|first| *first <= self.window.last_released) {
+        // Only committed entries are released, and Raft never replaces those.
+        if let Some(first) = first.filter(|first| *first <= self.retained.last_released) {
             return Err(format!("batch {} replaces the committed entry {first}", header.lsn));
         }
         Ok(())
@@ -262,8 +262,8 @@ impl Recovered {
         if let Some(segment) = self.segments.last_mut() {
             segment.index_max = segment.index_max.max(index_max);
         }
-        self.window.append(batch.entries);
-        self.last_index = self.window.last_index().unwrap_or(0);
+        self.retained.append(batch.entries);
+        self.last_index = self.retained.last_index().unwrap_or(0);
         self.carried.hard_state = batch.hard_state.or(self.carried.hard_state);
         // A local record is new if the node wrote it, and not if a new segment only repeats it.
         // After a cut, the next batch takes the LSN of the cut one, which is `tail_cut_lsn`.
@@ -402,23 +402,23 @@ impl Reader {
         Ok(Self { file, path, length })
     }
 
-    /// Counts the records in the segment from its readable batch headers, without verifying the
-    /// batches. A record is an entry, a hard state or a local record.
-    fn records(&self, sequence: u64) -> Result<usize, WalError> {
-        let mut records = 0;
+    /// Counts the items in the segment from its readable batch headers, without verifying the
+    /// batches. An item is an entry, a hard state or a local record.
+    fn items(&self, sequence: u64) -> Result<usize, WalError> {
+        let mut items = 0;
         let mut at = SECTOR as u64;
         while at + SECTOR as u64 <= self.length {
             let header = BatchHeader::decode(&self.read(at, SECTOR as u64)?).filter(|header| {
                 let fits = header.stored_bytes() <= self.length - at;
-                header.sequence == sequence && fits && header.has_possible_record_count()
+                header.sequence == sequence && fits && header.has_possible_item_count()
             });
             let Some(header) = header else {
                 break;
             };
-            records += header.records as usize;
+            items += header.items as usize;
             at += header.stored_bytes();
         }
-        Ok(records)
+        Ok(items)
     }
 
     /// Reads a range that must lie within the file.

@@ -1,8 +1,8 @@
-//! The encoding of segment headers and record batches. For the layout, see
+//! The encoding of segment headers and batches. For the layout, see
 //! docs/design/storage.md, "Segments".
 //!
 //! A *segment* is a file of the log. A *batch* is the unit that one write appends to it, and is
-//! numbered by its log sequence number (LSN). Its *records* are log entries, Raft's hard state and
+//! numbered by its log sequence number (LSN). Its *items* are log entries, Raft's hard state and
 //! the *local record*, which is the member's own unreplicated data. Each sector starts with a
 //! *stamp* that names its batch. The hard state and the local record are *carried*: the first batch
 //! of each segment repeats them. All numbers are little-endian.
@@ -30,13 +30,13 @@ pub(super) struct SegmentHeader {
     pub(super) previous_crc: u32,
 }
 
-/// The header that precedes the records of a batch.
+/// The header that precedes the items of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BatchHeader {
-    /// The encoded size of the records, without stamps.
+    /// The encoded size of the items, without stamps.
     pub(super) body_bytes: u32,
-    /// The number of records.
-    pub(super) records: u32,
+    /// The number of items.
+    pub(super) items: u32,
     pub(super) lsn: u64,
     /// The number of the segment that holds the batch.
     pub(super) sequence: u64,
@@ -110,7 +110,7 @@ impl BatchHeader {
         let mut out = [0; BATCH_HEADER_BYTES];
         out[..4].copy_from_slice(BATCH_MAGIC);
         out[8..12].copy_from_slice(&self.body_bytes.to_le_bytes());
-        out[12..16].copy_from_slice(&self.records.to_le_bytes());
+        out[12..16].copy_from_slice(&self.items.to_le_bytes());
         out[16..24].copy_from_slice(&self.lsn.to_le_bytes());
         out[24..32].copy_from_slice(&self.sequence.to_le_bytes());
         out[32..40].copy_from_slice(&self.synced_index.to_le_bytes());
@@ -131,7 +131,7 @@ impl BatchHeader {
         }
         Some(Self {
             body_bytes: u32_at(bytes, 8)?,
-            records: u32_at(bytes, 12)?,
+            items: u32_at(bytes, 12)?,
             lsn: u64_at(bytes, 16)?,
             sequence: u64_at(bytes, 24)?,
             synced_index: u64_at(bytes, 32)?,
@@ -141,9 +141,9 @@ impl BatchHeader {
         })
     }
 
-    /// Returns `true` if the body is large enough for the declared number of records.
-    pub(super) fn has_possible_record_count(&self) -> bool {
-        self.records as usize <= self.body_bytes as usize / RECORD_HEADER_BYTES
+    /// Returns `true` if the body is large enough for the declared number of items.
+    pub(super) fn has_possible_item_count(&self) -> bool {
+        self.items as usize <= self.body_bytes as usize / ITEM_HEADER_BYTES
     }
 
     /// Returns the number of bytes that the batch occupies in its segment.
@@ -153,20 +153,20 @@ impl BatchHeader {
     }
 }
 
-/// Returns the encoded size of the records of `write` and `carried`. A record of `write` takes the
+/// Returns the encoded size of the items of `write` and `carried`. An item of `write` takes the
 /// place of the carried one of the same kind.
 pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
     let entries: usize =
-        write.entries.iter().map(|entry| RECORD_HEADER_BYTES + entry.data.len()).sum();
+        write.entries.iter().map(|entry| ITEM_HEADER_BYTES + entry.data.len()).sum();
     let hard_state = write.hard_state.is_some() || carried.hard_state.is_some();
     let local = write.local.as_ref().or(carried.local.as_ref());
     entries
-        + if hard_state { RECORD_HEADER_BYTES + VOTE_BYTES } else { 0 }
-        + local.map_or(0, |local| RECORD_HEADER_BYTES + local.len())
+        + if hard_state { ITEM_HEADER_BYTES + VOTE_BYTES } else { 0 }
+        + local.map_or(0, |local| ITEM_HEADER_BYTES + local.len())
 }
 
 /// Appends a batch to `out` (local record, entries, hard state) and returns its checksum. The count
-/// of records and the checksum are filled in here, and the caller sets the rest of `header`.
+/// of items and the checksum are filled in here, and the caller sets the rest of `header`.
 pub(super) fn encode_batch(
     out: &mut Sectors,
     mut header: BatchHeader,
@@ -177,13 +177,13 @@ pub(super) fn encode_batch(
     debug_assert_eq!(start % SECTOR, 0);
     let local = write.local.as_ref().or(carried.local.as_ref());
     let hard_state = write.hard_state.or(carried.hard_state);
-    header.records = (write.entries.len()
+    header.items = (write.entries.len()
         + usize::from(local.is_some())
         + usize::from(hard_state.is_some())) as u32;
     out.put(&header.encode());
     if let Some(local) = local {
         let carried = u8::from(write.local.is_none());
-        out.put(&record_header(KIND_LOCAL, carried, local.len(), 0, 0));
+        out.put(&item_header(KIND_LOCAL, carried, local.len(), 0, 0));
         out.put(local);
     }
     for entry in &write.entries {
@@ -191,12 +191,12 @@ pub(super) fn encode_batch(
             EntryKind::Normal => 0,
             EntryKind::Membership => 1,
         };
-        out.put(&record_header(KIND_ENTRY, kind, entry.data.len(), entry.index, entry.term));
+        out.put(&item_header(KIND_ENTRY, kind, entry.data.len(), entry.index, entry.term));
         out.put(&entry.data);
     }
     if let Some(state) = hard_state {
-        // The record header has the commit index and the term, and the content is the vote.
-        out.put(&record_header(KIND_HARD_STATE, 0, VOTE_BYTES, state.commit, state.term));
+        // The item header has the commit index and the term, and the content is the vote.
+        out.put(&item_header(KIND_HARD_STATE, 0, VOTE_BYTES, state.commit, state.term));
         out.put(&state.vote.to_le_bytes());
     }
     out.pad();
@@ -220,24 +220,24 @@ pub(super) fn has_stamps_of(sectors: &[u8], stamps: Stamps, lsn: u64) -> bool {
     sectors.chunks(SECTOR).all(|sector| sector.get(..STAMP) == Some(&stamp))
 }
 
-/// Decodes the records of a batch whose checksum is valid. The error describes the malformation.
+/// Decodes the items of a batch whose checksum is valid. The error describes the malformation.
 pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<DecodedBatch, String> {
     let body = Bytes::from(strip(sectors, BATCH_HEADER_BYTES, header.body_bytes as usize));
     let mut batch = DecodedBatch::default();
     // A count from the disk must not cause an allocation that the body cannot fill.
-    if header.has_possible_record_count() {
-        batch.entries.reserve_exact(header.records as usize);
+    if header.has_possible_item_count() {
+        batch.entries.reserve_exact(header.items as usize);
     }
     let mut at = 0;
-    for number in 0..header.records {
+    for number in 0..header.items {
         let bad = |what: &str| format!("record {number} of batch {}: {what}", header.lsn);
-        let head = body.get(at..at + RECORD_HEADER_BYTES).ok_or_else(|| bad("truncated"))?;
-        // These are the offsets that `record_header` writes. Bytes 0 and 1 have the kind and the
+        let head = body.get(at..at + ITEM_HEADER_BYTES).ok_or_else(|| bad("truncated"))?;
+        // These are the offsets that `item_header` writes. Bytes 0 and 1 have the kind and the
         // variant.
         let length = u32_at(head, 4).unwrap_or_default() as usize;
         let index = u64_at(head, 8).unwrap_or_default();
         let term = u64_at(head, 16).unwrap_or_default();
-        let from = at + RECORD_HEADER_BYTES;
+        let from = at + ITEM_HEADER_BYTES;
         if length > body.len() - from {
             return Err(bad("extends past the end of the batch"));
         }
@@ -269,17 +269,17 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Decod
     Ok(batch)
 }
 
-/// Encodes the header of a record whose content has `length` bytes. `variant` is the kind of an
+/// Encodes the header of an item whose content has `length` bytes. `variant` is the kind of an
 /// entry, or 1 for a local record that is only carried over, and otherwise 0. A local record has no
 /// index or term, so both are 0.
-fn record_header(
+fn item_header(
     kind: u8,
     variant: u8,
     length: usize,
     index: u64,
     term: u64,
-) -> [u8; RECORD_HEADER_BYTES] {
-    let mut out = [0; RECORD_HEADER_BYTES];
+) -> [u8; ITEM_HEADER_BYTES] {
+    let mut out = [0; ITEM_HEADER_BYTES];
     out[0] = kind;
     out[1] = variant;
     out[4..8].copy_from_slice(&(length as u32).to_le_bytes());
@@ -298,9 +298,9 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// The size of a batch header, excluding the preceding stamp.
 pub(super) const BATCH_HEADER_BYTES: usize = 56;
-/// The size of a record header.
-const RECORD_HEADER_BYTES: usize = 24;
-/// The size of the content of a hard state record.
+/// The size of an item header.
+const ITEM_HEADER_BYTES: usize = 24;
+/// The size of the content of a hard state item.
 const VOTE_BYTES: usize = 8;
 /// The offset of the batch checksum in the batch's first sector.
 const CRC_AT: usize = STAMP + 52;
@@ -308,7 +308,7 @@ const CRC_AT: usize = STAMP + 52;
 const _: () = assert!(BATCH_HEADER_BYTES < PAYLOAD_BYTES);
 /// The format version of all files in a store.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// The maximum total size of the records in one batch. It fits into the 32 bits of `body_bytes`.
+/// The maximum total size of the items in one batch. It fits into the 32 bits of `body_bytes`.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 31;
 
 const SEGMENT_MAGIC: &[u8; 4] = b"QRS1";

@@ -26,9 +26,9 @@ pub(super) fn write(
 }
 
 /// Returns the last LSN that was recorded during the store's previous boot, which `manifest` still
-/// names, or 0 if there is no valid record.
+/// names, or 0 if there is no valid watermark.
 ///
-/// A record from another boot is ignored, because a release that does not maintain the watermark
+/// A watermark from another boot is ignored, because a release that does not maintain the watermark
 /// may have truncated the log since.
 pub(super) fn read(lock: &dyn FsFile, dir: &Path, manifest: &Manifest) -> Result<u64, WalError> {
     let mut bytes = [0; BYTES];
@@ -49,5 +49,5 @@ fn encode(manifest: &Manifest, lsn: u64) -> [u8; BYTES] {
 }
 
 const LSN_AT: usize = 32;
-/// The size of the record: the store id, the boot, the LSN and a checksum.
+/// The size of the watermark: the store id, the boot, the LSN and a checksum.
 const BYTES: usize = 44;

@@ -235,12 +235,12 @@ impl Body {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Hello(hello) => put(out, &hello.to_record()),
+            Self::Hello(hello) => put(out, &hello.to_proto()),
             Self::Refused { reason, known, promise, answers } => put(
                 out,
                 &proto::Refused {
                     reason: reason.code(),
-                    known: known.map(Pin::to_record),
+                    known: known.map(Pin::to_proto),
                     term: promise.term,
                     vote: promise.vote,
                     index: promise.index,
@@ -254,7 +254,7 @@ impl Body {
             }
             &Self::ReadIndex { ref context, is_deferrable, promise } => {
                 let context = Bytes::copy_from_slice(context);
-                let promise = promise.map(PermitPromise::to_record);
+                let promise = promise.map(PermitPromise::to_proto);
                 put(out, &proto::ReadIndex { context, is_deferrable, promise });
             }
             Self::ReadIndexReply { context, index, term, stalled_bytes, permit } => put(
@@ -264,7 +264,7 @@ impl Body {
                     index: *index,
                     term: *term,
                     stalled_bytes: *stalled_bytes,
-                    permit: permit.map(PermitNotice::to_record),
+                    permit: permit.map(PermitNotice::to_proto),
                 },
             ),
             Self::SnapshotOffer { index, term } => {
@@ -316,20 +316,20 @@ impl Body {
             }
             Self::ChangeRefused { context, why } => {
                 let context = Bytes::copy_from_slice(context);
-                let mut record = proto::ChangeRefused { context, ..Default::default() };
+                let mut proto = proto::ChangeRefused { context, ..Default::default() };
                 if let Some(why) = why {
-                    record.reason = Some(why.reason);
-                    record.node = why.node;
-                    record.number = why.number;
-                    record.silent = nodes_to_bytes(&why.silent);
+                    proto.reason = Some(why.reason);
+                    proto.node = why.node;
+                    proto.number = why.number;
+                    proto.silent = nodes_to_bytes(&why.silent);
                 }
-                put(out, &record);
+                put(out, &proto);
             }
             Self::TransferAsk { to, term, number } => {
                 put(out, &proto::TransferAsk { to: to.as_u64(), term: *term, number: *number });
             }
             Self::PeerProbe(probe) => {
-                let record = proto::PeerProbe {
+                let proto = proto::PeerProbe {
                     lineage: Bytes::copy_from_slice(probe.lineage.as_bytes()),
                     is_response: probe.is_response,
                     is_restored: probe.is_restored,
@@ -338,7 +338,7 @@ impl Body {
                     lacks_leader: probe.lacks_leader,
                     keeps_learner: probe.keeps_learner,
                 };
-                put(out, &record);
+                put(out, &proto);
             }
             // `encode` handles all other variants itself.
             _ => {}
@@ -348,12 +348,12 @@ impl Body {
     /// Decodes a body of the given [`kind`](Self::kind).
     pub(super) fn decode(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
-            1 => Self::Hello(Hello::from_record(parse(bytes, "hello")?)?),
+            1 => Self::Hello(Hello::from_proto(parse(bytes, "hello")?)?),
             2 => {
-                let record: proto::Refused = parse(bytes, "refused")?;
-                let reason = Refusal::from_code(record.reason)?;
-                let proto::Refused { known, term, vote, index, answers, .. } = record;
-                let known = known.map(Pin::from_record).transpose()?;
+                let proto: proto::Refused = parse(bytes, "refused")?;
+                let reason = Refusal::from_code(proto.reason)?;
+                let proto::Refused { known, term, vote, index, answers, .. } = proto;
+                let known = known.map(Pin::from_proto).transpose()?;
                 Self::Refused {
                     reason,
                     known,
@@ -361,45 +361,45 @@ impl Body {
                     answers,
                 }
             }
-            3 => Self::Raft(RaftMessage::from_record(parse(bytes, "raft")?)?),
+            3 => Self::Raft(RaftMessage::from_proto(parse(bytes, "raft")?)?),
             4 => {
                 let proto::Forward { commands, term, number } = parse(bytes, "forward")?;
                 Self::Forward(Forward { commands, term, number })
             }
             5 => {
-                let record: proto::ReadIndex = parse(bytes, "read index")?;
-                let context = context_from_bytes(&record.context)?;
-                let promise = record.promise.map(PermitPromise::from_record);
-                Self::ReadIndex { context, is_deferrable: record.is_deferrable, promise }
+                let proto: proto::ReadIndex = parse(bytes, "read index")?;
+                let context = context_from_bytes(&proto.context)?;
+                let promise = proto.promise.map(PermitPromise::from_proto);
+                Self::ReadIndex { context, is_deferrable: proto.is_deferrable, promise }
             }
             6 => {
-                let record: proto::ReadIndexReply = parse(bytes, "read index reply")?;
-                let context = context_from_bytes(&record.context)?;
-                let proto::ReadIndexReply { index, term, stalled_bytes, permit, .. } = record;
-                let permit = permit.map(PermitNotice::from_record);
+                let proto: proto::ReadIndexReply = parse(bytes, "read index reply")?;
+                let context = context_from_bytes(&proto.context)?;
+                let proto::ReadIndexReply { index, term, stalled_bytes, permit, .. } = proto;
+                let permit = permit.map(PermitNotice::from_proto);
                 Self::ReadIndexReply { context, index, term, stalled_bytes, permit }
             }
             7 => {
-                let record: proto::SnapshotOffer = parse(bytes, "snapshot offer")?;
-                Self::SnapshotOffer { index: record.index, term: record.term }
+                let proto: proto::SnapshotOffer = parse(bytes, "snapshot offer")?;
+                Self::SnapshotOffer { index: proto.index, term: proto.term }
             }
             8 => {
-                let record: proto::SnapshotPull = parse(bytes, "snapshot pull")?;
-                Self::SnapshotPull { index: record.index, term: record.term, offset: record.offset }
+                let proto: proto::SnapshotPull = parse(bytes, "snapshot pull")?;
+                Self::SnapshotPull { index: proto.index, term: proto.term, offset: proto.offset }
             }
             9 => {
-                let record: proto::SnapshotChunk = parse(bytes, "snapshot chunk")?;
+                let proto: proto::SnapshotChunk = parse(bytes, "snapshot chunk")?;
                 Self::SnapshotChunk(Chunk {
-                    index: record.index,
-                    term: record.term,
-                    offset: record.offset,
-                    bytes: record.bytes,
-                    crc: record.crc,
+                    index: proto.index,
+                    term: proto.term,
+                    offset: proto.offset,
+                    bytes: proto.bytes,
+                    crc: proto.crc,
                 })
             }
             10 => {
-                let record: proto::SnapshotStaged = parse(bytes, "snapshot staged")?;
-                Self::SnapshotStaged { index: record.index, term: record.term, crc: record.crc }
+                let proto: proto::SnapshotStaged = parse(bytes, "snapshot staged")?;
+                Self::SnapshotStaged { index: proto.index, term: proto.term, crc: proto.crc }
             }
             // See `kind` for the variants that have these numbers.
             11..=16 => return Self::decode_verification(kind, bytes),
@@ -414,30 +414,29 @@ impl Body {
     fn decode_membership(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             17 => {
-                let record: proto::ChangeAsk = parse(bytes, "change ask")?;
-                let proto::ChangeAsk { change, term, number, force } = record;
+                let proto: proto::ChangeAsk = parse(bytes, "change ask")?;
+                let proto::ChangeAsk { change, term, number, force } = proto;
                 Self::ChangeAsk(ChangeAsk { change, term, number, force })
             }
             20 => {
-                let record: proto::PeerProbe = parse(bytes, "peer probe")?;
-                let lineage = record.lineage[..].try_into().map(Lineage::from_bytes);
+                let proto: proto::PeerProbe = parse(bytes, "peer probe")?;
+                let lineage = proto.lineage[..].try_into().map(Lineage::from_bytes);
                 Self::PeerProbe(PeerProbe {
                     lineage: lineage.map_err(|_| FrameError::Field { field: "lineage" })?,
-                    is_response: record.is_response,
-                    is_restored: record.is_restored,
-                    is_joining: record.is_joining,
-                    only_joins: record.only_joins,
-                    lacks_leader: record.lacks_leader,
-                    keeps_learner: record.keeps_learner,
+                    is_response: proto.is_response,
+                    is_restored: proto.is_restored,
+                    is_joining: proto.is_joining,
+                    only_joins: proto.only_joins,
+                    lacks_leader: proto.lacks_leader,
+                    keeps_learner: proto.keeps_learner,
                 })
             }
             18 => {
-                let record: proto::ChangeRefused = parse(bytes, "change refused")?;
-                let proto::ChangeRefused { node, number, .. } = record;
-                let silent = nodes_from_bytes(&record.silent)?;
-                let why =
-                    record.reason.map(|reason| ChangeRefusal { reason, node, number, silent });
-                Self::ChangeRefused { context: context_from_bytes(&record.context)?, why }
+                let proto: proto::ChangeRefused = parse(bytes, "change refused")?;
+                let proto::ChangeRefused { node, number, .. } = proto;
+                let silent = nodes_from_bytes(&proto.silent)?;
+                let why = proto.reason.map(|reason| ChangeRefusal { reason, node, number, silent });
+                Self::ChangeRefused { context: context_from_bytes(&proto.context)?, why }
             }
             // The only remaining kind is 19.
             _ => {
@@ -452,32 +451,32 @@ impl Body {
     fn decode_verification(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             11 => {
-                let record: proto::DigestReport = parse(bytes, "digest report")?;
-                let proto::DigestReport { index, version, digest } = record;
+                let proto: proto::DigestReport = parse(bytes, "digest report")?;
+                let proto::DigestReport { index, version, digest } = proto;
                 Self::DigestReport(DigestReport { index, version, digest })
             }
             12 => Self::DigestAsk { index: parse::<proto::DigestAsk>(bytes, "digest ask")?.index },
             13 => {
-                let record: proto::MarksAsk = parse(bytes, "marks ask")?;
-                Self::MarksAsk { after: Zxid::new(record.after) }
+                let proto: proto::MarksAsk = parse(bytes, "marks ask")?;
+                Self::MarksAsk { after: Zxid::new(proto.after) }
             }
             14 => {
-                let record: proto::Marks = parse(bytes, "marks")?;
-                let after = Zxid::new(record.after);
-                Self::Marks { after, items: marks_from_bytes(after, &record.items)? }
+                let proto: proto::Marks = parse(bytes, "marks")?;
+                let after = Zxid::new(proto.after);
+                Self::Marks { after, items: marks_from_bytes(after, &proto.items)? }
             }
             15 => Self::StateAsk { index: parse::<proto::StateAsk>(bytes, "state ask")?.index },
             // The only remaining kind is 16.
             _ => {
-                let record: proto::StateOffer = parse(bytes, "state offer")?;
-                Self::StateOffer { index: record.index, term: record.term }
+                let proto: proto::StateOffer = parse(bytes, "state offer")?;
+                Self::StateOffer { index: proto.index, term: proto.term }
             }
         })
     }
 }
 
-fn put(out: &mut Vec<u8>, record: &impl prost::Message) {
-    record.encode_raw(out);
+fn put(out: &mut Vec<u8>, proto: &impl prost::Message) {
+    proto.encode_raw(out);
 }
 
 /// Decodes a protobuf message. `field` names it in the error.

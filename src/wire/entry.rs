@@ -71,7 +71,7 @@ impl HardState {
 }
 
 impl LogEntry {
-    pub(super) fn to_record(&self) -> proto::LogRecord {
+    pub(super) fn to_proto(&self) -> proto::LogRecord {
         let kind = match self.kind {
             EntryKind::Normal => 0,
             EntryKind::Membership => 1,
@@ -83,20 +83,20 @@ impl LogEntry {
     pub(super) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut entries = Vec::new();
         while bytes.has_remaining() {
-            // An empty record takes 1 byte on the wire but 56 in memory, so limit the count too.
+            // An empty item takes 1 byte on the wire but 56 in memory, so limit the count too.
             if entries.len() == ENTRIES_MAX {
                 return Err(FrameError::Field { field: "number of entries" });
             }
-            let record = proto::LogRecord::decode_length_delimited(&mut bytes)
+            let proto = proto::LogRecord::decode_length_delimited(&mut bytes)
                 .map_err(|_| FrameError::Field { field: "entries" })?;
-            let kind = match record.kind {
+            let kind = match proto.kind {
                 0 => EntryKind::Normal,
                 1 => EntryKind::Membership,
                 _ => {
                     return Err(FrameError::Field { field: "kind of entry" });
                 }
             };
-            entries.push(Self::new(record.index, record.term, kind, record.data));
+            entries.push(Self::new(proto.index, proto.term, kind, proto.data));
         }
         Ok(entries)
     }

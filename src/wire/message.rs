@@ -55,7 +55,7 @@ impl RaftMessage {
 
     /// Encodes the message, writing entries directly into `out` so that their data is copied once.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let record = proto::RaftRecord {
+        let proto = proto::RaftRecord {
             kind: self.kind,
             term: self.term,
             log_term: self.log_term,
@@ -63,7 +63,7 @@ impl RaftMessage {
             commit: self.commit,
             commit_term: self.commit_term,
             entries: Bytes::new(),
-            snapshot: self.snapshot.as_ref().map(SnapshotMeta::to_record),
+            snapshot: self.snapshot.as_ref().map(SnapshotMeta::to_proto),
             reject: self.reject,
             reject_hint: self.reject_hint,
             context: self.context.clone(),
@@ -72,45 +72,45 @@ impl RaftMessage {
             durable: self.durable,
             needed_after: self.needed_after,
         };
-        record.encode_raw(out);
+        proto.encode_raw(out);
         if self.entries.is_empty() {
             return;
         }
 
         // Protobuf allows fields in any order, so the omitted `entries` can follow the others.
-        let records: Vec<proto::LogRecord> = self.entries.iter().map(LogEntry::to_record).collect();
-        let sizes = records.iter().map(proto::LogRecord::encoded_len);
+        let protos: Vec<proto::LogRecord> = self.entries.iter().map(LogEntry::to_proto).collect();
+        let sizes = protos.iter().map(proto::LogRecord::encoded_len);
         let bytes: usize = sizes.map(|size| size + encoded_len_varint(size as u64)).sum();
         encode_key(RAFT_ENTRIES_TAG, WireType::LengthDelimited, out);
         encode_varint(bytes as u64, out);
-        for record in &records {
-            put_delimited(out, record);
+        for proto in &protos {
+            put_delimited(out, proto);
         }
     }
 
-    pub(super) fn from_record(record: proto::RaftRecord) -> Result<Self, FrameError> {
+    pub(super) fn from_proto(proto: proto::RaftRecord) -> Result<Self, FrameError> {
         Ok(Self {
-            kind: record.kind,
-            term: record.term,
-            log_term: record.log_term,
-            index: record.index,
-            commit: record.commit,
-            commit_term: record.commit_term,
-            entries: LogEntry::decode_all(record.entries)?,
-            snapshot: record.snapshot.map(SnapshotMeta::from_record).transpose()?,
-            reject: record.reject,
-            reject_hint: record.reject_hint,
-            context: record.context,
-            priority: record.priority,
-            request_snapshot: record.request_snapshot,
-            durable: record.durable,
-            needed_after: record.needed_after,
+            kind: proto.kind,
+            term: proto.term,
+            log_term: proto.log_term,
+            index: proto.index,
+            commit: proto.commit,
+            commit_term: proto.commit_term,
+            entries: LogEntry::decode_all(proto.entries)?,
+            snapshot: proto.snapshot.map(SnapshotMeta::from_proto).transpose()?,
+            reject: proto.reject,
+            reject_hint: proto.reject_hint,
+            context: proto.context,
+            priority: proto.priority,
+            request_snapshot: proto.request_snapshot,
+            durable: proto.durable,
+            needed_after: proto.needed_after,
         })
     }
 }
 
 impl SnapshotMeta {
-    pub(crate) fn to_record(&self) -> proto::SnapshotMeta {
+    pub(crate) fn to_proto(&self) -> proto::SnapshotMeta {
         proto::SnapshotMeta {
             index: self.index,
             term: self.term,
@@ -119,12 +119,12 @@ impl SnapshotMeta {
         }
     }
 
-    pub(crate) fn from_record(record: proto::SnapshotMeta) -> Result<Self, FrameError> {
+    pub(crate) fn from_proto(proto: proto::SnapshotMeta) -> Result<Self, FrameError> {
         Ok(Self {
-            index: record.index,
-            term: record.term,
-            voters: ids_from_bytes(&record.voters)?,
-            learners: ids_from_bytes(&record.learners)?,
+            index: proto.index,
+            term: proto.term,
+            voters: ids_from_bytes(&proto.voters)?,
+            learners: ids_from_bytes(&proto.learners)?,
         })
     }
 }

@@ -186,7 +186,8 @@ fn checksum(frame: &[u8]) -> u32 {
 pub(crate) fn record_bytes_max(limits: &crate::config::Limits) -> usize {
     let command_bytes = limits.pending_bytes_max.min(COMMAND_BYTES_MAX);
     // The last term is a generous allowance for the headers and fields around the commands.
-    command_bytes.max(limits.message_bytes_max).max(limits.entry_bytes_max) + 8 * RECORD_BYTES
+    command_bytes.max(limits.message_bytes_max).max(limits.entry_bytes_max)
+        + 8 * ITEM_OVERHEAD_BYTES
 }
 
 /// The size of the frame header.
@@ -197,11 +198,11 @@ const CHECKSUM_OFFSET: usize = 76;
 /// The maximum frame size under any configuration, since sender and receiver may have different
 /// limits. It fits the largest command, plus an allowance of 16 fields for the entry, the Raft
 /// message and the header around it.
-pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
+pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * ITEM_OVERHEAD_BYTES;
 /// The maximum command size: its payloads and paths, and the encoding overhead of the maximum
 /// numbers of guards and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
-    COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
+    COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * ITEM_OVERHEAD_BYTES;
 /// The maximum size of the payloads and paths in a command. Beyond the largest payload, it has room
 /// for the paths of any transaction that release 0.1 accepts: up to three for each guard and
 /// operation. A list operation has that many: its path, a prefix, and the name after which it
@@ -209,8 +210,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize =
 /// stays, because every member must be able to decode the command.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
     + (Release::FIRST_GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
-/// An upper bound on the encoding overhead of a field or a record.
-const RECORD_BYTES: usize = 128;
+/// An upper bound on the encoding overhead of a field or an item.
+const ITEM_OVERHEAD_BYTES: usize = 128;
 /// The version of the frame format.
 pub(crate) const FRAME_VERSION: u16 = 1;
 const MAGIC: &[u8; 4] = b"QRF1";

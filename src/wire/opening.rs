@@ -113,11 +113,11 @@ pub(crate) enum Refusal {
 }
 
 impl Hello {
-    pub(super) fn to_record(&self) -> proto::Hello {
+    pub(super) fn to_proto(&self) -> proto::Hello {
         // An encoded pin takes less than 64 bytes.
         let mut pins = Vec::with_capacity(self.pins.len() * 64);
         for pin in &self.pins {
-            put_delimited(&mut pins, &pin.to_record());
+            put_delimited(&mut pins, &pin.to_proto());
         }
         proto::Hello {
             bootstrap: self.bootstrap,
@@ -125,7 +125,7 @@ impl Hello {
             founded: self.founded,
             pins: pins.into(),
             reply: self.reply,
-            opening: Some(self.opening.to_record()),
+            opening: Some(self.opening.to_proto()),
             receiver: match self.receiver {
                 Some(store) => Bytes::copy_from_slice(store.as_bytes()),
                 None => Bytes::new(),
@@ -138,8 +138,8 @@ impl Hello {
         }
     }
 
-    pub(super) fn from_record(record: proto::Hello) -> Result<Self, FrameError> {
-        let receiver = match &record.receiver[..] {
+    pub(super) fn from_proto(proto: proto::Hello) -> Result<Self, FrameError> {
+        let receiver = match &proto.receiver[..] {
             [] => None,
             bytes => {
                 let store =
@@ -148,24 +148,24 @@ impl Hello {
             }
         };
         Ok(Self {
-            bootstrap: record.bootstrap,
-            founder: record.founder,
-            founded: record.founded,
-            pins: Pin::decode_all(record.pins)?,
-            reply: record.reply,
-            opening: Opening::from_record(record.opening.unwrap_or_default())?,
+            bootstrap: proto.bootstrap,
+            founder: proto.founder,
+            founded: proto.founded,
+            pins: Pin::decode_all(proto.pins)?,
+            reply: proto.reply,
+            opening: Opening::from_proto(proto.opening.unwrap_or_default())?,
             receiver,
-            release: Release::from_field(record.release),
-            disk_full: record.disk_full,
-            member_since_ms: record.member_since_ms,
-            agrees: record.agrees,
-            answers: record.answers,
+            release: Release::from_field(proto.release),
+            disk_full: proto.disk_full,
+            member_since_ms: proto.member_since_ms,
+            agrees: proto.agrees,
+            answers: proto.answers,
         })
     }
 }
 
 impl Opening {
-    pub(super) fn to_record(&self) -> proto::Opening {
+    pub(super) fn to_proto(&self) -> proto::Opening {
         proto::Opening {
             earlier: self.before.to_bytes(),
             since: self.before.since,
@@ -176,8 +176,8 @@ impl Opening {
         }
     }
 
-    pub(super) fn from_record(record: proto::Opening) -> Result<Self, FrameError> {
-        let proto::Opening { earlier, since, term, vote, last_index, recovering } = record;
+    pub(super) fn from_proto(proto: proto::Opening) -> Result<Self, FrameError> {
+        let proto::Opening { earlier, since, term, vote, last_index, recovering } = proto;
         let before = Openings::from_bytes(&earlier, since);
         let before = before.ok_or(FrameError::Field { field: "earlier boots" })?;
         Ok(Self { before, term, vote, last_index, recovering })
@@ -213,7 +213,7 @@ impl Openings {
         if self.earlier.len() > EARLIER_MAX {
             let evicted = self.earlier.remove(0);
             // `since` must not go back. It may already exceed the evicted counter: it is raised
-            // when opening the store cuts a damaged tail off the log, because the record of a boot
+            // when opening the store cuts a damaged tail off the log, because the entry for a boot
             // may be lost with that tail.
             self.since = self.since.max(evicted.counter.saturating_add(1));
         }
@@ -242,7 +242,7 @@ impl DurablePromise {
 }
 
 impl Pin {
-    pub(crate) fn to_record(self) -> proto::PinRecord {
+    pub(crate) fn to_proto(self) -> proto::PinRecord {
         proto::PinRecord {
             node: self.node.as_u64(),
             store: Bytes::copy_from_slice(self.incarnation.store.as_bytes()),
@@ -251,12 +251,12 @@ impl Pin {
         }
     }
 
-    pub(crate) fn from_record(record: proto::PinRecord) -> Result<Self, FrameError> {
+    pub(crate) fn from_proto(proto: proto::PinRecord) -> Result<Self, FrameError> {
         let invalid = FrameError::Field { field: "pin" };
-        let store = <[u8; 16]>::try_from(&record.store[..]).map_err(|_| invalid)?;
-        let boot = Boot { counter: record.boot, nonce: record.nonce };
+        let store = <[u8; 16]>::try_from(&proto.store[..]).map_err(|_| invalid)?;
+        let boot = Boot { counter: proto.boot, nonce: proto.nonce };
         Ok(Self {
-            node: NodeId::new(record.node).ok_or(invalid)?,
+            node: NodeId::new(proto.node).ok_or(invalid)?,
             incarnation: Incarnation { store: StoreId::from_bytes(store), boot },
         })
     }
@@ -269,9 +269,9 @@ impl Pin {
     pub(crate) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut pins = Vec::with_capacity(bytes.len() / PIN_BYTES_MIN);
         while bytes.has_remaining() {
-            let record = proto::PinRecord::decode_length_delimited(&mut bytes)
+            let proto = proto::PinRecord::decode_length_delimited(&mut bytes)
                 .map_err(|_| FrameError::Field { field: "pins" })?;
-            pins.push(Self::from_record(record)?);
+            pins.push(Self::from_proto(proto)?);
         }
         Ok(pins)
     }

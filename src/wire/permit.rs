@@ -34,7 +34,7 @@ pub(crate) struct PermitPromise {
 }
 
 impl PermitNotice {
-    pub(super) fn to_record(self) -> proto::PermitNotice {
+    pub(super) fn to_proto(self) -> proto::PermitNotice {
         proto::PermitNotice {
             setting_zxid: self.cluster_wait_zxid.as_u64(),
             remaining_us: as_micros(self.remaining),
@@ -42,21 +42,21 @@ impl PermitNotice {
         }
     }
 
-    pub(super) fn from_record(record: proto::PermitNotice) -> Self {
+    pub(super) fn from_proto(proto: proto::PermitNotice) -> Self {
         Self {
-            cluster_wait_zxid: Zxid::new(record.setting_zxid),
-            remaining: Duration::from_micros(record.remaining_us),
-            asked_at: record.asked_at_us.map(Duration::from_micros),
+            cluster_wait_zxid: Zxid::new(proto.setting_zxid),
+            remaining: Duration::from_micros(proto.remaining_us),
+            asked_at: proto.asked_at_us.map(Duration::from_micros),
         }
     }
 }
 
 impl PermitPromise {
-    pub(super) fn to_record(self) -> proto::PermitPromise {
+    pub(super) fn to_proto(self) -> proto::PermitPromise {
         proto::PermitPromise { term: self.term, asked_at_us: as_micros(self.asked_at) }
     }
 
-    pub(super) fn from_record(record: proto::PermitPromise) -> Self {
-        Self { term: record.term, asked_at: Duration::from_micros(record.asked_at_us) }
+    pub(super) fn from_proto(proto: proto::PermitPromise) -> Self {
+        Self { term: proto.term, asked_at: Duration::from_micros(proto.asked_at_us) }
     }
 }

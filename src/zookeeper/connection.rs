@@ -110,7 +110,7 @@ pub struct Connection {
     reconfig: Option<Reconfig>,
     /// The number of listings that the connection may start without waiting for its turn: any
     /// number if the owner does not schedule them, and otherwise one or none.
-    listing_permit: ListingAllowance,
+    listing_allowance: ListingAllowance,
     /// Whether this connection's responses and notifications wait in the listener's backlog, a
     /// queue for connections that get more notifications than one turn can pass on.
     lags: bool,
@@ -188,7 +188,7 @@ impl Connection {
             has_tried_sasl: false,
             accepts_reconfig: false,
             reconfig: None,
-            listing_permit: ListingAllowance::Any,
+            listing_allowance: ListingAllowance::Any,
             lags: false,
             holds_writes: false,
             is_replaceable: false,
@@ -578,10 +578,10 @@ impl Connection {
         if self.phase == Phase::Serving && self.must_wait() {
             return None;
         }
-        // `start_listing` grants the permit only when the next packet is a listing, so this packet
-        // uses it up.
-        if self.listing_permit == ListingAllowance::One {
-            self.listing_permit = ListingAllowance::None;
+        // `start_listing` grants the allowance only when the next packet is a listing, so this
+        // packet uses it up.
+        if self.listing_allowance == ListingAllowance::One {
+            self.listing_allowance = ListingAllowance::None;
         }
         self.complete_bytes = self.complete_bytes.saturating_sub(4 + length);
         self.input.advance(4);
@@ -599,7 +599,7 @@ impl Connection {
     /// because the connection processes nothing else while either is pending.
     fn must_wait(&self) -> bool {
         match self.next_op() {
-            Some(op) if op.is_listing() => self.listing_permit == ListingAllowance::None,
+            Some(op) if op.is_listing() => self.listing_allowance == ListingAllowance::None,
             Some(OpCode::Auth | OpCode::Reconfig) => !self.slots.is_empty(),
             // Closing a session is not held with other writes, because other clients may be waiting
             // for its locks.

@@ -53,7 +53,7 @@ use crate::{
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct StoreBuilder {
-    /// Encodes the znodes as the records of a snapshot.
+    /// Encodes the znodes as the items of a snapshot.
     assembler: Assembler,
     config: Config,
     parameters: Parameters,

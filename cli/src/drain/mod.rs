@@ -5,11 +5,11 @@
 //! the marker gives its *scope*. A marker below `/quorate/drained` covers the jobs that are open to
 //! all clients, and any other covers the subtree of its parent (docs/design/operating.md, "The
 //! authority for a drain"). A *claim* is the znode with which an instance holds or waits for a job.
-//! The *record* of a session is a znode with the name of its instance.
+//! The *report* of a session is a znode with the name of its instance.
 //!
-//! A *survey* is one reading of all jobs in a subtree, with their claims, the records and the
+//! A *survey* is one reading of all jobs in a subtree, with their claims, the reports and the
 //! markers. `Survey::hidden` counts the znodes that ACLs hide from it. `Survey::settled` first
-//! gives new sessions the time to write their records. `Placement` chooses the scopes.
+//! gives new sessions the time to write their reports. `Placement` chooses the scopes.
 
 mod placement;
 
@@ -66,7 +66,7 @@ impl Drain {
         let mut fleet = Fleet::new(cluster, cluster.client()?);
         let mut survey = Survey::settled(&mut fleet, &self.path)?;
         print::warn_of_unreadable(survey.hidden.count);
-        // The records of sessions name the instances. Without them, the command could tell neither
+        // The reports of sessions name the instances. Without them, the command could tell neither
         // which jobs to drain nor when they have moved.
         let movable = survey.jobs.iter().filter(|job| job.can_move());
         survey.instances.require_readable(movable.flat_map(Job::claims))?;
@@ -123,7 +123,7 @@ impl Drain {
     /// a job without any instance to run it.
     fn check(&self, survey: &Survey) -> Result<(), Failure> {
         let name = &self.name;
-        let is_known = survey.instances.records().any(|(_, record)| record.name == *name)
+        let is_known = survey.instances.reports().any(|(_, report)| report.name == *name)
             || survey.markers.iter().any(|marker| marker.name == *name);
         // If ACLs hide a part of the tree, the name may be there, so that error comes first.
         if !is_known {
@@ -134,14 +134,14 @@ impl Drain {
                  have none. --force drains an instance that starts later"
             )));
         }
-        // An owner without a record counts as available: it has no name by which it could be
+        // An owner without a report counts as available: it has no name by which it could be
         // drained. A placeholder, which stands in for an evicted claim, runs nothing. `job.drained`
         // has the names that are already drained of the job.
         let is_available = |claim: &Claim, job: &Job| {
-            let record = survey.instances.record_of(claim);
+            let report = survey.instances.report_of(claim);
             !claim.is_placeholder()
-                && record.is_none_or(|record| {
-                    record.name != *name && !job.drained.contains(&record.name)
+                && report.is_none_or(|report| {
+                    report.name != *name && !job.drained.contains(&report.name)
                 })
         };
         // Only this drain's own effect counts: the instance takes part in the job, is not drained
@@ -169,15 +169,15 @@ impl Drain {
         let movable = || survey.jobs.iter().filter(|job| job.can_move());
         let mut targets = Vec::new();
         for job in movable() {
-            let records = job.claims().filter_map(|claim| survey.instances.record_of(claim));
-            let own: Vec<_> = records.filter(|record| record.name == self.name).collect();
+            let reports = job.claims().filter_map(|claim| survey.instances.report_of(claim));
+            let own: Vec<_> = reports.filter(|report| report.name == self.name).collect();
             // Release 0.5 obeys only markers below `/quorate/drained`.
-            if own.iter().any(|record| record.version.starts_with("0.5.")) {
+            if own.iter().any(|report| report.version.starts_with("0.5.")) {
                 self.check_release_0_5(job, survey)?;
                 targets.push(Target::Release05(&job.path));
             }
             // Several instances may share the name, so a job can need both kinds of marker.
-            if own.iter().any(|record| !record.version.starts_with("0.5.")) {
+            if own.iter().any(|report| !report.version.starts_with("0.5.")) {
                 targets.push(Target::Current(&job.path));
             }
         }
@@ -223,7 +223,7 @@ impl Drain {
     }
 
     fn owns(&self, claim: &Claim, survey: &Survey) -> bool {
-        survey.instances.record_of(claim).is_some_and(|record| record.name == self.name)
+        survey.instances.report_of(claim).is_some_and(|report| report.name == self.name)
     }
 }
 

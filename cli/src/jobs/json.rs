@@ -58,19 +58,19 @@ fn problem(problem: &Problem) -> Value {
     })
 }
 
-/// Describes a holder, a waiter or a member. The fields are those of [`Claim`], and of the record
+/// Describes a holder, a waiter or a member. The fields are those of [`Claim`], and of the report
 /// in which its session names its process.
 fn claim(claim: &Claim, job: &Job, survey: &Survey) -> Value {
-    let record = survey.instances.record_of(claim);
+    let report = survey.instances.report_of(claim);
     let connection = claim.session.and_then(|session| survey.instances.connection(session));
     json!({
         "znode": claim.path.as_str(),
         "session": claim.session.map(|session| session.to_string()),
         "czxid": claim.czxid.as_u64().to_string(),
-        "name": record.map(|record| &record.name),
-        "host": record.map(|record| &record.host),
-        "pid": record.map(|record| record.pid),
-        "drained": record.is_some_and(|record| job.drained.contains(&record.name)),
+        "name": report.map(|report| &report.name),
+        "host": report.map(|report| &report.host),
+        "pid": report.map(|report| report.pid),
+        "drained": report.is_some_and(|report| job.drained.contains(&report.name)),
         "client": connection.map(|(kind, _)| kind_name(kind)),
         "address": connection.map(|(_, address)| address),
         "data": claim.data,

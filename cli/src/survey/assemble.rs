@@ -43,12 +43,16 @@ pub(super) fn jobs(client: &Client, mut index: Index) -> Result<Vec<Job>, Error>
     }
     // A semaphore that Curator has created has no data that names its kind, so it is recognized by
     // the names of its permits.
-    let has_permits = |(parent, claims): &(&Path, &Vec<Claim>)| {
+    let has_semaphore_permits = |(parent, claims): &(&Path, &Vec<Claim>)| {
         Part::parse(parent.name()) == Some(Part::Leases)
             && claims.iter().any(|claim| claim.path.name().contains("-lease-"))
     };
-    let semaphores: Vec<Path> =
-        index.claims.iter().filter(has_permits).filter_map(|(parent, _)| parent.parent()).collect();
+    let semaphores: Vec<Path> = index
+        .claims
+        .iter()
+        .filter(has_semaphore_permits)
+        .filter_map(|(parent, _)| parent.parent())
+        .collect();
     for path in semaphores {
         jobs.push(curator_semaphore(&path, None, &mut index)?);
     }
@@ -185,14 +189,14 @@ fn data_of(znode: &Znode) -> &[u8] {
     znode.as_ref().map_or(&[], |(data, _)| data)
 }
 
-/// Reads the data of the claims whose holders have no session record with their name. Other
+/// Reads the data of the claims whose holders have no session report with their name. Other
 /// libraries often store a host name there.
 pub(super) fn read_data(client: &Client, jobs: &mut [Job], instances: &Instances) {
     // The data of a schedule's claim is a message to the other candidates, and names no host.
     let holders = jobs.iter_mut().filter(|job| !matches!(job.kind, Kind::Schedule(_)));
     let holders = holders.flat_map(|job| &mut job.holders);
     let unnamed: Vec<&mut Claim> =
-        holders.filter(|claim| instances.record_of(claim).is_none()).take(DATA_READS_MAX).collect();
+        holders.filter(|claim| instances.report_of(claim).is_none()).take(DATA_READS_MAX).collect();
     let paths: Vec<Path> = unnamed.iter().map(|claim| claim.path.clone()).collect();
     for (claim, znode) in unnamed.into_iter().zip(read_all(client, &paths).unwrap_or_default()) {
         // Another czxid means that the znode has been created again since the scan.
@@ -220,7 +224,7 @@ pub(super) fn read_all(client: &Client, paths: &[Path]) -> Result<Vec<Znode>, Er
 
 /// The number of reads in flight.
 const READS_MAX: usize = 64;
-/// The most claims whose data is read. Further holders without a record are shown by their sessions
+/// The most claims whose data is read. Further holders without a report are shown by their sessions
 /// alone.
 const DATA_READS_MAX: usize = 1_024;
 /// The number of characters of a claim's data that are kept to describe its holder.

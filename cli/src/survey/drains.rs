@@ -1,6 +1,6 @@
 //! The drain *markers*, and the jobs for which they count. A marker is a znode that tells the
 //! instances with one name to give up jobs. An instance publishes its name in its
-//! session's *record*.
+//! session's *report*.
 //!
 //! A marker's place gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the
 //! jobs that are open to all clients. It has *authority* over a job only if everyone who could have
@@ -117,8 +117,8 @@ pub(super) fn apply(
     let mut acls = Acls::new(client);
     for job in jobs {
         let scopes = DrainScope::all_for(&job.path);
-        let records = job.claims().filter_map(|claim| instances.record_of(claim));
-        for name in BTreeSet::from_iter(records.map(|record| &record.name)) {
+        let reports = job.claims().filter_map(|claim| instances.report_of(claim));
+        for name in BTreeSet::from_iter(reports.map(|report| &report.name)) {
             let first = markers.partition_point(|marker| marker.name < *name);
             let of_name = markers[first..].iter_mut().take_while(|marker| marker.name == *name);
             let mut in_scope: Vec<_> =

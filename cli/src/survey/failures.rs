@@ -1,7 +1,7 @@
 //! The recent failures of leaders and partitions (docs/design/operating.md, "The last failure").
 //!
 //! A failure leaves up to two traces. The instance writes a znode with a TTL, which has the error.
-//! It also adds a line to its session's *record*, the znode in which it describes itself. That line
+//! It also adds a line to its session's *report*, the znode in which it describes itself. That line
 //! omits the error, and identifies the job only by the checksum of its path.
 
 use std::{
@@ -32,7 +32,7 @@ pub(super) struct Failing {
     pub(super) age: Duration,
     pub(super) partition: Option<u32>,
     pub(super) instance: String,
-    /// The name to display for the instance, with its host and process id if its record is the
+    /// The name to display for the instance, with its host and process id if its report is the
     /// source. It is escaped for a terminal.
     pub(super) label: String,
     /// The number of consecutive failures.
@@ -90,14 +90,14 @@ pub(super) fn read(
     instances: &Instances,
     now_ms: u64,
 ) -> Result<BTreeMap<Path, Failing>, Error> {
-    let mut found = from_records(jobs, instances, now_ms);
+    let mut found = from_reports(jobs, instances, now_ms);
     let paths: Vec<Path> = znodes.values().map(|znodes| latest(znodes).path.clone()).collect();
     for ((recipe, znodes), stored) in znodes.iter().zip(read_all(client, &paths)?) {
         let Some((data, stat)) = stored else { continue };
         let Some(failure) = LastFailure::parse(&data) else { continue };
-        // The znode has the error, so it replaces what the records say. Only their failed
+        // The znode has the error, so it replaces what the reports say. Only their failed
         // partitions are kept, because a partition's failure may have left no znode (see
-        // `from_records`).
+        // `from_reports`).
         let mut partitions = found.remove(recipe).map(|known| known.partitions).unwrap_or_default();
         partitions.extend(znodes.iter().filter_map(|znode| znode.job.partition()));
         let failing = Failing {
@@ -119,9 +119,9 @@ fn latest(znodes: &[FailureZnode]) -> &FailureZnode {
     znodes.iter().max_by_key(|znode| znode.stat.mzxid).expect("a recipe is listed for a znode")
 }
 
-/// Returns the failures in the records of sessions. They are the only trace if the instance runs
+/// Returns the failures in the reports of sessions. They are the only trace if the instance runs
 /// release 0.5, or if a quota or an ACL has refused the znode.
-fn from_records(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
+fn from_reports(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Path, Failing> {
     let recorded = instances.recent_failures(now_ms);
     let describe = |job: &Job| {
         let failures = recorded.get(&RecentFailure::checksum_of(&job.path))?;
@@ -129,7 +129,7 @@ fn from_records(jobs: &[Job], instances: &Instances, now_ms: u64) -> BTreeMap<Pa
         let failing = Failing {
             age: latest.age,
             partition: latest.partition,
-            instance: instances.record(*session)?.name.clone(),
+            instance: instances.report(*session)?.name.clone(),
             label: instances.label(Some(*session)),
             count: latest.count,
             message: None,

@@ -133,19 +133,19 @@ impl Index {
         let is_ephemeral = stat.owner.is_some();
         // This tests for the name of a claim in the queue of a lock or an election.
         let is_contender = Contender::parse(name).is_some();
-        // A permit of kazoo is named by a UUID, and its parent's data is the limit. An eviction may
-        // have replaced the permit with a *placeholder*: a znode with another name, which keeps the
-        // next holder out until the lease of the evicted one has ended.
-        let is_kazoo_permit = is_ephemeral
+        // A semaphore permit of kazoo is named by a UUID, and its parent's data is the limit. An
+        // eviction may have replaced the permit with a *placeholder*: a znode with another name,
+        // which keeps the next holder out until the lease of the evicted one has ended.
+        let is_kazoo_semaphore_permit = is_ephemeral
             && !is_contender
             && KAZOO_LIMIT_BYTES.contains(&parent_bytes)
             && (is_placeholder(&path, stat) || is_uuid(name));
-        if is_kazoo_permit {
+        if is_kazoo_semaphore_permit {
             self.candidates.insert(parent());
         }
         // The ephemeral children of a part are claims.
         let is_in_part = is_ephemeral && Part::parse(parent().name()).is_some();
-        if is_contender || is_kazoo_permit || is_in_part {
+        if is_contender || is_kazoo_semaphore_permit || is_in_part {
             self.claims.entry(parent()).or_default().push(Claim::new(path.clone(), stat));
         }
     }

@@ -1,7 +1,7 @@
 //! The names of the processes that own sessions.
 //!
-//! A service describes itself and its claims in a znode, its session's *record*
-//! (docs/design/operating.md, "The record of a session"). Other owners, such as ZooKeeper clients,
+//! A service describes itself and its claims in a znode, its session's *report*
+//! (docs/design/operating.md, "The report of a session"). Other owners, such as ZooKeeper clients,
 //! are known only by their connections.
 
 use std::{
@@ -20,13 +20,13 @@ use crate::{failure::Failure, fleet::Loads, format};
 
 #[derive(Default)]
 pub(crate) struct Instances {
-    /// Each record, with the time at which it was written.
-    records: BTreeMap<SessionId, (SessionRecord, u64)>,
+    /// Each report, with the time at which it was written.
+    reports: BTreeMap<SessionId, (SessionRecord, u64)>,
     /// The kind and the address of the connection that uses each session.
     connections: BTreeMap<SessionId, (ClientKind, String)>,
-    /// Whether an ACL hides the list of records.
+    /// Whether an ACL hides the list of reports.
     are_all_hidden: bool,
-    /// The names of the records that are listed, but that an ACL hides.
+    /// The names of the reports that are listed, but that an ACL hides.
     hidden: BTreeSet<String>,
 }
 
@@ -41,27 +41,27 @@ impl Instances {
         };
         let hidden = children.iter().filter(|child| child.stat.is_none());
         let hidden = hidden.map(|child| child.name.clone()).collect();
-        let records = children.into_iter().filter_map(|child| {
+        let reports = children.into_iter().filter_map(|child| {
             let stat = child.stat?;
             // An owner is a lease, and a session's own lease has the session's number.
             let session = SessionId::new(stat.owner?.as_u64())?;
             // Any client can create a znode there, but cannot make another's session own it. A
-            // record is thus genuine if it is named after its owner.
+            // report is thus genuine if it is named after its owner.
             if SessionRecord::path(session).name() != child.name {
                 return None;
             }
-            let record = SessionRecord::parse(&child.data?)?;
-            Some((session, (record, stat.mtime_ms)))
+            let report = SessionRecord::parse(&child.data?)?;
+            Some((session, (report, stat.mtime_ms)))
         });
-        Ok(Self { records: records.collect(), hidden, ..Self::default() })
+        Ok(Self { reports: reports.collect(), hidden, ..Self::default() })
     }
 
-    /// Returns whether an ACL hides the record that `session` may have.
+    /// Returns whether an ACL hides the report that `session` may have.
     pub(crate) fn is_hidden(&self, session: SessionId) -> bool {
         self.are_all_hidden || self.hidden.contains(&session.to_string())
     }
 
-    /// Fails if an ACL hides the record of the owner of one of `claims`. A command would otherwise
+    /// Fails if an ACL hides the report of the owner of one of `claims`. A command would otherwise
     /// mistake that owner for one without a name.
     pub(crate) fn require_readable<'a>(
         &self,
@@ -86,20 +86,20 @@ impl Instances {
         }
     }
 
-    pub(crate) fn records(&self) -> impl Iterator<Item = (SessionId, &SessionRecord)> {
-        self.records.iter().map(|(session, (record, _))| (*session, record))
+    pub(crate) fn reports(&self) -> impl Iterator<Item = (SessionId, &SessionRecord)> {
+        self.reports.iter().map(|(session, (report, _))| (*session, report))
     }
 
-    pub(crate) fn record(&self, session: SessionId) -> Option<&SessionRecord> {
-        self.records.get(&session).map(|(record, _)| record)
+    pub(crate) fn report(&self, session: SessionId) -> Option<&SessionRecord> {
+        self.reports.get(&session).map(|(report, _)| report)
     }
 
-    pub(crate) fn record_of(&self, claim: &Claim) -> Option<&SessionRecord> {
-        self.record(claim.session?)
+    pub(crate) fn report_of(&self, claim: &Claim) -> Option<&SessionRecord> {
+        self.report(claim.session?)
     }
 
     /// Returns how a session is connected, and its address. A survey collects these only if some
-    /// claim has no record.
+    /// claim has no report.
     pub(crate) fn connection(&self, session: SessionId) -> Option<(ClientKind, &str)> {
         self.connections.get(&session).map(|(kind, address)| (*kind, address.as_str()))
     }
@@ -107,7 +107,7 @@ impl Instances {
     /// Returns the best name for the owner of a session. It is safe on a terminal.
     pub(crate) fn label(&self, session: Option<SessionId>) -> String {
         let Some(session) = session else { return "a persistent znode".to_owned() };
-        if let Some(SessionRecord { name, host, pid, .. }) = self.record(session) {
+        if let Some(SessionRecord { name, host, pid, .. }) = self.report(session) {
             let host = (name != host).then(|| format::text(host, NAME_CHARS) + ", ");
             return format!(
                 "{} ({}pid {pid})",
@@ -132,7 +132,7 @@ impl Instances {
         if claim.is_placeholder() {
             return "(being evicted)".to_owned();
         }
-        // The survey reads the data of a holder's znode only if its session has no record. The data
+        // The survey reads the data of a holder's znode only if its session has no report. The data
         // is then shown as a hint to the owner.
         let data =
             claim.data.as_ref().map(|data| format!(" \"{}\"", format::text(data, NAME_CHARS)));
@@ -141,51 +141,51 @@ impl Instances {
 
     /// Returns whether `selector` is the name, `name:pid` or the id of a session.
     pub(crate) fn matches(&self, session: SessionId, selector: &str) -> bool {
-        let is_named = |record: &SessionRecord| {
-            selector == record.name || selector == format!("{}:{}", record.name, record.pid)
+        let is_named = |report: &SessionRecord| {
+            selector == report.name || selector == format!("{}:{}", report.name, report.pid)
         };
-        selector == session.to_string() || self.record(session).is_some_and(is_named)
+        selector == session.to_string() || self.report(session).is_some_and(is_named)
     }
 
-    /// Adds what the record of a holder says about its claim (docs/design/operating.md, "The age of
+    /// Adds what the report of a holder says about its claim (docs/design/operating.md, "The age of
     /// a claim").
     pub(super) fn describe(&self, claim: &mut Claim, job: &Path, now_ms: u64) {
-        let Some((record, written_ms)) =
-            claim.session.and_then(|session| self.records.get(&session))
+        let Some((report, written_ms)) =
+            claim.session.and_then(|session| self.reports.get(&session))
         else {
             return;
         };
-        // The ages in a record are as of the time at which it was written. `running` is the age of
+        // The ages in a report are as of the time at which it was written. `running` is the age of
         // a scheduled run, and `stalled` the time for which a job has blocked its task.
         let aged = |age: &Duration| age.saturating_add(since(*written_ms, now_ms));
-        claim.running = record.running.get(&claim.czxid).map(aged);
-        claim.stalled = record.stalled.get(&claim.czxid).map(aged);
+        claim.running = report.running.get(&claim.czxid).map(aged);
+        claim.stalled = report.stalled.get(&claim.czxid).map(aged);
         // Unless it is exact, `since_ms` is so far only the time at which the holder began to wait.
-        // The record's `held` has the time since the grant of each claim that had to wait.
+        // The report's `held` has the time since the grant of each claim that had to wait.
         if claim.is_exact {
             return;
         }
-        if let Some(age) = record.held.get(&claim.czxid) {
+        if let Some(age) = report.held.get(&claim.czxid) {
             claim.since_ms = written_ms.saturating_sub(format::millis(*age));
             claim.is_exact = true;
             return;
         }
         // `held` has no age for this claim, so it has either never waited or was just granted. A
-        // truncated record, or one of release 0.5, does not tell which, so the age stays inexact.
-        if record.is_truncated || record.version.starts_with("0.5.") {
+        // truncated report, or one of release 0.5, does not tell which, so the age stays inexact.
+        if report.is_truncated || report.version.starts_with("0.5.") {
             return;
         }
         // At a path where the service has waited (`contended`), a claim without an age was granted
-        // after the record was written, and is shown as new. Anywhere else, it was granted when its
+        // after the report was written, and is shown as new. Anywhere else, it was granted when its
         // znode was created.
-        claim.is_new = record.contended.contains(&RecentFailure::checksum_of(job));
+        claim.is_new = report.contended.contains(&RecentFailure::checksum_of(job));
         claim.is_exact = !claim.is_new;
     }
 
     pub(super) fn recent_failures(&self, now_ms: u64) -> Failures {
         let mut failures = Failures::new();
-        for (session, (record, written_ms)) in &self.records {
-            for failure in &record.failures {
+        for (session, (report, written_ms)) in &self.reports {
+            for failure in &report.failures {
                 let age = failure.age.saturating_add(since(*written_ms, now_ms));
                 if age < FAILURE_AGE_MAX {
                     let entry = (*session, RecentFailure { age, ..*failure });

@@ -2,7 +2,7 @@
 //! (docs/design/operating.md, "Discovery").
 //!
 //! A scan fills an `Index` with the znodes that may belong to jobs, and `assemble` confirms them.
-//! The *records* in which sessions describe themselves then name the owner of each *claim*, which
+//! The *reports* in which sessions describe themselves then name the owner of each *claim*, which
 //! is the znode of a holder or a waiter. A *marker* is a znode with which `quorate drain` tells an
 //! instance to give up jobs. kazoo is ZooKeeper's library for Python.
 
@@ -65,17 +65,17 @@ struct Scan {
 
 impl Survey {
     /// Takes a survey on which a command can act. If a claim is so new that its session may not
-    /// have written its record yet, it waits and takes another.
+    /// have written its report yet, it waits and takes another.
     pub(crate) fn settled(fleet: &mut Fleet<'_>, root: &Path) -> Result<Self, Failure> {
         let survey = Surveyor::new(root.clone()).survey(fleet)?;
         let is_new = |claim: &Claim| {
-            survey.instances.record_of(claim).is_none()
-                && claim.age(survey.now_ms).is_none_or(|age| age < RECORD_DELAY)
+            survey.instances.report_of(claim).is_none()
+                && claim.age(survey.now_ms).is_none_or(|age| age < REPORT_DELAY)
         };
         if !survey.jobs.iter().flat_map(Job::claims).any(is_new) {
             return Ok(survey);
         }
-        thread::sleep(RECORD_DELAY);
+        thread::sleep(REPORT_DELAY);
         Surveyor::new(root.clone()).survey(fleet)
     }
 
@@ -107,7 +107,7 @@ impl Surveyor {
     pub(crate) fn survey(&mut self, fleet: &mut Fleet<'_>) -> Result<Survey, Failure> {
         let client = fleet.client.clone();
         let mut instances = Instances::read(&client, Consistency::Linearizable)?;
-        // A record names a failed job only by the checksum of its path, which the scan resolves.
+        // A report names a failed job only by the checksum of its path, which the scan resolves.
         let mut index = Index::new(instances.failed_checksums());
         let scans_all = self.is_scan_due();
         if scans_all {
@@ -163,8 +163,8 @@ impl Surveyor {
             }
             job.problems = problems::find(job, &instances, failures.get(&job.path), now_ms);
         }
-        // An owner without a record is named by its connection, and by its claim's data.
-        if jobs.iter().flat_map(Job::claims).any(|claim| instances.record_of(claim).is_none()) {
+        // An owner without a report is named by its connection, and by its claim's data.
+        if jobs.iter().flat_map(Job::claims).any(|claim| instances.report_of(claim).is_none()) {
             // `loads` lists the connections. If this client may not read them, those owners are
             // shown by their sessions.
             if let Ok(loads) = fleet.loads() {
@@ -191,7 +191,7 @@ impl Surveyor {
         // A leader whose job has returned has left its election on purpose, so that is no vacancy.
         // `finished` has the czxids of the claims of such leaders.
         let finished: BTreeSet<&Zxid> =
-            instances.records().flat_map(|(_, record)| record.finished.keys()).collect();
+            instances.reports().flat_map(|(_, report)| report.finished.keys()).collect();
         self.elections.retain(|_, (claim, _)| !finished.contains(&*claim));
         let now = Instant::now();
         let mut vacant = self.elections.clone();
@@ -208,9 +208,9 @@ impl Surveyor {
 
 /// The interval of `jobs --watch` and of the page of `quorate ui`.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// The time after which a claim's session has a record, if it writes one at all. A service writes
-/// its record within half a second, and changes it at most once a second.
-const RECORD_DELAY: Duration = Duration::from_millis(1_500);
+/// The time after which a claim's session has a report, if it writes one at all. A service writes
+/// its report within half a second, and changes it at most once a second.
+const REPORT_DELAY: Duration = Duration::from_millis(1_500);
 /// The pause after a scan, in multiples of its duration. Scans thus take 2% of the time.
 const SCAN_PAUSE_FACTOR: u32 = 50;
 /// The size up to which a tree is cheap enough to scan for each survey.

@@ -1,11 +1,11 @@
-//! The conditions of a job that need an operator. A *record* is the znode in which a session
+//! The conditions of a job that need an operator. A *report* is the znode in which a session
 //! publishes the name of its instance.
 
 use std::time::Duration;
 
 use quorate::service::{ScheduleOutcome, operating::RunOutcome};
 
-use super::{Claim, Instances, Job, Kind, RECORD_DELAY, ScheduleState, failures::Failing};
+use super::{Claim, Instances, Job, Kind, REPORT_DELAY, ScheduleState, failures::Failing};
 use crate::format;
 
 pub(crate) struct Problem {
@@ -146,15 +146,15 @@ fn delay(schedule: &ScheduleState, running: Option<Duration>, now_ms: u64) -> Op
 }
 
 /// Finds a candidate that would run a paused schedule. Release 0.4 knows neither pauses nor the
-/// records that name instances, so a missing record is the evidence.
+/// reports that name instances, so a missing report is the evidence.
 fn ignored_pause(job: &Job, instances: &Instances, now_ms: u64) -> Option<String> {
-    // A missing record proves nothing if an ACL hides it, if the claim only stands in for one that
-    // is being evicted, or if the claim is so new that the record may still come.
+    // A missing report proves nothing if an ACL hides it, if the claim only stands in for one that
+    // is being evicted, or if the claim is so new that the report may still come.
     let is_nameless = |claim: &&Claim| {
-        instances.record_of(claim).is_none()
+        instances.report_of(claim).is_none()
             && claim.session.is_some_and(|session| !instances.is_hidden(session))
             && !claim.is_placeholder()
-            && claim.age(now_ms).is_none_or(|age| age >= RECORD_DELAY)
+            && claim.age(now_ms).is_none_or(|age| age >= REPORT_DELAY)
     };
     let candidate = instances.label_of(job.claims().find(is_nameless)?);
     Some(format!(
@@ -228,7 +228,7 @@ fn restarts(failing: &Failing) -> Problem {
 }
 
 fn name_of(claim: &Claim, instances: &Instances) -> Option<String> {
-    instances.record_of(claim).map(|record| record.name.clone())
+    instances.report_of(claim).map(|report| report.name.clone())
 }
 
 fn in_partition(partition: Option<u32>) -> String {

@@ -140,5 +140,5 @@ impl fmt::Debug for GatewayCell {
 }
 
 /// The most responses and changes that wait for the adapter. Beyond that the gateway ends, so that
-/// an adapter that has stalled cannot exhaust the memory.
+/// an adapter that has stopped reading cannot exhaust the memory.
 const EVENTS_MAX: usize = 1 << 20;

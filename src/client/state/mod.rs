@@ -3,7 +3,7 @@
 //! Nothing here imports a handle, a call or the mailbox. `tests/tidy` checks this.
 //!
 //! The *host* is the loop that executes the calls of handles: the `Host` of a member, or the
-//! `LinkLoop` of a remote client. A *cell* is a record that the host writes and handles read.
+//! `LinkLoop` of a remote client. A *cell* is a value that the host writes and handles read.
 
 pub(super) mod expiry;
 pub(crate) mod feed;

@@ -1,4 +1,4 @@
-//! Tests of the conversions between transactions and their protobuf records in the log.
+//! Tests of the conversions between transactions and their protobuf messages in the log.
 //!
 //! A *step* is an operation together with its null flag. *Null data* is ZooKeeper's absent data,
 //! which differs from empty data.
@@ -120,7 +120,7 @@ fn every_transaction_round_trips() {
     txns.extend(nulls());
     txns.extend(txns.clone().into_iter().map(Txn::for_zookeeper));
     for txn in txns {
-        assert_eq!(txn_from_record(Some(txn_to_record(&txn))), Ok(txn));
+        assert_eq!(txn_from_proto(Some(txn_to_proto(&txn))), Ok(txn));
     }
 }
 
@@ -128,10 +128,10 @@ fn every_transaction_round_trips() {
 #[test]
 fn unknown_and_invalid_operations_are_distinguished() {
     // A kind that this release does not know is decoded as `None`.
-    let record = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
-    assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
-    let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
-    assert_eq!(txn_from_record(Some(other(None))), Err(CommandError::UnknownKind));
+    let proto = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
+    assert_eq!(txn_from_proto(Some(proto(None))), Err(CommandError::UnknownKind));
+    let other = |kind| proto(Some(txn_record::Op::Other(proto::OpRecord { kind })));
+    assert_eq!(txn_from_proto(Some(other(None))), Err(CommandError::UnknownKind));
     // These operations have their own variant in `txn_record::Op`. Each transaction must have only
     // one encoding, so they are invalid inside `Other`.
     for op in [
@@ -139,13 +139,13 @@ fn unknown_and_invalid_operations_are_distinguished() {
         Op::Put { path: path("/a"), data: Bytes::new() },
         Op::DeleteIfPresent { path: path("/a") },
     ] {
-        let refused = txn_from_record(Some(other(Some(step_to_record(&op.into())))));
+        let refused = txn_from_proto(Some(other(Some(step_to_proto(&op.into())))));
         assert_eq!(refused, Err(CommandError::Field("op")));
     }
     // The known modes of a create are 0 to 8.
     let create = proto::CreateRecord { path: "/a".into(), mode: 9, ..Default::default() };
     let later = other(Some(op_record::Kind::Create(create)));
-    assert!(txn_from_record(Some(later)).is_err());
+    assert!(txn_from_proto(Some(later)).is_err());
     // The limit is for both branches together. The last argument counts the other branch's steps.
     let step = Step::from(Op::Exists { path: path("/a") });
     let many = vec![step; TXN_OPS_MAX as usize];
@@ -154,15 +154,15 @@ fn unknown_and_invalid_operations_are_distinguished() {
     assert_eq!(steps_from_bytes(bytes, 1), Err(CommandError::Field("operations")));
     // A TTL on a persistent znode (mode 0) is a combination that a later release may define.
     let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
-    let ttl = record(Some(txn_record::Op::Create(ttl)));
-    assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));
+    let ttl = proto(Some(txn_record::Op::Create(ttl)));
+    assert_eq!(txn_from_proto(Some(ttl)), Err(CommandError::UnknownKind));
     // The open ACL must be encoded as the flag `open` alone, so it is invalid as a list, and so is
     // that flag together with any list.
     for (open, acl) in [(false, Acl::open()), (true, Acl::open()), (true, Acl::creator())] {
         let acl = acl_to_bytes(&acl);
         let listed = proto::CreateRecord { path: "/a".into(), acl, open, ..Default::default() };
-        let listed = record(Some(txn_record::Op::Create(listed)));
-        assert_eq!(txn_from_record(Some(listed)), Err(CommandError::Field("acl")));
+        let listed = proto(Some(txn_record::Op::Create(listed)));
+        assert_eq!(txn_from_proto(Some(listed)), Err(CommandError::Field("acl")));
     }
     // A lease with mode 1 (ephemeral) or 5 (TTL), and the leased mode 7 without one (0), are
     // combinations that a later release may define. A lease id of 2^56 is invalid.
@@ -173,7 +173,7 @@ fn unknown_and_invalid_operations_are_distinguished() {
         (7, 1 << 56, CommandError::Field("lease")),
     ] {
         let leased = proto::CreateRecord { path: "/a".into(), mode, lease, ..Default::default() };
-        let leased = record(Some(txn_record::Op::Create(leased)));
-        assert_eq!(txn_from_record(Some(leased)), Err(error));
+        let leased = proto(Some(txn_record::Op::Create(leased)));
+        assert_eq!(txn_from_proto(Some(leased)), Err(error));
     }
 }

@@ -394,7 +394,7 @@ fn a_snapshot_and_the_entries_after_it_are_one_write() {
 /// Hazard C7.
 #[test]
 fn a_full_window_of_messages_in_flight_pauses_the_leader() {
-    // The leader waits while the window is full, and continues after a response.
+    // The leader waits while the append window is full, and continues after a response.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     // These are many more messages than the 16 that may be in flight.

@@ -33,7 +33,7 @@ fn reject(node: &mut Consensus, peer: u64, index: u64) {
 }
 
 /// Returns the number of appends that the leader sends to `peer` without an acknowledgement. It
-/// proposes more entries than the largest window.
+/// proposes more entries than the largest append window.
 fn window(node: &mut Consensus, peer: u64) -> usize {
     acknowledge_all(node, peer);
     let mut sent = Vec::new();

@@ -113,13 +113,13 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
         let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(data));
         append(2, (5, 2), 4, vec![entry])
     };
-    // These are protobuf `ConfChange` records, in which 0x10 precedes the type and 0x18 the node
-    // id: an invalid record, a missing node id, and an unknown type.
+    // These are protobuf `ConfChange` messages, in which 0x10 precedes the type and 0x18 the node
+    // id: an invalid message, a missing node id, and an unknown type.
     for data in [&b"\xff\xff"[..], b"\x10\x01", b"\x10\x07\x18\x04"] {
         let expected = Rejected::Misbehaving(Misbehaving::Entries);
         assert_eq!(judged(2, with(data)), expected);
     }
-    // An empty change is a no-op, and the second record adds the learner 4.
+    // An empty change is a no-op, and the second message adds the learner 4.
     follower().step(id(2), with(b"")).unwrap();
     follower().step(id(2), with(b"\x10\x02\x18\x04")).unwrap();
     // raft can decode the encoding of this module.

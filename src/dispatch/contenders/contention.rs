@@ -30,7 +30,7 @@ pub(super) struct Contention {
     pub(super) contender: Contender,
     /// Keeps the session open until the contender has left its queue.
     pub(super) session: Session,
-    /// The record from which guards and terms read the contender's position.
+    /// The state from which guards and terms read the contender's position.
     pub(super) ownership: Arc<Ownership>,
     /// The call that waits to become the holder. `None` once it has completed or was cancelled.
     pub(super) grant: Option<Promise<()>>,
@@ -41,7 +41,7 @@ pub(super) struct Contention {
     /// queue from which this host's contenders get their positions.
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue, because that
-    /// queue has failed, has stalled or lacks the contender's znode.
+    /// queue has failed, lags or lacks the contender's znode.
     pub(super) must_list_itself: bool,
     /// The number of periodic checks of the predecessor that were skipped because the contender was
     /// far back in the queue (see `sweep`).

@@ -302,7 +302,7 @@ impl Runners {
         self.sweep(endpoint, routes);
         self.dirty.append(&mut self.due_at_tick);
         // Contenders stop waiting for a shared queue that has not advanced since the last tick.
-        self.bypass_stalled_queues();
+        self.bypass_lagging_queues();
         for (id, refusal) in mem::take(&mut self.refusals) {
             self.handle_refusal(id, refusal, endpoint, routes);
         }

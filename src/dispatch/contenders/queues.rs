@@ -6,7 +6,7 @@
 //! drives.
 //!
 //! The shared queue is only a cache. A contender lists the queue itself if the cache has failed,
-//! has stalled or does not contain its znode.
+//! lags or does not contain its znode.
 //!
 //! A runner in `Runners::dirty` has its actions performed, and its state published, by the next
 //! `Runners::pump`.
@@ -33,7 +33,7 @@ pub(super) struct Queues {
     /// protects it from paths that were chosen to collide.
     groups: HashMap<Path, Group, RandomState>,
     /// The paths of the groups that may have unanswered requests. Each has the zxid of its shared
-    /// queue at the last tick, which shows whether the queue has stalled, or `None` if it had none
+    /// queue at the last tick, which shows whether the queue lags, or `None` if it had none
     /// yet.
     waiting: BTreeMap<Path, Option<Zxid>>,
 }
@@ -176,18 +176,18 @@ impl Runners {
 
     /// Makes contenders list their queue themselves if the shared queue has not advanced for a
     /// tick. An ACL may hide the events that the shared queue needs in order to catch up.
-    pub(super) fn bypass_stalled_queues(&mut self) {
-        let mut stalled = Vec::new();
+    pub(super) fn bypass_lagging_queues(&mut self) {
+        let mut lagging = Vec::new();
         self.queues.waiting.retain(|path, last_zxid| {
             let Some(group) = self.queues.groups.get_mut(path) else { return false };
             let zxid = group.queue.and_then(|id| self.running.get(&id)?.queue()?.zxid());
             let previous = mem::replace(last_zxid, zxid);
             if zxid.is_some() && zxid == previous {
-                stalled.extend(mem::take(&mut group.requests));
+                lagging.extend(mem::take(&mut group.requests));
             }
             !group.requests.is_empty()
         });
-        for request in stalled {
+        for request in lagging {
             self.bypass_queue(request.contender);
         }
     }

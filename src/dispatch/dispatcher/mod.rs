@@ -374,7 +374,8 @@ impl Dispatcher {
             return;
         }
         let contender = match start {
-            // A transaction has already created the znode, as for a permit or a partition.
+            // A transaction has already created the znode, as for a semaphore permit or a
+            // partition.
             Start::Adopt(znode) => Contender::holding(znode),
             Start::Join { layout, role, path, data } => {
                 // The random id lets the contender recognize its znode if the response to its

@@ -2,11 +2,11 @@
 //!
 //! Handing a write over and back costs two thread switches, so the loop's thread performs a lone
 //! write on a fast disk itself. Meanwhile it *parks* the loop: it leaves the `RunLoop` value in
-//! this queue, where the other thread, which stands by, can take it. If the write stalls, the
+//! this queue, where the other thread, which stands by, can take it. If the write hangs, the
 //! threads swap roles (docs/design/run-loop.md, "Lone writes").
 //!
 //! To *stand by* is to leave lone writes to the loop's thread, and to check at short intervals that
-//! none has stalled.
+//! none has hung.
 //!
 //! A write is *lone* if it is small and the member is otherwise idle. The *runner* owns the log,
 //! and is with whichever thread runs jobs.
@@ -132,14 +132,14 @@ impl Queue {
         state.run_loop.take()
     }
 
-    /// Gives the loop back to its original thread after a stalled write, if that thread is idle
+    /// Gives the loop back to its original thread after a hung write, if that thread is idle
     /// again. The result is then `None`, and this thread must call [`work`](Self::work). Otherwise
     /// the result is the loop, which this thread goes on running.
     ///
     /// Allocators keep memory for each thread, so the tree takes less if one thread modifies it.
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
-        // The other thread is still in its stalled write.
+        // The other thread is still in its hung write.
         if state.runner.is_none() {
             return Some(run_loop);
         }
@@ -162,7 +162,7 @@ impl Queue {
             self.stand_by(&mut state);
             self.await_jobs(&mut state);
 
-            // The loop is parked because its thread has stalled in a write, or is handing it back.
+            // The loop is parked because its thread has hung in a write, or is handing it back.
             // In the second case, that thread waits for this notification.
             if let Some(run_loop) = state.run_loop.take() {
                 self.changed.notify_one();
@@ -187,12 +187,12 @@ impl Queue {
         }
     }
 
-    /// Waits for as long as lone writes keep coming and none stalls.
+    /// Waits for as long as lone writes keep coming and none hangs.
     fn stand_by(&self, state: &mut MutexGuard<'_, State>) {
         while state.stands_by {
             let begun_before = state.lone_writes_begun;
             let waited = self.changed.wait_for(state, self.check_interval);
-            // If no write has begun for a whole interval, the last one has stalled, or the member
+            // If no write has begun for a whole interval, the last one has hung, or the member
             // has stopped writing.
             if waited.timed_out() && state.lone_writes_begun <= begun_before {
                 state.stands_by = false;
@@ -279,7 +279,7 @@ impl Writer {
     }
 }
 
-/// The number of the standby's checks in one tick. A stalled write blocks the loop for at most two
+/// The number of the standby's checks in one tick. A hung write blocks the loop for at most two
 /// check intervals, and so for at most a fifth of a tick.
 const CHECKS_PER_TICK: u32 = 10;
 /// The longest check interval. It is higher in unit tests, which also use a long tick, so that they

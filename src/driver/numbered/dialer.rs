@@ -30,7 +30,7 @@ pub struct Connection {
     pub answered_by: Option<NodeId>,
 }
 
-/// The record of the member ids that a server dials, and of their addresses.
+/// The member ids that a server dials, and their addresses.
 #[derive(Debug)]
 pub(super) struct Dialer {
     /// The id of this server's member.

@@ -1,5 +1,5 @@
-//! A process's record of its own permission to stop, and the release and renewal of that permission
-//! (docs/design/instances.md, "Permission to stop"). `stopping` has the request for it.
+//! A process's knowledge of its own permission to stop, and the release and renewal of that
+//! permission (docs/design/instances.md, "Permission to stop"). `stopping` has the request for it.
 //!
 //! The permission is the znode [`STOPPING`], whose data is the id of its *holder*. One voter at a
 //! time holds it, so that a rolling restart never loses the quorum. A guard on the znode's creation

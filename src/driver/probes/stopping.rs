@@ -100,7 +100,7 @@ impl<V: Voters> StopRequest<V> {
         }
 
         let result = self.obtain(id, permission).await;
-        // A stalled disk shows as a timeout, so the error names the actual cause.
+        // A hung disk shows as a timeout, so the error names the actual cause.
         if result.is_err() && self.is_disk_stalled().await {
             return Err(format!("{}; retry", Waiting::Disk));
         }

@@ -202,7 +202,7 @@ fn corruption_at_rest_stops_an_idle_node() {
     let first = names.iter().filter(full).min().expect("there are segments");
     let file = FsPath::new(DIR).join(first);
     let mut bytes = disks[1].contents(&file).expect("it is there");
-    // The first record of a segment starts at byte 512.
+    // The first item of a segment starts at byte 512.
     bytes[512 + 100] ^= 1;
     disks[1].put(&file, &bytes);
     let why = reason(&mut testbed, 2);

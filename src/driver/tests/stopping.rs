@@ -4,9 +4,9 @@
 //! if the *remainder*, which is the other voters, is a quorum.
 //!
 //! A `Testbed` runs hosts in virtual time: three with the ids 1 to 3, or the one of `sole_voter`.
-//! Its `finish` turns them until a future is ready. A `Permission` is one process's own record of
-//! whether it holds the permission. The znode is *stale* if it names a member whose process was not
-//! granted it.
+//! Its `finish` turns them until a future is ready. A `Permission` is one process's own knowledge
+//! of whether it holds the permission. The znode is *stale* if it names a member whose process was
+//! not granted it.
 
 use super::*;
 use crate::{

@@ -273,15 +273,15 @@ impl Controller {
     fn update_track_records(&mut self, now: Duration) {
         let Some(node) = &mut self.node else { return };
         let Some((status, _)) = &node.status else { return };
-        let records = &mut node.leader.track_records;
+        let track_records = &mut node.leader.track_records;
         // Only a leader knows which members keep up, so a follower assumes that all do.
         let leads = status.role == Role::Leader;
-        records.retain(|id| status.members.contains_key(&id));
+        track_records.retain(|id| status.members.contains_key(&id));
         for (&id, entry) in &status.members {
             let Some(location) = self.directory.get(id) else { continue };
             let is_synced = !leads || id == status.id || status.synced.contains(&id);
             let sighting = Sighting { boot: location.boot, is_voter: entry.voter, is_synced };
-            records.observe(id, sighting, now);
+            track_records.observe(id, sighting, now);
         }
     }
 

@@ -68,8 +68,7 @@ use crate::{
 pub(super) enum Action {
     /// Pass this request to the transport.
     Transport(TransportAction),
-    /// Start a node that bootstraps the cluster under this id. The `BootstrapApproval` is the
-    /// approval of the bootstrap check.
+    /// Start a node that bootstraps the cluster under this id.
     Bootstrap(NodeId, BootstrapApproval),
     /// Record durably that a cluster exists.
     RememberCluster,
@@ -325,14 +324,15 @@ impl Controller {
         let Some(current) = current else { return true };
         let Some(known) = self.status() else { return false };
         // These are the fields that can make work due. Others, such as the indexes, change with
-        // each write. `recovery` is the cluster wait, `is_stalled` says that nothing commits, `tie`
-        // that one of two voters has lost the other, and `synced` has the peers that keep up.
+        // each write. `recovery` is the cluster wait, `is_commit_overdue` says that nothing
+        // commits, `tie` that one of two voters has lost the other, and `synced` has the peers that
+        // keep up.
         known.term == current.term
             && known.leader == current.leader
             && known.release == current.release
             && known.recovery == current.recovery
             && known.waiting == current.waiting
-            && known.is_stalled == current.is_stalled
+            && known.is_commit_overdue == current.is_commit_overdue
             && known.tie == current.tie
             && known.confirmed_offer == current.confirmed_offer
             && known.peers == current.peers

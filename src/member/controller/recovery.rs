@@ -53,8 +53,8 @@ impl Controller {
         // anchor fails too, the anchor may be the cause: after one of two voters has restarted, the
         // other can commit again only through a tie-break, which needs the anchor. It forms no
         // quorum with the new process, which may be a copy whose original still runs.
-        let is_stalled = is_gated && status.is_stalled && !anchor.is_anchor_failing();
-        let is_paused = is_gated && !is_stalled;
+        let is_commit_overdue = is_gated && status.is_commit_overdue && !anchor.is_anchor_failing();
+        let is_paused = is_gated && !is_commit_overdue;
         // The cluster has automatic recovery and needs one, but the mark cannot be written.
         let cannot_recover =
             status.recovery.is_some() && status.leader.is_none() && anchor.is_anchor_failing();
@@ -62,8 +62,8 @@ impl Controller {
 
         self.report.for_node.is_record_stale = is_record_stale;
         self.report.waits_for_anchor = is_paused || cannot_recover;
-        if is_stalled {
-            self.report.waiting = Some(STALLED.to_owned());
+        if is_commit_overdue {
+            self.report.waiting = Some(CANNOT_COMMIT.to_owned());
         } else if is_paused && anchor.awaits_first_permit(now) {
             // At a slow anchor, each new leader pauses for a moment, even in a healthy update.
             self.report.waiting = Some("the new leader is renewing the anchor's record".to_owned());
@@ -165,6 +165,6 @@ fn describe_difference(
     )
 }
 
-const STALLED: &str = "the leader cannot commit, because too few voters can write: check their \
-    disks; unless that ends, the cluster recovers by itself";
+const CANNOT_COMMIT: &str = "the leader cannot commit, because too few voters can write: check \
+    their disks; unless that ends, the cluster recovers by itself";
 const IDLE: &str = "the last instance is stopping, and waits for a successor to take its tree";

@@ -190,7 +190,9 @@ impl Controller {
             Lifecycle::Discovering(_) => {
                 match self.discovery(now).decide() {
                     Decision::Wait(reason) => return self.waits_for_stranger().or(Some(reason)),
-                    Decision::Bootstrap(id, permit) => actions.push(Action::Bootstrap(id, permit)),
+                    Decision::Bootstrap(id, approval) => {
+                        actions.push(Action::Bootstrap(id, approval))
+                    }
                     Decision::Join(cluster) => actions.push(Action::Join(cluster)),
                 }
                 Some(STARTING.to_owned())

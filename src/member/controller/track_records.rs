@@ -40,10 +40,10 @@ impl TrackRecords {
         self.0.retain(|id, _| keeps(*id));
     }
 
-    /// Adds the latest state of a member to its record. A restart begins a new record.
+    /// Adds the latest state of a member to its track record. A restart begins a new track record.
     pub(super) fn observe(&mut self, id: NodeId, sighting: Sighting, now: Duration) {
         let Sighting { boot, is_voter, is_synced } = sighting;
-        let mut record = match self.0.get(&id) {
+        let mut track_record = match self.0.get(&id) {
             Some(known) if known.boot == boot => *known,
             _ => TrackRecord {
                 boot,
@@ -55,40 +55,42 @@ impl TrackRecords {
         };
 
         if is_voter {
-            record.unsteady_behind_at = None;
-        } else if record.is_voter {
+            track_record.unsteady_behind_at = None;
+        } else if track_record.is_voter {
             // The member has just been demoted.
-            if record.demoted_at.is_some_and(|earlier| now < earlier + RELAPSE) {
-                record.unsteady_behind_at = Some(now);
+            if track_record.demoted_at.is_some_and(|earlier| now < earlier + RELAPSE) {
+                track_record.unsteady_behind_at = Some(now);
             }
-            record.demoted_at = Some(now);
-        } else if let Some(behind_at) = record.unsteady_behind_at {
+            track_record.demoted_at = Some(now);
+        } else if let Some(behind_at) = track_record.unsteady_behind_at {
             if !is_synced {
-                record.unsteady_behind_at = Some(now);
+                track_record.unsteady_behind_at = Some(now);
             } else if now >= behind_at + PROBATION {
-                record.unsteady_behind_at = None;
+                track_record.unsteady_behind_at = None;
             }
         }
-        record.is_voter = is_voter;
-        self.0.insert(id, record);
+        track_record.is_voter = is_voter;
+        self.0.insert(id, track_record);
     }
 
     /// Returns the time since the member's current process was first observed.
     pub(super) fn running_for(&self, id: NodeId, now: Duration) -> Duration {
-        self.0.get(&id).map_or(Duration::ZERO, |record| now.saturating_sub(record.first_seen_at))
+        self.0
+            .get(&id)
+            .map_or(Duration::ZERO, |track_record| now.saturating_sub(track_record.first_seen_at))
     }
 
     /// Returns whether a learner is unsteady. Such a learner, for example one with a slow disk,
     /// would stall a cluster of two voters after each promotion, until the other voter has won a
     /// tie-break.
     pub(super) fn is_unsteady(&self, id: NodeId) -> bool {
-        self.0.get(&id).is_some_and(|record| record.unsteady_behind_at.is_some())
+        self.0.get(&id).is_some_and(|track_record| track_record.unsteady_behind_at.is_some())
     }
 
     /// Returns whether any learner is unsteady. The leader must then keep observing its members, to
     /// notice the end of the probation.
     pub(super) fn has_unsteady_learner(&self) -> bool {
-        self.0.values().any(|record| record.unsteady_behind_at.is_some())
+        self.0.values().any(|track_record| track_record.unsteady_behind_at.is_some())
     }
 }
 
@@ -106,12 +108,12 @@ mod tests {
     /// on, at which it is not unsteady.
     fn steady_at(sightings: &[(u64, (u64, bool, bool))]) -> u64 {
         let id = NodeId::new(1).unwrap();
-        let mut records = TrackRecords::default();
+        let mut track_records = TrackRecords::default();
         let mut is_steady = |second, (boot, is_voter, is_synced)| {
             let sighting = Sighting { boot, is_voter, is_synced };
-            records.observe(id, sighting, Duration::from_secs(second));
-            assert_eq!(records.has_unsteady_learner(), records.is_unsteady(id));
-            !records.is_unsteady(id)
+            track_records.observe(id, sighting, Duration::from_secs(second));
+            assert_eq!(track_records.has_unsteady_learner(), track_records.is_unsteady(id));
+            !track_records.is_unsteady(id)
         };
         for &(second, sighting) in sightings {
             is_steady(second, sighting);
@@ -142,10 +144,14 @@ mod tests {
     #[test]
     fn a_removed_member_is_forgotten() {
         let id = NodeId::new(1).unwrap();
-        let mut records = TrackRecords::default();
-        records.observe(id, Sighting { boot: 1, is_voter: false, is_synced: true }, Duration::ZERO);
-        assert_eq!(records.running_for(id, PROBATION), PROBATION);
-        records.retain(|_| false);
-        assert_eq!(records.running_for(id, PROBATION), Duration::ZERO);
+        let mut track_records = TrackRecords::default();
+        track_records.observe(
+            id,
+            Sighting { boot: 1, is_voter: false, is_synced: true },
+            Duration::ZERO,
+        );
+        assert_eq!(track_records.running_for(id, PROBATION), PROBATION);
+        track_records.retain(|_| false);
+        assert_eq!(track_records.running_for(id, PROBATION), Duration::ZERO);
     }
 }

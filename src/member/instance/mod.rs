@@ -308,8 +308,9 @@ impl Instance {
                 }
                 output.transport.push(action);
             }
-            // This `permit` is the approval of the bootstrap check, and not a permit to serve.
-            Action::Bootstrap(id, permit) => output.host = Some(self.bootstrap(id, &permit, now)?),
+            Action::Bootstrap(id, approval) => {
+                output.host = Some(self.bootstrap(id, &approval, now)?)
+            }
             // The empty file `JOINS` records that a cluster exists, so that this instance only
             // joins, and does not bootstrap a second cluster after a restart.
             Action::RememberCluster => self.dir.write(JOINS, b"")?,

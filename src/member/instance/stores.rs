@@ -139,10 +139,10 @@ impl Instance {
     pub(super) fn bootstrap(
         &mut self,
         id: NodeId,
-        permit: &BootstrapApproval,
+        approval: &BootstrapApproval,
         now: Duration,
     ) -> Result<Host, MemberError> {
-        permit.log(&self.logger);
+        approval.log(&self.logger);
         let controller = self.controller.lock();
         let founders = controller.settings().founder_ids();
         if let Some(warning) = discovery::loopback_warning(controller.settings()) {
@@ -161,7 +161,7 @@ impl Instance {
             Some(store) => store,
             None => self.dir.create_store(id)?,
         };
-        // The controller's check has given the permit, so the node needs no check of its own.
+        // The controller's check has given the approval, so the node needs no check of its own.
         let config = Config::founding(self.dir.cluster, id, founders).checked_by_owner(true);
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }

@@ -4,7 +4,7 @@
 //! starts a member from an empty backup, and then puts these znodes into that member's snapshot,
 //! the *base*.
 //!
-//! A znode's record precedes its descendants and includes the number of its children. The record of
+//! A znode's item precedes its descendants and includes the number of its children. The item of
 //! a parent therefore gets an empty chunk, which is filled after its last descendant.
 
 use std::{iter, mem, sync::Arc};
@@ -20,7 +20,7 @@ use crate::{
         access::StoredAcl,
         digest::{self, Sum},
         history::History,
-        record::{end_to_record, stat_to_record},
+        protos::{end_to_proto, stat_to_proto},
         snapshot::{
             Decoder, Encoder,
             body::{listing_of, value_of},
@@ -46,7 +46,7 @@ pub(crate) struct Assembler {
     /// The output. The first chunk is reserved for the snapshot's head, which `finish` encodes from
     /// the base.
     chunks: Vec<Bytes>,
-    /// The records after the last chunk.
+    /// The items after the last chunk.
     pending: Vec<u8>,
     /// The number of znodes so far.
     znodes: u64,
@@ -70,7 +70,7 @@ pub(crate) struct ForeignZnode {
 #[derive(Debug)]
 struct Open {
     znode: ForeignZnode,
-    /// The index of the chunk that is reserved for the record, once there is a child.
+    /// The index of the chunk that is reserved for the item, once there is a child.
     chunk: Option<usize>,
 }
 
@@ -96,7 +96,7 @@ impl Assembler {
         assert_eq!(self.open.is_empty(), znode.path.is_root(), "the parent must be open");
         if let Some(mut parent) = self.open.pop() {
             parent.znode.stat.children += 1;
-            // This is the first child, so the parent's record needs its place before the child's.
+            // This is the first child, so the parent's item needs its place before the child's.
             if parent.chunk.is_none() {
                 self.flush();
                 parent.chunk = Some(self.chunks.len());
@@ -143,11 +143,11 @@ impl Assembler {
         assert!(state.sessions.is_empty(), "the base must have no session");
         assert_eq!(state.history.len(), 0, "the base must have no change");
         // The tree is not built. Only its part of the digest is replaced here, and its count of
-        // znodes in the end record below.
+        // znodes in the end item below.
         state.tree.sum = self.sum;
         let (head, head_crc) = encode_head(&state, cluster, members, removed);
         self.chunks[0] = head.freeze();
-        let end = proto::SnapshotEnd { znodes: self.znodes, ..end_to_record(&state, head_crc) };
+        let end = proto::SnapshotEnd { znodes: self.znodes, ..end_to_proto(&state, head_crc) };
         put(&mut self.pending, Kind::End(end));
         self.flush();
         self.chunks
@@ -171,21 +171,21 @@ impl Assembler {
     /// Encodes the innermost open znode.
     fn close(&mut self) {
         let Some(Open { znode, chunk }) = self.open.pop() else { return };
-        let record = Kind::Znode(self.record_of(znode));
+        let item = Kind::Znode(self.item_of(znode));
         if let Some(index) = chunk {
             let mut encoded = Vec::new();
-            put(&mut encoded, record);
+            put(&mut encoded, item);
             self.chunks[index] = encoded.into();
             return;
         }
-        put(&mut self.pending, record);
+        put(&mut self.pending, item);
         if self.pending.len() >= CHUNK_BYTES {
             self.flush();
         }
     }
 
-    /// Returns the record of a znode, and adds the znode to the digest.
-    fn record_of(&mut self, znode: ForeignZnode) -> proto::ZnodeRecord {
+    /// Returns the item of a znode, and adds the znode to the digest.
+    fn item_of(&mut self, znode: ForeignZnode) -> proto::ZnodeRecord {
         let ForeignZnode { path, data, acl, mut stat, next_sequence } = znode;
         // The cversion counts creations and deletions. Each child that no longer exists was both
         // created and deleted. The arithmetic wraps at 32 bits, as in ZooKeeper.
@@ -207,7 +207,7 @@ impl Assembler {
         proto::ZnodeRecord {
             path: Bytes::copy_from_slice(path.as_str().as_bytes()),
             data,
-            stat: Some(stat_to_record(&stat)),
+            stat: Some(stat_to_proto(&stat)),
             next_sequence: next_sequence.into(),
             acl: encoded_acl,
             ..proto::ZnodeRecord::default()

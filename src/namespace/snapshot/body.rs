@@ -1,11 +1,11 @@
-//! Validates a snapshot's records in order, and builds the state from them.
+//! Validates a snapshot's items in order, and builds the state from them.
 //!
 //! The input is untrusted: order, parents, counts, owners and limits are all checked. The state may
 //! be older than its current limits, so it is checked against `widest`, the most permissive value
 //! that each limit has had.
 //!
-//! Each `take` method returns the record that the encoder would write for the decoded value. The
-//! caller compares that *canonical* record with the input, which rejects any other encoding.
+//! Each `take` method returns the item that the encoder would write for the decoded value. The
+//! caller compares that *canonical* item with the input, which rejects any other encoding.
 
 use std::{num::NonZeroU64, sync::Arc};
 
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use imbl::OrdSet;
 
 use crate::{
-    command::access::{acl_to_bytes, identities_from_bytes, quota_from_record},
+    command::access::{acl_to_bytes, identities_from_bytes, quota_from_proto},
     config::{ClusterWait, Parameters, RecoveryWait},
     id::{LeaseId, Lineage, NodeId, SecretHash, SessionId, Zxid},
     mutant::Mutant,
@@ -24,12 +24,11 @@ use crate::{
         history::History,
         lease::Lease,
         names::Names,
-        quota::{self, Metered},
-        record::{
-            cached_to_record, change_to_record, end_to_record, lease_to_record, path,
-            reply_from_record, session_to_record, stat_from_record, stat_to_record,
-            stored_acl_from_bytes,
+        protos::{
+            cached_to_proto, change_to_proto, end_to_proto, lease_to_proto, path, reply_from_proto,
+            session_to_proto, stat_from_proto, stat_to_proto, stored_acl_from_bytes,
         },
+        quota::{self, Metered},
         session::{Opener, Session},
         sessions::Sessions,
         snapshot::{COUNTER_MAX, change::decode_and_undo, check, version_under},
@@ -42,16 +41,16 @@ use crate::{
     release::Release,
 };
 
-/// The state decoded so far. Errors describe the problem with the current record.
+/// The state decoded so far. Errors describe the problem with the current item.
 pub(super) struct SnapshotBody {
     pub(super) state: Frozen,
     /// The encoded members and the ids of removed members, which only the node interprets.
     pub(super) members: Bytes,
     pub(super) removed: Bytes,
-    /// The checksum of the first record, which the last record repeats. The caller of `new` sets
+    /// The checksum of the first item, which the last item repeats. The caller of `new` sets
     /// it, because it covers the encoded bytes.
     pub(super) head_crc: u32,
-    /// The part to which the latest record belongs.
+    /// The part to which the latest item belongs.
     pub(super) part: Part,
     /// The session whose leases and replies are being read.
     session: Option<(SessionId, Session)>,
@@ -66,15 +65,15 @@ pub(super) struct SnapshotBody {
 }
 
 impl SnapshotBody {
-    /// Validates the *head*, which is the first record. Returns a state that has only the head's
+    /// Validates the *head*, which is the first item. Returns a state that has only the head's
     /// values so far, and the head's canonical form.
     pub(super) fn new(
         head: proto::SnapshotHead,
         earlier: Option<Tree>,
     ) -> Result<(Self, proto::SnapshotHead), &'static str> {
         let parameters = head.parameters.ok_or("the head has no parameters")?;
-        let parameters = Parameters::from_record(parameters);
-        let widest = head.widest.map_or(parameters, Parameters::from_record);
+        let parameters = Parameters::from_proto(parameters);
+        let widest = head.widest.map_or(parameters, Parameters::from_proto);
         check(
             parameters.are_possible()
                 && widest.are_possible()
@@ -160,14 +159,14 @@ impl SnapshotBody {
             earlier,
         };
         let canonical = proto::SnapshotHead {
-            parameters: Some(parameters.to_record()),
-            widest: head.widest.map(|_| widest.to_record()),
+            parameters: Some(parameters.to_proto()),
+            widest: head.widest.map(|_| widest.to_proto()),
             ..head
         };
         Ok((body, canonical))
     }
 
-    /// Adds a record after the head to the state, and returns its canonical form.
+    /// Adds an item after the head to the state, and returns its canonical form.
     pub(super) fn take(&mut self, kind: Kind) -> Result<Kind, &'static str> {
         let part = match &kind {
             Kind::Head(_) => return Err("there is a second head"),
@@ -188,25 +187,25 @@ impl SnapshotBody {
         self.part = part;
         match kind {
             Kind::Head(_) => Err("there is a second head"),
-            Kind::Session(record) => self.take_session(&record).map(Kind::Session),
-            Kind::Lease(record) => self.take_lease(&record).map(Kind::Lease),
-            Kind::Reply(record) => self.take_reply(record).map(Kind::Reply),
-            Kind::Znode(record) => self.take_znode(record).map(Kind::Znode),
-            Kind::Change(record) => self.take_change(&record).map(Kind::Change),
-            Kind::End(record) => self.take_end(&record).map(Kind::End),
+            Kind::Session(item) => self.take_session(&item).map(Kind::Session),
+            Kind::Lease(item) => self.take_lease(&item).map(Kind::Lease),
+            Kind::Reply(item) => self.take_reply(item).map(Kind::Reply),
+            Kind::Znode(item) => self.take_znode(item).map(Kind::Znode),
+            Kind::Change(item) => self.take_change(&item).map(Kind::Change),
+            Kind::End(item) => self.take_end(&item).map(Kind::End),
         }
     }
 
     fn take_session(
         &mut self,
-        record: &proto::SessionRecord,
+        item: &proto::SessionRecord,
     ) -> Result<proto::SessionRecord, &'static str> {
         self.close_session()?;
         let state = &self.state;
         let parameters = &self.state.widest;
-        let id = SessionId::new(record.session).ok_or("the session's id is not valid")?;
+        let id = SessionId::new(item.session).ok_or("the session's id is not valid")?;
         check(
-            record.session > self.last_session_id && record.session < state.sessions.next_id(),
+            item.session > self.last_session_id && item.session < state.sessions.next_id(),
             "the session's id is out of order",
         )?;
         // Sessions and leases share one sequence of ids.
@@ -215,7 +214,7 @@ impl SnapshotBody {
             (state.sessions.len() as u64) < parameters.sessions_max,
             "there are more sessions than the cluster allows",
         )?;
-        let secret = record.secret_hash[..]
+        let secret = item.secret_hash[..]
             .try_into()
             .map(SecretHash)
             .map_err(|_| "the session's secret hash must be 32 bytes long")?;
@@ -225,57 +224,57 @@ impl SnapshotBody {
         let (ttl_us_min, longest_us) = if state.allows_short_sessions {
             (parameters.ttl_us_min.min(parameters.short_ttl_us_min()), parameters.ttl_us_max)
         } else {
-            (parameters.ttl_us_min, record.ttl_us)
+            (parameters.ttl_us_min, item.ttl_us)
         };
         // A renewal sets the deadline to the clock, a safety margin of one tick, and the TTL.
         let deadline_us_max =
             state.clock_us.saturating_add(parameters.tick_us).saturating_add(longest_us);
         check(
-            (ttl_us_min..=parameters.ttl_us_max).contains(&record.ttl_us)
-                && record.deadline_us <= deadline_us_max,
+            (ttl_us_min..=parameters.ttl_us_max).contains(&item.ttl_us)
+                && item.deadline_us <= deadline_us_max,
             "the session's times are not valid",
         )?;
         check(
-            record.epoch >= 1 && record.acked <= record.last_seq && record.last_seq < COUNTER_MAX,
+            item.epoch >= 1 && item.acked <= item.last_seq && item.last_seq < COUNTER_MAX,
             "the session's counters are not valid",
         )?;
         check(
-            (1..=state.zxid.as_u64()).contains(&record.opened_zxid),
+            (1..=state.zxid.as_u64()).contains(&item.opened_zxid),
             "the session's zxid is not valid",
         )?;
-        let opened = Zxid::new(record.opened_zxid);
-        let mut session = Session::new(secret, record.ttl_us, record.deadline_us, opened);
-        session.epoch = record.epoch;
-        session.opener = NodeId::new(record.opener_node)
-            .map(|node| Opener { node, boot_nonce: record.opener_nonce });
-        session.last_seq = record.last_seq;
-        session.acked = record.acked;
-        session.keep_alive = record.keep_alive;
-        let identities = identities_from_bytes(record.identities.clone())
+        let opened = Zxid::new(item.opened_zxid);
+        let mut session = Session::new(secret, item.ttl_us, item.deadline_us, opened);
+        session.epoch = item.epoch;
+        session.opener = NodeId::new(item.opener_node)
+            .map(|node| Opener { node, boot_nonce: item.opener_nonce });
+        session.last_seq = item.last_seq;
+        session.acked = item.acked;
+        session.keep_alive = item.keep_alive;
+        let identities = identities_from_bytes(item.identities.clone())
             .map_err(|_| "the session's identities are not valid")?;
         session.set_identities(identities);
-        let canonical = session_to_record(id, &session);
-        self.last_session_id = record.session;
+        let canonical = session_to_proto(id, &session);
+        self.last_session_id = item.session;
         self.session = Some((id, session));
         Ok(canonical)
     }
 
     fn take_lease(
         &mut self,
-        record: &proto::LeaseRecord,
+        item: &proto::LeaseRecord,
     ) -> Result<proto::LeaseRecord, &'static str> {
         let parameters = self.state.widest;
         let state = &mut self.state;
         let (session_id, session) = self.session.as_mut().ok_or("the lease has no session")?;
-        let id = LeaseId::new(record.lease).ok_or("the lease's id is not valid")?;
-        check(record.session == session_id.as_u64(), "the lease belongs to another session")?;
+        let id = LeaseId::new(item.lease).ok_or("the lease's id is not valid")?;
+        check(item.session == session_id.as_u64(), "the lease belongs to another session")?;
         check(session.window_count() == 0, "a lease comes after a reply")?;
         check(
             // A lease is newer than its session. The leases of a session come in ascending order.
             id > session_id.lease()
                 && session.leases.get_max().is_none_or(|max| *max < id)
                 && state.sessions.lease(id).is_none()
-                && record.lease < state.sessions.next_id(),
+                && item.lease < state.sessions.next_id(),
             "the lease's id is out of order",
         )?;
         session.leases.insert(id);
@@ -286,55 +285,51 @@ impl SnapshotBody {
         )?;
         // A renewal sets the deadline to the clock, a safety margin of one tick, and the TTL.
         let deadline_us_max =
-            state.clock_us.saturating_add(parameters.tick_us).saturating_add(record.ttl_us);
+            state.clock_us.saturating_add(parameters.tick_us).saturating_add(item.ttl_us);
         check(
-            (parameters.ttl_us_min..=parameters.ttl_us_max).contains(&record.ttl_us)
-                && record.deadline_us <= deadline_us_max,
+            (parameters.ttl_us_min..=parameters.ttl_us_max).contains(&item.ttl_us)
+                && item.deadline_us <= deadline_us_max,
             "the lease's times are not valid",
         )?;
-        check((1..=session.epoch).contains(&record.epoch), "the lease's epoch is not valid")?;
-        let granted = Zxid::new(record.granted_zxid);
+        check((1..=session.epoch).contains(&item.epoch), "the lease's epoch is not valid")?;
+        let granted = Zxid::new(item.granted_zxid);
         check(granted > session.opened && granted <= state.zxid, "the lease's zxid is not valid")?;
         let lease = Lease {
             session: *session_id,
-            ttl_us: record.ttl_us,
-            deadline_us: record.deadline_us,
-            epoch: record.epoch,
-            keep_alive: record.keep_alive,
+            ttl_us: item.ttl_us,
+            deadline_us: item.deadline_us,
+            epoch: item.epoch,
+            keep_alive: item.keep_alive,
             granted,
             ephemerals: OrdSet::new(),
         };
-        let canonical = lease_to_record(id, &lease);
+        let canonical = lease_to_proto(id, &lease);
         state.sessions.insert_lease(id, lease);
         Ok(canonical)
     }
 
-    fn take_reply(
-        &mut self,
-        record: proto::CachedReply,
-    ) -> Result<proto::CachedReply, &'static str> {
+    fn take_reply(&mut self, item: proto::CachedReply) -> Result<proto::CachedReply, &'static str> {
         let parameters = &self.state.widest;
         let (id, session) = self.session.as_mut().ok_or("the reply has no session")?;
-        check(record.session == id.as_u64(), "the reply belongs to another session")?;
+        check(item.session == id.as_u64(), "the reply belongs to another session")?;
         check(
             // The cached replies are those after `acked`, up to `last_seq`. `window_count` is the
             // number that has been read so far.
-            record.seq == session.acked + session.window_count() + 1
-                && record.seq <= session.last_seq,
+            item.seq == session.acked + session.window_count() + 1 && item.seq <= session.last_seq,
             "the reply is out of order",
         )?;
-        let reply = record.reply.and_then(reply_from_record).ok_or("the reply is not valid")?;
+        let reply = item.reply.and_then(reply_from_proto).ok_or("the reply is not valid")?;
         check(
             reply.zxid >= session.opened && reply.zxid <= self.state.zxid,
             "the reply's zxid is not valid",
         )?;
         // A fingerprint is a hash of the transaction. 0 stands for none.
-        let fingerprint = NonZeroU64::new(record.fingerprint).map(Fingerprint);
+        let fingerprint = NonZeroU64::new(item.fingerprint).map(Fingerprint);
         check(
             fingerprint.is_none() || self.state.release >= Release::V0_8,
             "a reply's fingerprint needs the rules of release 0.8 or later",
         )?;
-        let canonical = cached_to_record(*id, record.seq, &reply, fingerprint);
+        let canonical = cached_to_proto(*id, item.seq, &reply, fingerprint);
         session.restore(reply, fingerprint);
         check(
             session.window_count() <= parameters.window_count_max
@@ -362,18 +357,12 @@ impl SnapshotBody {
         Ok(())
     }
 
-    fn take_znode(
-        &mut self,
-        record: proto::ZnodeRecord,
-    ) -> Result<proto::ZnodeRecord, &'static str> {
-        let path = path(&record.path).ok_or("the znode's path is not valid")?;
-        let stat = record
-            .stat
-            .as_ref()
-            .and_then(stat_from_record)
-            .ok_or("the znode's stat is not valid")?;
+    fn take_znode(&mut self, item: proto::ZnodeRecord) -> Result<proto::ZnodeRecord, &'static str> {
+        let path = path(&item.path).ok_or("the znode's path is not valid")?;
+        let stat =
+            item.stat.as_ref().and_then(stat_from_proto).ok_or("the znode's stat is not valid")?;
         let is_root = path.is_root();
-        self.check_stat(&stat, &record, is_root)?;
+        self.check_stat(&stat, &item, is_root)?;
         // A znode enters the tree only after its descendants, and is in `open` until then.
         let placed = (self.state.tree.len() + self.open.len()) as u64;
         check(placed < self.state.widest.nodes_max, "there are more znodes than allowed")?;
@@ -394,26 +383,26 @@ impl SnapshotBody {
         if let Some(owner) = stat.owner {
             self.state.sessions.own(owner, path.shared());
         }
-        let acl = stored_acl_from_bytes(&record.acl).ok_or("the znode's ACL is not valid")?;
+        let acl = stored_acl_from_bytes(&item.acl).ok_or("the znode's ACL is not valid")?;
         let canonical_acl = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
         let acl = acl.and_then(StoredAcl::new);
         // `Special` has the attributes that few znodes use. Equal ones are shared with the parent.
-        let special = Special::of_stat(acl, &stat, record.since_us);
+        let special = Special::of_stat(acl, &stat, item.since_us);
         let parent = self.open.last().map(|open| &open.znode);
         let special = special.map(|special| match parent {
             Some(parent) => shared(special, parent),
             None => Arc::new(special),
         });
-        let value = value_of(&path, &stat, &record.data, special);
+        let value = value_of(&path, &stat, &item.data, special);
         let earlier = self.earlier.as_ref().and_then(|tree| tree.get(path.as_str()));
         let value = match earlier {
             Some(earlier) if earlier.value == value => earlier.value.clone(),
             _ => value,
         };
-        let znode = Znode::new(value, listing_of(&stat, record.next_sequence));
-        let quota = record.quota.as_ref().map(quota_from_record);
-        let nodes = record.usage_nodes;
-        let bytes = record.usage_bytes;
+        let znode = Znode::new(value, listing_of(&stat, item.next_sequence));
+        let quota = item.quota.as_ref().map(quota_from_proto);
+        let nodes = item.usage_nodes;
+        let bytes = item.usage_bytes;
         check(quota.is_some() || (nodes, bytes) == (0, 0), "the znode's usage is not valid")?;
         self.open.push(Open {
             children: stat.children,
@@ -421,18 +410,18 @@ impl SnapshotBody {
             metered: quota.map(|quota| Metered { quota, usage: Usage { nodes, bytes } }),
             znode,
         });
-        Ok(proto::ZnodeRecord { stat: Some(stat_to_record(&stat)), acl: canonical_acl, ..record })
+        Ok(proto::ZnodeRecord { stat: Some(stat_to_proto(&stat)), acl: canonical_acl, ..item })
     }
 
-    /// Checks that a stat fits its record, the limits and the sessions.
+    /// Checks that a stat fits its item, the limits and the sessions.
     fn check_stat(
         &self,
         stat: &Stat,
-        record: &proto::ZnodeRecord,
+        item: &proto::ZnodeRecord,
         is_root: bool,
     ) -> Result<(), &'static str> {
         let state = &self.state;
-        let bytes = record.data.len() as u64;
+        let bytes = item.data.len() as u64;
         check(
             stat.data_length == bytes
                 && bytes <= state.widest.payload_bytes_max
@@ -446,7 +435,7 @@ impl SnapshotBody {
                 && (stat.czxid == Zxid::ZERO) == is_root,
             "the znode's zxids are not valid",
         )?;
-        let counters = [stat.version, stat.cversion, stat.aversion, record.next_sequence];
+        let counters = [stat.version, stat.cversion, stat.aversion, item.next_sequence];
         check(
             counters.into_iter().all(|counter| counter < COUNTER_MAX),
             "the znode's counters are not valid",
@@ -455,9 +444,9 @@ impl SnapshotBody {
             // `since_us` is the start of a TTL, or of an empty container's grace period. Neither an
             // ephemeral znode nor the root can have one. A *transient* container, which is removed
             // together with its last child, exists only under the rules of 0.8 or later.
-            record.since_us <= state.clock_us
+            item.since_us <= state.clock_us
                 && (!stat.is_transient || state.release >= Release::V0_8)
-                && (record.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
+                && (item.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
                 && (stat.lifetime == Lifetime::Unlimited || (stat.owner.is_none() && !is_root)),
             "the znode's lifetime is not valid",
         )?;
@@ -502,18 +491,18 @@ impl SnapshotBody {
     /// Validates a change and undoes it in `past`, where all later changes are already undone.
     fn take_change(
         &mut self,
-        record: &proto::ChangeRecord,
+        item: &proto::ChangeRecord,
     ) -> Result<proto::ChangeRecord, &'static str> {
         let state = &mut self.state;
-        // The changes come newest first, so none may be later than the previous record.
+        // The changes come newest first, so none may be later than the previous item.
         let zxid_max = state.history.first().map_or(state.zxid, |change| change.zxid).as_u64();
         check(
-            record.zxid > state.history.floor().as_u64() && record.zxid <= zxid_max,
+            item.zxid > state.history.floor().as_u64() && item.zxid <= zxid_max,
             "the change's zxid is not valid",
         )?;
         let past = self.past.get_or_insert_with(|| state.tree.clone());
-        let change = decode_and_undo(record, past, state.clock_us, &state.widest)?;
-        let canonical = change_to_record(&change);
+        let change = decode_and_undo(item, past, state.clock_us, &state.widest)?;
+        let canonical = change_to_proto(&change);
         state.history.push_front(change);
         // Applying a command trims the history to the current limits, so `widest` is not needed.
         check(
@@ -523,26 +512,20 @@ impl SnapshotBody {
         Ok(canonical)
     }
 
-    fn take_end(
-        &mut self,
-        record: &proto::SnapshotEnd,
-    ) -> Result<proto::SnapshotEnd, &'static str> {
-        let canonical = end_to_record(&self.state, self.head_crc);
+    fn take_end(&mut self, item: &proto::SnapshotEnd) -> Result<proto::SnapshotEnd, &'static str> {
+        let canonical = end_to_proto(&self.state, self.head_crc);
         check(
             (canonical.sessions, canonical.leases, canonical.znodes, canonical.changes)
-                == (record.sessions, record.leases, record.znodes, record.changes),
+                == (item.sessions, item.leases, item.znodes, item.changes),
             "the record counts do not match the snapshot",
         )?;
-        check(canonical.head_crc == record.head_crc, "the checksum of the head does not match")?;
+        check(canonical.head_crc == item.head_crc, "the checksum of the head does not match")?;
         // These deliberate bugs change the state, and are meant for the simulator's other checks.
         let ignores_digest =
             Mutant::RepliesNotRestored.active() || Mutant::DeadlinesNotRestored.active();
-        check(
-            canonical == *record || ignores_digest,
-            "the digest does not match the decoded state",
-        )?;
+        check(canonical == *item || ignores_digest, "the digest does not match the decoded state")?;
         check(canonical.znodes > 0, "the root is missing")?;
-        Ok(*record)
+        Ok(*item)
     }
 }
 

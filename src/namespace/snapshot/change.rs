@@ -1,8 +1,9 @@
-//! Decoding of history records. Each change is validated against the tree in which it is undone.
+//! Decoding of the items of the history. Each change is validated against the tree in which it is
+//! undone.
 //!
-//! The records come newest first, and `past` is the tree in which all newer changes are undone. It
-//! thus has the state after the change, and a record stores only the state before it. Redundant
-//! fields, such as the stat of an existing znode, are verified when the record is re-encoded and
+//! The items come newest first, and `past` is the tree in which all newer changes are undone. It
+//! thus has the state after the change, and an item stores only the state before it. Redundant
+//! fields, such as the stat of an existing znode, are verified when the item is re-encoded and
 //! compared.
 //!
 //! A `Listing` is the metadata of a znode's children, and `Special` has the attributes that few
@@ -12,15 +13,15 @@
 use std::sync::Arc;
 
 use crate::{
-    command::access::quota_from_record,
+    command::access::quota_from_proto,
     config::Parameters,
     id::Zxid,
     namespace::{
         access::{StoredAcl, shared},
         digest,
         history::{Change, Parent},
+        protos::{path, stat_from_proto, stored_acl_from_bytes},
         quota::Metered,
-        record::{path, stat_from_record, stored_acl_from_bytes},
         snapshot::{
             COUNTER_MAX,
             body::{listing_of, value_of},
@@ -37,19 +38,19 @@ use crate::{
 /// Decodes a change and undoes it in `past`, where it must be the latest change. `clock_us` is the
 /// replicated clock of the snapshot, which no `since_us` may exceed.
 pub(super) fn decode_and_undo(
-    record: &proto::ChangeRecord,
+    item: &proto::ChangeRecord,
     past: &mut Tree,
     clock_us: u64,
     parameters: &Parameters,
 ) -> Result<Change, &'static str> {
-    let path = path(&record.path).ok_or("the change's path is not valid")?;
+    let path = path(&item.path).ok_or("the change's path is not valid")?;
     let empty = proto::ZnodeRecord::default();
-    let before = record.before.as_ref().unwrap_or(&empty);
+    let before = item.before.as_ref().unwrap_or(&empty);
     check(
         before.data.len() as u64 <= parameters.payload_bytes_max && before.since_us <= clock_us,
         "the znode before the change is not valid",
     )?;
-    let kind = match record.kind {
+    let kind = match item.kind {
         0 => Some(EventKind::Created),
         1 => Some(EventKind::DataChanged),
         2 => Some(EventKind::Deleted),
@@ -59,7 +60,7 @@ pub(super) fn decode_and_undo(
         _ => return Err("the change's kind is not valid"),
     };
     let mut change = Change {
-        zxid: Zxid::new(record.zxid),
+        zxid: Zxid::new(item.zxid),
         kind,
         path,
         before: None,
@@ -73,11 +74,11 @@ pub(super) fn decode_and_undo(
     match kind {
         Some(EventKind::Created) => {
             decode_creation(&mut change, past)?;
-            change.parent = decode_parent(record, &change.path, past, clock_us)?;
+            change.parent = decode_parent(item, &change.path, past, clock_us)?;
         }
         Some(EventKind::Deleted) => {
             decode_deletion(&mut change, before, past)?;
-            change.parent = decode_parent(record, &change.path, past, clock_us)?;
+            change.parent = decode_parent(item, &change.path, past, clock_us)?;
         }
         Some(kind) => decode_replacement(&mut change, kind, before, past)?,
         None => {
@@ -89,7 +90,7 @@ pub(super) fn decode_and_undo(
     if matches!(kind, None | Some(EventKind::Deleted)) {
         change.metered = before.quota.as_ref().map(|quota| {
             let usage = Usage { nodes: before.usage_nodes, bytes: before.usage_bytes };
-            Box::new(Metered { quota: quota_from_record(quota), usage })
+            Box::new(Metered { quota: quota_from_proto(quota), usage })
         });
     }
     past.undo(&change);
@@ -100,7 +101,7 @@ fn changed_znode<'a>(path: &Path, past: &'a Tree) -> Result<&'a Znode, &'static 
     past.get(path.as_str()).ok_or("the changed znode is missing")
 }
 
-/// Completes a creation from the new znode, because its record stores nothing of it.
+/// Completes a creation from the new znode, because its item stores nothing of it.
 fn decode_creation(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
     let znode = changed_znode(&change.path, past)?;
     let zxid = change.zxid;
@@ -123,7 +124,7 @@ fn decode_deletion(
     before: &proto::ZnodeRecord,
     past: &Tree,
 ) -> Result<(), &'static str> {
-    let stat = before.stat.as_ref().and_then(stat_from_record);
+    let stat = before.stat.as_ref().and_then(stat_from_proto);
     let stat = stat.ok_or("the deleted znode's stat is not valid")?;
     let above = change.path.parent_str().and_then(|parent| past.get(parent));
     let above = above.ok_or("the deleted znode's parent is missing")?;
@@ -161,17 +162,16 @@ fn decode_deletion(
 fn decode_replacement(
     change: &mut Change,
     kind: EventKind,
-    record: &proto::ZnodeRecord,
+    item: &proto::ZnodeRecord,
     past: &Tree,
 ) -> Result<(), &'static str> {
     let znode = changed_znode(&change.path, past)?;
-    let stat = record.stat.as_ref().and_then(stat_from_record);
+    let stat = item.stat.as_ref().and_then(stat_from_proto);
     let stat = stat.ok_or("the changed znode's stat is not valid")?;
     let now = &znode.value;
     let mut before = Attributes::clone(now);
     if kind == EventKind::AclChanged {
-        let acl =
-            stored_acl_from_bytes(&record.acl).ok_or("the changed znode's ACL is not valid")?;
+        let acl = stored_acl_from_bytes(&item.acl).ok_or("the changed znode's ACL is not valid")?;
         let acl = acl.and_then(StoredAcl::new);
         let unchanged = Stat { aversion: stat.aversion, ..znode.stat() };
         let special = Special::of_stat(acl, &unchanged, now.since_us());
@@ -182,7 +182,7 @@ fn decode_replacement(
             "the ACL versions are not consecutive",
         )?;
     } else {
-        check(!stat.null || record.data.is_empty(), "null data must be empty")?;
+        check(!stat.null || item.data.is_empty(), "null data must be empty")?;
         before.mzxid = stat.mzxid;
         before.mtime_ms = stat.mtime_ms;
         before.version = stat.version;
@@ -193,13 +193,13 @@ fn decode_replacement(
         ) {
             check(now.owner.is_none(), "an ephemeral znode had a lifetime")?;
             let earlier = Stat { aversion: now.aversion(), ..stat };
-            let special = Special::of_stat(now.stored_acl().cloned(), &earlier, record.since_us);
+            let special = Special::of_stat(now.stored_acl().cloned(), &earlier, item.since_us);
             before.special = special.map(Arc::new);
-        } else if before.since_us() != record.since_us {
+        } else if before.since_us() != item.since_us {
             // The write has moved `since_us`, the start of the znode's TTL or grace period.
-            before.restart_lifetime(record.since_us);
+            before.restart_lifetime(item.since_us);
         }
-        let data = (!stat.null).then_some(&record.data[..]);
+        let data = (!stat.null).then_some(&item.data[..]);
         change.before = Some(Value::new(change.path.as_str(), before, data));
         check(
             stat.version.checked_add(1) == Some(now.version)
@@ -216,7 +216,7 @@ fn decode_replacement(
 
 /// Decodes the parent's state from before a child was created or deleted.
 fn decode_parent(
-    record: &proto::ChangeRecord,
+    item: &proto::ChangeRecord,
     path: &Path,
     past: &Tree,
     clock_us: u64,
@@ -224,18 +224,18 @@ fn decode_parent(
     let above = path.parent_str().and_then(|parent| past.get(parent));
     let now = above.ok_or("the changed znode's parent is missing")?.as_parent();
     let listing = Listing {
-        pzxid: Zxid::new(record.parent_pzxid),
-        cversion: record.parent_cversion,
-        next_sequence: record.parent_next_sequence,
+        pzxid: Zxid::new(item.parent_pzxid),
+        cversion: item.parent_cversion,
+        next_sequence: item.parent_next_sequence,
     };
     check(
         listing.pzxid <= now.listing.pzxid
             && listing.cversion <= now.listing.cversion
             && listing.next_sequence <= now.listing.next_sequence
-            && record.parent_since_us <= clock_us,
+            && item.parent_since_us <= clock_us,
         "the changed znode's parent has an inconsistent history",
     )?;
-    Ok(Parent { listing, since_us: record.parent_since_us })
+    Ok(Parent { listing, since_us: item.parent_since_us })
 }
 
 /// Sets a change's part of the state digest, which covers the znode and its data as they were

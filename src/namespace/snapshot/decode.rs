@@ -1,8 +1,8 @@
 //! Snapshot decoding from untrusted bytes.
 //!
 //! This module checks lengths, checksums and that the encoding is canonical; [`SnapshotBody`]
-//! validates the content of the records. An encoding is *canonical* if the encoder would write the
-//! same bytes. Apart from the decoded state, the decoder buffers at most one record and one chunk
+//! validates the content of the items. An encoding is *canonical* if the encoder would write the
+//! same bytes. Apart from the decoded state, the decoder buffers at most one item and one chunk
 //! of input.
 
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::{
         snapshot::{
             HEAD_BYTES_MAX, SNAPSHOT_VERSION, SnapshotError,
             body::{Part, SnapshotBody},
-            record_bytes_max,
+            item_bytes_max,
         },
         tree::Tree,
     },
@@ -30,13 +30,13 @@ use crate::{
 pub(crate) struct Decoder {
     /// The cluster that the snapshot must belong to, or `None` to accept any.
     cluster: Option<ClusterId>,
-    /// The input that does not form a complete record yet.
+    /// The input that does not form a complete item yet.
     pending: BytesMut,
-    /// A buffer for re-encoding a record.
+    /// A buffer for re-encoding an item.
     scratch: Vec<u8>,
-    /// The index of the next record, for errors.
-    record: u64,
-    /// `None` until the first record, the head, is decoded.
+    /// The index of the next item, for errors.
+    item: u64,
+    /// `None` until the first item, the head, is decoded.
     body: Option<Box<SnapshotBody>>,
     failed: Option<SnapshotError>,
     /// A tree whose unchanged znodes the new tree shares. It moves to the `SnapshotBody`.
@@ -59,7 +59,7 @@ impl Decoder {
             cluster,
             pending: BytesMut::new(),
             scratch: Vec::new(),
-            record: 0,
+            item: 0,
             body: None,
             failed: None,
             earlier: None,
@@ -81,7 +81,7 @@ impl Decoder {
             return Err(error.clone());
         }
         self.pending.extend_from_slice(&bytes);
-        let result = self.take_records();
+        let result = self.take_items();
         self.failed = result.as_ref().err().cloned();
         result
     }
@@ -100,41 +100,38 @@ impl Decoder {
             Some(body) if body.part == Part::End && self.pending.is_empty() => {
                 Ok((Namespace::from_frozen(body.state), body.members, body.removed))
             }
-            _ => Err(SnapshotError::Truncated { record: self.record }),
+            _ => Err(SnapshotError::Truncated { item: self.item }),
         }
     }
 
-    /// Processes all complete records in `pending`.
-    fn take_records(&mut self) -> Result<(), SnapshotError> {
-        while let Some((raw, start)) = self.split_record()? {
-            let record = self.record;
+    /// Processes all complete items in `pending`.
+    fn take_items(&mut self) -> Result<(), SnapshotError> {
+        while let Some((raw, start)) = self.split_item()? {
+            let item = self.item;
             let kind = proto::SnapshotRecord::decode(raw.slice(start..))
                 .ok()
                 .and_then(|decoded| decoded.kind)
-                .ok_or(SnapshotError::Record { record, what: "this release cannot decode it" })?;
+                .ok_or(SnapshotError::Item { item, what: "this release cannot decode it" })?;
             let canonical = self.take(kind)?;
             self.scratch.clear();
             put_delimited(&mut self.scratch, &canonical);
             if self.scratch != raw {
-                return Err(SnapshotError::Record {
-                    record,
-                    what: "its encoding is not canonical",
-                });
+                return Err(SnapshotError::Item { item, what: "its encoding is not canonical" });
             }
-            // The digest does not cover the members, which are in the head. The last record
+            // The digest does not cover the members, which are in the head. The last item
             // therefore repeats the head's checksum, and `SnapshotBody` compares it with this one.
-            if self.record == 0 {
+            if self.item == 0 {
                 if let Some(body) = &mut self.body {
                     body.head_crc = crc32c::crc32c(&raw[start..]);
                 }
             }
-            self.record += 1;
+            self.item += 1;
         }
         Ok(())
     }
 
-    /// Splits off the next complete record with its length prefix. Also returns the prefix's size.
-    fn split_record(&mut self) -> Result<Option<(Bytes, usize)>, SnapshotError> {
+    /// Splits off the next complete item with its length prefix. Also returns the prefix's size.
+    fn split_item(&mut self) -> Result<Option<(Bytes, usize)>, SnapshotError> {
         let Some((bytes, start)) = self.peek_length()? else {
             return Ok(None);
         };
@@ -142,12 +139,12 @@ impl Decoder {
         let max = match &self.body {
             None => HEAD_BYTES_MAX,
             // `widest` has the most permissive value that each limit has had.
-            Some(body) => record_bytes_max(&body.state.widest),
+            Some(body) => item_bytes_max(&body.state.widest),
         };
         if bytes > max {
-            return Err(SnapshotError::TooLong { record: self.record, bytes, max });
+            return Err(SnapshotError::TooLong { item: self.item, bytes, max });
         }
-        // Saturating is safe: a record of that size can never be complete.
+        // Saturating is safe: an item of that size can never be complete.
         let end = usize::try_from(bytes).unwrap_or(usize::MAX).saturating_add(start);
         if self.pending.len() < end {
             return Ok(None);
@@ -155,7 +152,7 @@ impl Decoder {
         Ok(Some((self.pending.split_to(end).freeze(), start)))
     }
 
-    /// Reads the varint that precedes the next record. Returns its value and its own size, or
+    /// Reads the varint that precedes the next item. Returns its value and its own size, or
     /// `None` if it is incomplete.
     fn peek_length(&self) -> Result<Option<(u64, usize)>, SnapshotError> {
         let mut length = 0;
@@ -168,12 +165,12 @@ impl Decoder {
         if self.pending.len() < LENGTH_BYTES_MAX {
             return Ok(None);
         }
-        Err(SnapshotError::Record { record: self.record, what: "its length is not valid" })
+        Err(SnapshotError::Item { item: self.item, what: "its length is not valid" })
     }
 
-    /// Processes one record and returns its canonical form.
+    /// Processes one item and returns its canonical form.
     fn take(&mut self, kind: Kind) -> Result<proto::SnapshotRecord, SnapshotError> {
-        let at_record = |what| SnapshotError::Record { record: self.record, what };
+        let at_item = |what| SnapshotError::Item { item: self.item, what };
         let canonical = match (&mut self.body, kind) {
             (None, Kind::Head(head)) => {
                 if !(1..=SNAPSHOT_VERSION).contains(&head.version) {
@@ -188,17 +185,17 @@ impl Decoder {
                 let cluster = head.cluster[..]
                     .try_into()
                     .map(ClusterId::from_bytes)
-                    .map_err(|_| at_record("the cluster's id must be 16 bytes long"))?;
+                    .map_err(|_| at_item("the cluster's id must be 16 bytes long"))?;
                 if let Some(expected) = self.cluster.filter(|&expected| expected != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
                 let (body, canonical) =
-                    SnapshotBody::new(head, self.earlier.take()).map_err(at_record)?;
+                    SnapshotBody::new(head, self.earlier.take()).map_err(at_item)?;
                 self.body = Some(Box::new(body));
                 Kind::Head(canonical)
             }
-            (None, _) => return Err(at_record("the first record is not a head")),
-            (Some(body), kind) => body.take(kind).map_err(at_record)?,
+            (None, _) => return Err(at_item("the first record is not a head")),
+            (Some(body), kind) => body.take(kind).map_err(at_item)?,
         };
         Ok(proto::SnapshotRecord { kind: Some(canonical) })
     }
@@ -207,7 +204,7 @@ impl Decoder {
 impl fmt::Debug for Decoder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Decoder")
-            .field("record", &self.record)
+            .field("record", &self.item)
             .field("pending", &self.pending.len())
             .field("state", &self.body.as_ref().map(|body| &body.state))
             .field("failed", &self.failed)
@@ -215,5 +212,5 @@ impl fmt::Debug for Decoder {
     }
 }
 
-/// The maximum size of a length prefix. Its 35 bits are more than any record needs.
+/// The maximum size of a length prefix. Its 35 bits are more than any item needs.
 const LENGTH_BYTES_MAX: usize = 5;

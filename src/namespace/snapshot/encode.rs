@@ -10,9 +10,9 @@ use crate::{
     id::{ClusterId, LeaseId, Lineage, SessionId},
     namespace::{
         Frozen,
-        record::{
-            cached_to_record, change_to_record, end_to_record, lease_to_record, session_to_record,
-            znode_to_record,
+        protos::{
+            cached_to_proto, change_to_proto, end_to_proto, lease_to_proto, session_to_proto,
+            znode_to_proto,
         },
         snapshot::version_under,
         walk::Walk,
@@ -23,19 +23,19 @@ use crate::{
 
 /// An encoder that writes a frozen state chunk by chunk.
 ///
-/// Each call encodes at most one record beyond its chunk. The chunks are slices of one byte stream,
+/// Each call encodes at most one item beyond its chunk. The chunks are slices of one byte stream,
 /// which does not depend on the chunk sizes.
 pub(crate) struct Encoder {
     state: Frozen,
     next: Next,
     /// The encoded bytes that no chunk has returned yet.
     pending: BytesMut,
-    /// The record being encoded. Varints are written byte by byte, which is several times slower
+    /// The item being encoded. Varints are written byte by byte, which is several times slower
     /// with a `BytesMut`.
-    record: Vec<u8>,
+    item: Vec<u8>,
     /// The number of changes of the history that have been encoded.
     changes_written: usize,
-    /// The checksum of the first record, the *head*. The last record carries it to protect the
+    /// The checksum of the first item, the *head*. The last item carries it to protect the
     /// membership in the head, which no digest covers.
     head_crc: u32,
 }
@@ -49,7 +49,7 @@ impl Encoder {
             state,
             next: Next::Session(None),
             pending,
-            record: Vec::new(),
+            item: Vec::new(),
             changes_written: 0,
             head_crc,
         }
@@ -58,15 +58,15 @@ impl Encoder {
     /// Returns the next `bytes_max` bytes, fewer for the last chunk, and then `None`.
     pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         let bytes_max = bytes_max.max(1);
-        // Reserve once for the chunk and a typical record that extends past its end.
-        let room = bytes_max.min(ROOM_BYTES_MAX) + RECORD_BYTES;
+        // Reserve once for the chunk and a typical item that extends past its end.
+        let room = bytes_max.min(ROOM_BYTES_MAX) + ITEM_BYTES;
         self.pending.reserve(room.saturating_sub(self.pending.len()));
         while self.pending.len() < bytes_max && self.put_next() {
             // The simulator lets time pass for this work.
             cost::count(Unit::Visit, 1);
-            cost::count(Unit::Byte, self.record.len());
-            self.pending.extend_from_slice(&self.record);
-            self.record.clear();
+            cost::count(Unit::Byte, self.item.len());
+            self.pending.extend_from_slice(&self.item);
+            self.item.clear();
         }
         if self.pending.is_empty() {
             return None;
@@ -81,14 +81,14 @@ impl Encoder {
         self.state
     }
 
-    /// Encodes the next record or advances to the next section. Returns `false` at the end.
+    /// Encodes the next item or advances to the next section. Returns `false` at the end.
     fn put_next(&mut self) -> bool {
-        let out = &mut self.record;
+        let out = &mut self.item;
         let state = &self.state;
         self.next = match &mut self.next {
             Next::Session(after) => match state.sessions.after(*after) {
                 Some((id, session)) => {
-                    put(out, Kind::Session(session_to_record(id, session)));
+                    put(out, Kind::Session(session_to_proto(id, session)));
                     Next::Lease(id, None)
                 }
                 None => Next::Root,
@@ -99,7 +99,7 @@ impl Encoder {
                 if let Some((next, lease)) =
                     next.and_then(|lease| Some((lease, state.sessions.lease(lease)?)))
                 {
-                    put(out, Kind::Lease(lease_to_record(next, lease)));
+                    put(out, Kind::Lease(lease_to_proto(next, lease)));
                     Next::Lease(*id, Some(next))
                 } else {
                     // The cached replies are those after the last one that the client acknowledged.
@@ -111,7 +111,7 @@ impl Encoder {
                 // The fingerprint is a hash of the transaction, by which a retry is recognized.
                 match session.and_then(|session| session.cached(*seq)) {
                     Some((reply, fingerprint)) => {
-                        put(out, Kind::Reply(cached_to_record(*id, *seq, reply, fingerprint)));
+                        put(out, Kind::Reply(cached_to_proto(*id, *seq, reply, fingerprint)));
                         Next::Reply(*id, *seq + 1)
                     }
                     None => Next::Session(Some(*id)),
@@ -120,7 +120,7 @@ impl Encoder {
             Next::Root => match state.tree.get(ROOT) {
                 Some(root) => {
                     // `metered` is the znode's quota and its usage, if it has a quota.
-                    put(out, Kind::Znode(znode_to_record(root, state.tree.metered(ROOT))));
+                    put(out, Kind::Znode(znode_to_proto(root, state.tree.metered(ROOT))));
                     Next::Znode(Walk::below(root))
                 }
                 None => Next::Change,
@@ -128,7 +128,7 @@ impl Encoder {
             Next::Znode(walk) => match walk.next(&state.tree) {
                 Some(znode) => {
                     let metered = state.tree.metered(znode.path());
-                    put(out, Kind::Znode(znode_to_record(znode, metered)));
+                    put(out, Kind::Znode(znode_to_proto(znode, metered)));
                     // The walk has advanced in place, so `next` stays as it is.
                     return true;
                 }
@@ -136,12 +136,12 @@ impl Encoder {
             },
             Next::Change => match state.history.nth_newest(self.changes_written) {
                 Some(change) => {
-                    put(out, Kind::Change(change_to_record(change)));
+                    put(out, Kind::Change(change_to_proto(change)));
                     self.changes_written += 1;
                     Next::Change
                 }
                 None => {
-                    put(out, Kind::End(end_to_record(state, self.head_crc)));
+                    put(out, Kind::End(end_to_proto(state, self.head_crc)));
                     Next::Nothing
                 }
             },
@@ -157,7 +157,7 @@ impl fmt::Debug for Encoder {
     }
 }
 
-/// The position of the next record.
+/// The position of the next item.
 #[derive(Debug)]
 enum Next {
     /// The first session after this one.
@@ -171,11 +171,11 @@ enum Next {
     Znode(Walk),
     /// The next change, newest first.
     Change,
-    /// The end record has been encoded.
+    /// The end item has been encoded.
     Nothing,
 }
 
-/// Returns the first record of a snapshot, and its checksum.
+/// Returns the first item of a snapshot, and its checksum.
 pub(super) fn encode_head(
     state: &Frozen,
     cluster: ClusterId,
@@ -186,7 +186,7 @@ pub(super) fn encode_head(
         // The format must be one that all members can read under the cluster's rules.
         version: version_under(state.release),
         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
-        parameters: Some(state.parameters.to_record()),
+        parameters: Some(state.parameters.to_proto()),
         clock_us: state.clock_us,
         wall_ms: state.wall_ms,
         zxid: state.zxid.as_u64(),
@@ -201,7 +201,7 @@ pub(super) fn encode_head(
         // Release 0.1 does not know this field, so that release is written as 0 and thus omitted.
         release: state.release.to_field(),
         // The most permissive value that each limit has had, unless those are the current ones.
-        widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
+        widest: (state.widest != state.parameters).then(|| state.widest.to_proto()),
         predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
         awaited_voters: state.ancestry.awaited_voters,
         anchored: state.ancestry.is_anchored,
@@ -227,5 +227,5 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind) {
 const ROOT: &str = "/";
 /// The maximum initial reservation. The buffer grows for larger chunks.
 const ROOM_BYTES_MAX: usize = 1 << 20;
-/// A size that most records stay below.
-const RECORD_BYTES: usize = 4 << 10;
+/// A size that most items stay below.
+const ITEM_BYTES: usize = 4 << 10;

@@ -2,7 +2,7 @@
 //!
 //! A snapshot is a sequence of length-delimited `SnapshotRecord`s: the head; the sessions in
 //! ascending order, each with its leases and cached replies; the znodes, depth-first with children
-//! in byte order; the history, newest first; and an end record with counts. The encoding is
+//! in byte order; the history, newest first; and an end item with counts. The encoding is
 //! canonical: a state has exactly one encoding, and the decoder rejects any other. The code that
 //! stores or sends the bytes is responsible for checksumming them.
 
@@ -49,37 +49,37 @@ pub(crate) enum SnapshotError {
         /// The cluster id in the snapshot.
         actual: ClusterId,
     },
-    /// A record exceeds the maximum size.
-    #[error("record {record} of the snapshot has {bytes} bytes; the limit is {max}")]
+    /// An item exceeds the maximum size.
+    #[error("record {item} of the snapshot has {bytes} bytes; the limit is {max}")]
     TooLong {
-        /// The zero-based index of the record.
-        record: u64,
-        /// The size of the record, in bytes.
+        /// The zero-based index of the item.
+        item: u64,
+        /// The size of the item, in bytes.
         bytes: u64,
         /// The maximum allowed size, in bytes.
         max: u64,
     },
-    /// A record is malformed or inconsistent with the rest of the snapshot.
-    #[error("record {record} of the snapshot is not valid: {what}")]
-    Record {
-        /// The zero-based index of the record.
-        record: u64,
+    /// An item is malformed or inconsistent with the rest of the snapshot.
+    #[error("record {item} of the snapshot is not valid: {what}")]
+    Item {
+        /// The zero-based index of the item.
+        item: u64,
         /// A description of the problem.
         what: &'static str,
     },
     /// The snapshot is truncated.
-    #[error("the snapshot is truncated after {record} records")]
+    #[error("the snapshot is truncated after {item} records")]
     Truncated {
-        /// The number of complete records.
-        record: u64,
+        /// The number of complete items.
+        item: u64,
     },
 }
 
-/// Returns the maximum size of a record after the head: a znode, a change or a cached reply.
-fn record_bytes_max(parameters: &Parameters) -> u64 {
+/// Returns the maximum size of an item after the head: a znode, a change or a cached reply.
+fn item_bytes_max(parameters: &Parameters) -> u64 {
     // `payload_bytes_max` bounds a znode's data, and `window_bytes_max` a session's cached replies.
     let longest = parameters.payload_bytes_max.max(parameters.window_bytes_max);
-    // A record may also have paths and ACLs. The last term covers its fields of fixed size.
+    // An item may also have paths and ACLs. The last term covers its fields of fixed size.
     longest + 2 * (Path::BYTES_MAX + Acl::BYTES_MAX) as u64 + 1024
 }
 

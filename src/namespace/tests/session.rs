@@ -1,9 +1,9 @@
 //! Sessions: exactly once, keep-alives and the clock (docs/design/sessions.md).
 //!
-//! Each command of a session has a sequence number. The session's *window* caches the replies, so
-//! that a retry gets the same one, until the client's *watermark* (`acked`) passes them. An
-//! *attachment* binds the session to a member, and has an *epoch*, which starts at 1. The default
-//! range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum.
+//! Each command of a session has a sequence number. The session's *reply window* caches the
+//! replies, so that a retry gets the same one, until the client's *watermark* (`acked`) passes
+//! them. An *attachment* binds the session to a member, and has an *epoch*, which starts at 1. The
+//! default range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum.
 //!
 //! `Fixture::open(secret(n), ttl_us)` opens a session. Its secret identifies it, so the same secret
 //! repeats that opening. `txn` applies a transaction under the sequence number `Seq` and
@@ -99,8 +99,8 @@ fn the_window_must_have_room_for_the_largest_possible_reply() {
     let id = fixture.open(secret(1), SECOND);
     fixture.txn(id, Seq::new(1), set("/", "", None)).result.unwrap();
 
-    // The result of a read may be half as large as the window. Beside two cached results of 15,000
-    // bytes, a third read is therefore refused, but a write is not.
+    // The result of a read may be half as large as the reply window. Beside two cached results of
+    // 15,000 bytes, a third read is therefore refused, but a write is not.
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 40_000, ..parameters() });
     let id = fixture.open(secret(1), SECOND);
     fixture.plain(put("/a", &"x".repeat(15_000))).result.unwrap();

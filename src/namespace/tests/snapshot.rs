@@ -1,13 +1,13 @@
 //! Tests that snapshots are canonical, and that invalid bytes give a typed error.
 //!
 //! *Canonical* means that a state has exactly one encoding: whatever decodes must encode to the
-//! same bytes again. A snapshot is a sequence of records, each with a `Kind`. In the tables of
+//! same bytes again. A snapshot is a sequence of items, each with a `Kind`. In the tables of
 //! impossible states, a row has a part of the expected error text and an edit that is applied to
-//! every record. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
+//! every item. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
 //! restrict an edit to records of their kind. In the edits, 9 and 99 stand for ids, counters and
 //! zxids beyond those of the state.
 //!
-//! The first record is the *head*, which has the counters and the limits. Its `widest` limits are
+//! The first item is the *head*, which has the counters and the limits. Its `widest` limits are
 //! the most permissive that the cluster has had, and the state is checked against those. The
 //! `history_floor` is the latest zxid whose changes are gone. No counter may reach `COUNTER_MAX`,
 //! which is 2^62.
@@ -228,7 +228,7 @@ fn random_bytes_never_panic() {
 #[test]
 fn a_later_version_and_another_cluster_are_named() {
     let ns = Namespace::new(parameters());
-    let error = decode_records(&ns, |_, kind| {
+    let error = decode_items(&ns, |_, kind| {
         if let Kind::Head(head) = kind {
             // This release reads the versions 1 and 2.
             head.version = 3;
@@ -239,7 +239,7 @@ fn a_later_version_and_another_cluster_are_named() {
     assert!(text.contains("version 3") && text.contains("later"), "{text}");
     // The rules of a later release may differ although its format does not.
     let release = Release { minor: Release::OWN.minor + 1, ..Release::OWN };
-    let error = decode_records(&ns, |_, kind| {
+    let error = decode_items(&ns, |_, kind| {
         if let Kind::Head(head) = kind {
             (head.version, head.release) = (2, release.to_u32());
         }
@@ -254,16 +254,16 @@ fn a_later_version_and_another_cluster_are_named() {
     assert!(decoder.finish().is_err());
 }
 
-/// An impossible record length is refused before any memory is allocated for it.
+/// An impossible item length is refused before any memory is allocated for it.
 #[test]
 fn a_record_that_is_too_long_is_refused_at_once() {
     let mut decoder = Decoder::new(ClusterId::named("test"));
     // The lengths are varints: 2^32 - 1, and then one that does not end within five bytes.
     let error = decoder.feed(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f]));
-    assert!(matches!(error, Err(SnapshotError::TooLong { record: 0, .. })));
+    assert!(matches!(error, Err(SnapshotError::TooLong { item: 0, .. })));
     let mut decoder = Decoder::new(ClusterId::named("test"));
     let error = decoder.feed(Bytes::from_static(&[0xff; 5]));
-    assert!(matches!(error, Err(SnapshotError::Record { record: 0, .. })));
+    assert!(matches!(error, Err(SnapshotError::Item { item: 0, .. })));
 }
 
 /// Canonically encoded bytes that describe an impossible state.
@@ -277,7 +277,7 @@ fn an_impossible_state_is_refused() {
     fixture.plain(create("/d/x", "", CreateMode::Persistent));
     fixture.plain(create("/full", "1", CreateMode::Persistent));
     fixture.plain(create("/d/y", "", CreateMode::Persistent));
-    assert!(decode_records(&fixture.ns, |_, _| {}).is_ok());
+    assert!(decode_items(&fixture.ns, |_, _| {}).is_ok());
     #[expect(clippy::type_complexity, reason = "a name and an edit, for one test")]
     let edits: [(&str, fn(&mut Kind)); 45] = [
         ("counters", |it| head(it, |it| it.zxid = u64::MAX)),
@@ -286,19 +286,19 @@ fn an_impossible_state_is_refused() {
         ("predecessors", |it| head(it, |it| it.predecessors = Bytes::from_static(&[1; 15]))),
         ("lineage", |it| head(it, |it| it.lineage = Bytes::from_static(&[0; 16]))),
         ("lineage", |it| head(it, |it| it.lineage = Bytes::from_static(&[1; 15]))),
-        ("parameters are not valid", |records| {
-            head(records, |it| it.parameters.as_mut().unwrap().window_bytes_max = u64::MAX);
+        ("parameters are not valid", |items| {
+            head(items, |it| it.parameters.as_mut().unwrap().window_bytes_max = u64::MAX);
         }),
-        ("parameters are not valid", |records| {
-            head(records, |it| it.parameters.as_mut().unwrap().container_grace_us = u64::MAX);
+        ("parameters are not valid", |items| {
+            head(items, |it| it.parameters.as_mut().unwrap().container_grace_us = u64::MAX);
         }),
         ("counters", |it| head(it, |it| it.clock_us = u64::MAX)),
         ("no parameters", |it| head(it, |it| it.parameters = None)),
         ("out of order", |it| head(it, |it| it.next_session = 2)),
         ("16 bytes", |it| head(it, |it| it.cluster = Bytes::new())),
         ("32 bytes", |it| session(it, |it| it.secret_hash = Bytes::new())),
-        ("same secret", |records| {
-            session(records, |it| it.secret_hash = Bytes::from_static(&[1; 32]));
+        ("same secret", |items| {
+            session(items, |it| it.secret_hash = Bytes::from_static(&[1; 32]));
         }),
         ("times", |it| session(it, |it| it.ttl_us = 0)),
         ("times", |it| session(it, |it| it.deadline_us = u64::MAX)),
@@ -311,9 +311,9 @@ fn an_impossible_state_is_refused() {
         ("out of order", |it| reply(it, |it| it.seq += 1)),
         ("another session", |it| reply(it, |it| it.session = 2)),
         ("number of children", |it| znode(it, "/d/x", |it| it.path = "/b/x".into())),
-        ("parent is missing", |records| {
-            stat(records, "/", |it| it.children = 1);
-            znode(records, "/e", |it| it.path = "/q/e".into());
+        ("parent is missing", |items| {
+            stat(items, "/", |it| it.children = 1);
+            znode(items, "/e", |it| it.path = "/q/e".into());
         }),
         ("out of order", |it| znode(it, "/d/y", |it| it.path = "/d/w".into())),
         ("number of children", |it| stat(it, "/d", |it| it.children = 3)),
@@ -344,8 +344,8 @@ fn an_impossible_state_is_refused() {
 #[expect(clippy::type_complexity, reason = "a name and an edit, for a few tests")]
 fn refuses(ns: &Namespace, edits: &[(&str, fn(&mut Kind))]) {
     for (what, edit) in edits {
-        match decode_records(ns, |_, kind| edit(kind)) {
-            Err(SnapshotError::Record { what: text, .. }) => {
+        match decode_items(ns, |_, kind| edit(kind)) {
+            Err(SnapshotError::Item { what: text, .. }) => {
                 assert!(text.contains(what), "{what}: {text}");
             }
             other => panic!("{what}: {other:?}"),
@@ -361,9 +361,9 @@ fn a_different_history_has_a_different_digest() {
     fixture.plain(set("/a", "2", None));
     fixture.plain(delete("/a", None));
     let before = |kind: &mut Kind, of: u32, edit: fn(&mut proto::ZnodeRecord)| {
-        if let Kind::Change(record) = kind {
-            if record.kind == of {
-                edit(record.before.as_mut().unwrap());
+        if let Kind::Change(item) = kind {
+            if item.kind == of {
+                edit(item.before.as_mut().unwrap());
             }
         }
     };
@@ -379,7 +379,7 @@ fn a_different_history_has_a_different_digest() {
         (2, "canonical", |it| it.next_sequence = 7),
     ];
     for (of, what, edit) in edits {
-        let error = decode_records(&fixture.ns, |_, kind| before(kind, of, edit)).unwrap_err();
+        let error = decode_items(&fixture.ns, |_, kind| before(kind, of, edit)).unwrap_err();
         assert!(error.to_string().contains(what), "{error}");
     }
 }
@@ -398,24 +398,24 @@ fn an_impossible_lease_is_refused() {
     };
     fixture.txn(id, Seq::new(2), create("/l", "", CreateMode::Leased(lease))).result.unwrap();
     fixture.txn(id, Seq::new(3), create("/e", "", CreateMode::Ephemeral)).result.unwrap();
-    assert!(decode_records(&fixture.ns, |_, _| {}).is_ok());
+    assert!(decode_items(&fixture.ns, |_, _| {}).is_ok());
     #[expect(clippy::type_complexity, reason = "a name and an edit, for one test")]
     let edits: [(&str, fn(&mut Kind)); 10] = [
         ("another session", |it| leased(it, |it| it.session = 2)),
         ("out of order", |it| leased(it, |it| it.lease = 1)),
         ("out of order", |it| leased(it, |it| it.lease = 4)),
         ("lease has the session's id", |it| leased(it, |it| it.lease = 2)),
-        ("more leases", |records| {
+        ("more leases", |items| {
             let edit = |it: &mut proto::ParametersRecord| it.session_leases_max = 0;
-            head(records, |it| it.parameters.iter_mut().for_each(edit));
+            head(items, |it| it.parameters.iter_mut().for_each(edit));
         }),
         ("times", |it| leased(it, |it| it.deadline_us = u64::MAX)),
         ("epoch", |it| leased(it, |it| it.epoch = 2)),
         ("zxid is", |it| leased(it, |it| it.granted_zxid = 1)),
         ("ephemeral znode is not", |it| leased(it, |it| it.granted_zxid = 5)),
-        ("more ephemeral znodes", |records| {
+        ("more ephemeral znodes", |items| {
             let edit = |it: &mut proto::ParametersRecord| it.ephemerals_max = 1;
-            head(records, |it| it.parameters.iter_mut().for_each(edit));
+            head(items, |it| it.parameters.iter_mut().for_each(edit));
         }),
     ];
     refuses(&fixture.ns, &edits);
@@ -584,9 +584,9 @@ fn the_records_must_be_in_order_and_include_the_root() {
     };
     refuses(&ns, &[("record is out of order", session_after_znodes)]);
 
-    // The last record marks the end, and must not be repeated.
+    // The last item marks the end, and must not be repeated.
     let mut end = None;
-    decode_records(&ns, |_, kind| end = Some(kind.clone())).unwrap();
+    decode_items(&ns, |_, kind| end = Some(kind.clone())).unwrap();
     let mut two_ends = bytes::BytesMut::from(&snapshot(&ns)[..]);
     put_delimited(&mut two_ends, &proto::SnapshotRecord { kind: end });
     assert!(decode(&two_ends).is_err());
@@ -640,8 +640,8 @@ fn encode((ns, members, removed): (Namespace, Bytes, Bytes)) -> Vec<u8> {
     std::iter::from_fn(|| encoder.next_chunk(1 << 16)).flatten().collect()
 }
 
-/// Decodes a snapshot after changing each record with `edit` and encoding it canonically.
-fn decode_records(
+/// Decodes a snapshot after changing each item with `edit` and encoding it canonically.
+fn decode_items(
     ns: &Namespace,
     mut edit: impl FnMut(usize, &mut Kind),
 ) -> Result<(), SnapshotError> {
@@ -649,17 +649,17 @@ fn decode_records(
     let mut out = bytes::BytesMut::new();
     let mut index = 0;
     while !bytes.is_empty() {
-        let mut record = proto::SnapshotRecord::decode_length_delimited(&mut bytes).unwrap();
-        edit(index, record.kind.as_mut().unwrap());
-        put_delimited(&mut out, &record);
+        let mut item = proto::SnapshotRecord::decode_length_delimited(&mut bytes).unwrap();
+        edit(index, item.kind.as_mut().unwrap());
+        put_delimited(&mut out, &item);
         index += 1;
     }
     decode(&out).map(|_| ())
 }
 
 fn head(kind: &mut Kind, edit: impl FnOnce(&mut proto::SnapshotHead)) {
-    if let Kind::Head(record) = kind {
-        edit(record);
+    if let Kind::Head(item) = kind {
+        edit(item);
     }
 }
 
@@ -668,46 +668,46 @@ fn limits(kind: &mut Kind, edit: impl FnOnce(&mut proto::ParametersRecord)) {
 }
 
 fn session(kind: &mut Kind, edit: impl FnOnce(&mut proto::SessionRecord)) {
-    if let Kind::Session(record) = kind {
-        edit(record);
+    if let Kind::Session(item) = kind {
+        edit(item);
     }
 }
 
 fn leased(kind: &mut Kind, edit: impl FnOnce(&mut proto::LeaseRecord)) {
-    if let Kind::Lease(record) = kind {
-        edit(record);
+    if let Kind::Lease(item) = kind {
+        edit(item);
     }
 }
 
 fn reply(kind: &mut Kind, edit: impl FnOnce(&mut proto::CachedReply)) {
-    if let Kind::Reply(record) = kind {
-        edit(record);
+    if let Kind::Reply(item) = kind {
+        edit(item);
     }
 }
 
 /// Edits only the newest change, which created `/d/y`.
 fn change(kind: &mut Kind, edit: impl FnOnce(&mut proto::ChangeRecord)) {
-    if let Kind::Change(record) = kind {
-        if record.path == "/d/y" {
-            edit(record);
+    if let Kind::Change(item) = kind {
+        if item.path == "/d/y" {
+            edit(item);
         }
     }
 }
 
-/// Turns the record into a change of this `kind`, with a previous state that is well-formed but
+/// Turns the item into a change of this `kind`, with a previous state that is well-formed but
 /// does not fit the znode.
-fn replaced(record: &mut proto::ChangeRecord, kind: u32) {
+fn replaced(item: &mut proto::ChangeRecord, kind: u32) {
     let before = proto::ZnodeRecord {
-        stat: Some(proto::StatRecord { czxid: record.zxid, ..Default::default() }),
+        stat: Some(proto::StatRecord { czxid: item.zxid, ..Default::default() }),
         ..Default::default()
     };
-    (record.kind, record.before) = (kind, Some(before));
+    (item.kind, item.before) = (kind, Some(before));
 }
 
 fn znode(kind: &mut Kind, path: &str, edit: impl FnOnce(&mut proto::ZnodeRecord)) {
-    if let Kind::Znode(record) = kind {
-        if record.path == path {
-            edit(record);
+    if let Kind::Znode(item) = kind {
+        if item.path == path {
+            edit(item);
         }
     }
 }

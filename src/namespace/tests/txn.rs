@@ -2,7 +2,7 @@
 //!
 //! `Txn::new` has a single operation, and `Txn::all` a list of them. Zxids start at 1, and the
 //! opening of a session takes one too. The results of a transaction may take half of a session's
-//! *window* (`window_bytes_max`), in which replies are cached for retries.
+//! *reply window* (`window_bytes_max`), in which replies are cached for retries.
 //!
 //! `Fixture::plain` applies a transaction outside any session. `open(secret(n), SHORTEST_TTL)`
 //! opens a session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence
@@ -447,7 +447,7 @@ fn results_may_fill_half_of_the_window() {
         assert_eq!(fixture.plain(txn).result, Err(too_large.clone()));
     }
     // The result of a single write has its path, here of over 1,000 bytes. That path does not count
-    // against the limit, because the window has separate room for it.
+    // against the limit, because the reply window has separate room for it.
     fixture.plain(put(&format!("/{}", "x".repeat(1_500)), "")).result.unwrap();
 }
 

@@ -1,9 +1,9 @@
 //! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
 //!
-//! A *permit* here is the permission to bootstrap, and not the permit to serve.
+//! Its *approval* is the permission to bootstrap.
 //!
-//! Invariant: there is no permit until every founder has answered as exactly one empty process, and
-//! none while a known process reports a cluster's data or other founders. Asserted in `decide`.
+//! Invariant: there is no approval until every founder has answered as exactly one empty process,
+//! and none while a known process reports a cluster's data or other founders. Asserted in `decide`.
 //!
 //! [`BootstrapCheck`] only weighs evidence. Its owner asks every process that the configuration
 //! names, reports each answer and each contact, and then calls [`BootstrapCheck::decide`]. A node
@@ -107,7 +107,7 @@ pub(crate) struct BootstrapApproval {
     silent: Vec<Name>,
 }
 
-/// The reason why there is no permit. It displays with its remedy.
+/// The reason why there is no approval. It displays with its remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BootstrapWait {
     /// This process has met a cluster, and can only join. The name is `None` after a restart.
@@ -279,7 +279,7 @@ impl BootstrapCheck {
         self.silent = silent;
     }
 
-    /// Returns the permit to bootstrap now, or the reason to wait.
+    /// Returns the approval to bootstrap now, or the reason to wait.
     pub(crate) fn decide(&self, now: Duration) -> Result<BootstrapApproval, BootstrapWait> {
         let CheckOptions { period, found_at_once, never_found, is_restore } = self.options;
         if let Some(wait) = &self.met_cluster {
@@ -308,7 +308,7 @@ impl BootstrapCheck {
             }
         }
 
-        debug_assert_eq!(self.check_permit(now), Ok(()));
+        debug_assert_eq!(self.check_approval(now), Ok(()));
         Ok(BootstrapApproval { founder, silent: self.silent.iter().cloned().collect() })
     }
 
@@ -329,9 +329,9 @@ impl BootstrapCheck {
             .map(|(name, _)| name)
     }
 
-    /// Checks the evidence that every permit needs, whatever the options. This restates the
+    /// Checks the evidence that every approval needs, whatever the options. This restates the
     /// invariant of the module, independently of `decide`.
-    fn check_permit(&self, now: Duration) -> Result<(), String> {
+    fn check_approval(&self, now: Duration) -> Result<(), String> {
         if let Some(wait) = self.met_cluster.as_ref().or(self.standing_objection(now)) {
             return Err(format!("a permit ignores the objection {wait:?}"));
         }

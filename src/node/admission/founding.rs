@@ -2,8 +2,8 @@
 //!
 //! A *founder* is configured to bootstrap a new cluster with the other founders. Until it has done
 //! so, it probes every member that it knows of, and passes the answers and all other contacts to
-//! the [`BootstrapCheck`]. It agrees to a bootstrap only while the check gives it a *permit*. The
-//! agreement itself is in `identity::founding`.
+//! the [`BootstrapCheck`]. It agrees to a bootstrap only while the check gives it an *approval*.
+//! The agreement itself is in `identity::founding`.
 //!
 //! A process is *empty* if it has no data of a cluster. Its probes then have `Lineage::NONE`. It
 //! has *met* a cluster once a process with data has contacted it, and can only join from then on. A
@@ -46,7 +46,7 @@ pub(super) struct Bootstrap {
     check: BootstrapCheck,
     /// The latest decision of the check.
     decision: Result<BootstrapApproval, BootstrapWait>,
-    /// Whether the owner of the node, which runs a check of its own, has withdrawn its permit.
+    /// Whether the owner of the node, which runs a check of its own, has withdrawn its approval.
     is_suspended: bool,
     /// The known non-founders that have answered a probe.
     answered_non_founders: BTreeSet<NodeId>,
@@ -101,8 +101,8 @@ impl Bootstrap {
         Self {
             decision: check.decide(Duration::ZERO),
             check,
-            // `owner_permits` is the result of the owner's own check, or `None` without one.
-            is_suspended: config.owner_permits == Some(false),
+            // `owner_approves` is the result of the owner's own check, or `None` without one.
+            is_suspended: config.owner_approves == Some(false),
             answered_non_founders: BTreeSet::new(),
             pending: BTreeSet::new(),
             is_logged: !identity.started_without_cluster(),
@@ -110,28 +110,28 @@ impl Bootstrap {
     }
 
     /// Returns `true` if the node may agree to a bootstrap, and complete it.
-    fn is_permitted(&self) -> bool {
+    fn is_approved(&self) -> bool {
         self.decision.is_ok() && !self.is_suspended
     }
 }
 
 impl StoreIdentity {
-    /// Completes the bootstrap of a sole founder that has a permit without asking or listening.
-    pub(in crate::node) fn found_alone_if_permitted(&mut self, config: &Config) {
-        if Bootstrap::new(config, self).is_permitted() {
+    /// Completes the bootstrap of a sole founder that has an approval without asking or listening.
+    pub(in crate::node) fn found_alone_if_approved(&mut self, config: &Config) {
+        if Bootstrap::new(config, self).is_approved() {
             self.found_alone();
         }
     }
 }
 
 impl Admission {
-    /// Withdraws or restores the permit of the node's owner.
+    /// Withdraws or restores the approval of the node's owner.
     #[cfg(any(test, feature = "tcp"))]
     pub(in crate::node) fn suspend_bootstrap(&mut self, is_suspended: bool) {
         self.bootstrap.is_suspended = is_suspended;
-        // The permit is cleared for either value of `is_suspended`. The next tick or frame decides
-        // again, and grants the permit if both the owner and the check allow it.
-        self.identity.set_permitted(false);
+        // The approval is cleared for either value of `is_suspended`. The next tick or frame
+        // decides again, and grants the approval if both the owner and the check allow it.
+        self.identity.set_approved(false);
     }
 
     pub(super) fn tick_founding(&mut self, cx: &Context<'_>, out: &mut Vec<Action>) {
@@ -287,7 +287,7 @@ impl Admission {
     }
 
     /// Returns the reason why the check keeps this founder from bootstrapping.
-    pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
+    pub(in crate::node) fn waits_for_approval(&self) -> Option<Waiting> {
         if !self.identity.awaits_bootstrap() {
             return None;
         }
@@ -373,7 +373,7 @@ impl Admission {
         self.decide_bootstrap(cx);
     }
 
-    /// Asks the check for its decision, and grants or withdraws the permit. Granting it may
+    /// Asks the check for its decision, and grants or withdraws the approval. Granting it may
     /// complete the bootstrap.
     fn decide_bootstrap(&mut self, cx: &Context<'_>) {
         if !self.identity.awaits_bootstrap() {
@@ -385,7 +385,7 @@ impl Admission {
         let pending = self.bootstrap.pending.iter().copied().map(Name::Member);
         self.bootstrap.check.set_unanswered(pending.collect_set(), silent.collect_set());
 
-        let previous_wait = self.waits_for_permit();
+        let previous_wait = self.waits_for_approval();
         self.bootstrap.decision = self.bootstrap.check.decide(uptime(cx));
         self.log_new_objection(cx.config, previous_wait.as_ref());
 
@@ -400,7 +400,7 @@ impl Admission {
                 }
             }
         }
-        self.identity.set_permitted(self.bootstrap.is_permitted());
+        self.identity.set_approved(self.bootstrap.is_approved());
     }
 
     /// Logs the decision if it is an objection, and of another kind than the previous wait. The
@@ -416,7 +416,7 @@ impl Admission {
         if is_routine {
             return;
         }
-        let Some(why) = self.waits_for_permit() else { return };
+        let Some(why) = self.waits_for_approval() else { return };
         if previous_wait.map(mem::discriminant) != Some(mem::discriminant(&why)) {
             slog::warn!(config.logger, "bootstrap is delayed"; "why" => %why);
         }
@@ -428,12 +428,12 @@ impl Admission {
             return;
         }
         self.bootstrap.is_logged = true;
-        if config.owner_permits.is_some() {
-            // An owner with a check of its own has logged its permit.
+        if config.owner_approves.is_some() {
+            // An owner with a check of its own has logged its approval.
             return;
         }
         match &self.bootstrap.decision {
-            Ok(permit) => permit.log(&config.logger),
+            Ok(approval) => approval.log(&config.logger),
             Err(_) => slog::info!(config.logger, #BOOTSTRAP_TAG,
                 "the other founders have bootstrapped a new cluster with this member"),
         }

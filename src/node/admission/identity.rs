@@ -2,7 +2,7 @@
 //!
 //! A *boot* is one run of a member on its store, with a counter and a random nonce. An
 //! *incarnation* is a store together with one of its boots. A boot *descends* from the earlier
-//! boots of which its store has a record.
+//! boots of which its store has a pin.
 //!
 //! Each member durably records (*pins*) the store and latest boot of every peer. A different store
 //! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
@@ -15,7 +15,7 @@
 //! each other (`founding`).
 //!
 //! The pins and a few flags about this store are kept in the *local record*. The node takes the
-//! record when it has changed, and reports when the write is durable. Most changes need a
+//! local record when it has changed, and reports when the write is durable. Most changes need a
 //! *barrier*: the node does nothing else until that write is durable.
 
 mod founding;
@@ -54,7 +54,7 @@ pub(crate) struct StoreIdentity {
     founders: Option<BTreeSet<NodeId>>,
     stage: BootstrapStage,
     /// Whether the bootstrap check (`bootstrap_check`) lets this founder agree to the bootstrap.
-    is_permitted: bool,
+    is_approved: bool,
     /// Whether the store has met a cluster while it had no data. It then never bootstraps one.
     has_met_cluster: bool,
     /// Founders' stores that were replaced before the bootstrap completed. They are never accepted
@@ -102,8 +102,8 @@ pub(crate) struct StoreIdentity {
     has_background_change: bool,
     /// The peers whose new boots are pinned by a background change that is not durable yet.
     unrecorded: BTreeSet<NodeId>,
-    /// The number of records that are being written.
-    records_in_flight: usize,
+    /// The number of local records that are being written.
+    local_records_in_flight: usize,
 }
 
 /// The progress of the bootstrap in this boot.
@@ -121,14 +121,14 @@ enum BootstrapStage {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum LocalRecordError {
-    /// The record is corrupt, or has a version that this release does not support. Run the release
-    /// that wrote it, or [replace the member](crate::manual::problems#replacing-a-member).
+    /// The local record is corrupt, or has a version that this release does not support. Run the
+    /// release that wrote it, or [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "cannot read the member's local record (version {version}): run the release that wrote it, \
          or replace the store if it is damaged"
     )]
     Malformed {
-        /// The version stated in the record.
+        /// The version stated in the local record.
         version: u32,
     },
     /// The store has started a bootstrap with different members, intervals or limits. Start with
@@ -211,7 +211,7 @@ impl StoreIdentity {
             } else {
                 BootstrapStage::NotNeeded
             },
-            is_permitted: false,
+            is_approved: false,
             has_met_cluster: false,
             founders,
             replaced_stores: BTreeSet::new(),
@@ -234,43 +234,43 @@ impl StoreIdentity {
             has_blocking_change: true,
             has_background_change: false,
             unrecorded: BTreeSet::new(),
-            records_in_flight: 0,
+            local_records_in_flight: 0,
         }
     }
 
     /// Loads the local record of an earlier boot.
-    pub(crate) fn restore(&mut self, record: Bytes) -> Result<(), LocalRecordError> {
-        let Ok(record) = proto::LocalRecord::decode(record) else {
+    pub(crate) fn restore(&mut self, local_record: Bytes) -> Result<(), LocalRecordError> {
+        let Ok(local_record) = proto::LocalRecord::decode(local_record) else {
             // The version is unknown.
             return Err(LocalRecordError::Malformed { version: 0 });
         };
-        self.check_usable(&record)?;
+        self.check_usable(&local_record)?;
 
-        let replaced = decode_stores(&record.replaced);
-        let pins = Pin::decode_all(record.pins);
-        let earlier_boots = Openings::from_bytes(&record.earlier, record.since);
+        let replaced = decode_stores(&local_record.replaced);
+        let pins = Pin::decode_all(local_record.pins);
+        let earlier_boots = Openings::from_bytes(&local_record.earlier, local_record.since);
         let (Some(replaced), Ok(pins), Some(earlier_boots)) = (replaced, pins, earlier_boots)
         else {
-            return Err(LocalRecordError::Malformed { version: record.version });
+            return Err(LocalRecordError::Malformed { version: local_record.version });
         };
 
-        if record.founder {
+        if local_record.founder {
             // Use the stored checksums: a later release may encode the same configuration
             // differently, and the backup may no longer be available.
-            self.bootstrap_crc = record.bootstrap;
-            self.backup_crc = record.backup;
+            self.bootstrap_crc = local_record.bootstrap;
+            self.backup_crc = local_record.backup;
         }
-        if record.founded {
+        if local_record.founded {
             self.stage = BootstrapStage::NotNeeded;
         }
         // Founders of 0.1.0 did not record the time. Their 0 is kept as an unknown time, because
         // `None` would later be replaced with the current time.
-        if record.member_since_ms > 0 || (record.founder && record.founded) {
-            self.member_since_ms = Some(record.member_since_ms);
+        if local_record.member_since_ms > 0 || (local_record.founder && local_record.founded) {
+            self.member_since_ms = Some(local_record.member_since_ms);
         }
 
-        // The member's own pin names the boot that has written the record. That boot is added to
-        // the earlier ones.
+        // The member's own pin names the boot that has written the local record. That boot is added
+        // to the earlier ones.
         self.opening.before = earlier_boots;
         if let Some(previous) = pins.iter().find(|pin| pin.node == self.id) {
             self.opening.before.push(previous.incarnation.boot);
@@ -281,29 +281,33 @@ impl StoreIdentity {
         self.pins.insert(self.id, self.own);
 
         self.replaced_stores = replaced;
-        self.has_met_cluster = record.has_met_cluster;
-        self.recovering |= record.recovering;
-        self.diverged_at = record.diverged_at;
+        self.has_met_cluster = local_record.has_met_cluster;
+        self.recovering |= local_record.recovering;
+        self.diverged_at = local_record.diverged_at;
         Ok(())
     }
 
-    /// Fails if a stored record contradicts the configuration, or marks the store as unusable.
-    fn check_usable(&self, record: &proto::LocalRecord) -> Result<(), LocalRecordError> {
-        if record.version != RECORD_VERSION {
-            return Err(LocalRecordError::Malformed { version: record.version });
+    /// Fails if a stored local record contradicts the configuration, or marks the store as
+    /// unusable.
+    fn check_usable(&self, local_record: &proto::LocalRecord) -> Result<(), LocalRecordError> {
+        if local_record.version != LOCAL_RECORD_VERSION {
+            return Err(LocalRecordError::Malformed { version: local_record.version });
         }
-        if record.founder != self.founders.is_some() {
-            return Err(LocalRecordError::OtherKind { founder: record.founder });
+        if local_record.founder != self.founders.is_some() {
+            return Err(LocalRecordError::OtherKind { founder: local_record.founder });
         }
         if let Some(configured) = self.backup_crc {
-            if record.backup != Some(configured) {
-                return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
+            if local_record.backup != Some(configured) {
+                return Err(LocalRecordError::OtherBackup {
+                    stored: local_record.backup,
+                    configured,
+                });
             }
         }
-        if record.rolled_back {
+        if local_record.rolled_back {
             return Err(LocalRecordError::RolledBack);
         }
-        if record.second {
+        if local_record.second {
             return Err(LocalRecordError::SecondCluster);
         }
         Ok(())
@@ -378,20 +382,20 @@ impl StoreIdentity {
     }
 
     /// Returns the local record to persist, if it has changed since the last call.
-    pub(crate) fn take_record(&mut self) -> Option<Bytes> {
-        if !self.has_record() {
+    pub(crate) fn take_local_record(&mut self) -> Option<Bytes> {
+        if !self.has_local_record() {
             return None;
         }
         self.has_blocking_change = false;
         self.has_background_change = false;
-        self.records_in_flight += 1;
+        self.local_records_in_flight += 1;
 
         let mut pins = BytesMut::new();
         for pin in pins_of(&self.pins) {
-            put_delimited(&mut pins, &pin.to_record());
+            put_delimited(&mut pins, &pin.to_proto());
         }
-        let record = proto::LocalRecord {
-            version: RECORD_VERSION,
+        let local_record = proto::LocalRecord {
+            version: LOCAL_RECORD_VERSION,
             bootstrap: self.bootstrap_crc,
             founder: self.founders.is_some(),
             founded: self.is_past_bootstrap(),
@@ -407,28 +411,28 @@ impl StoreIdentity {
             second: self.is_second_cluster,
             has_met_cluster: self.has_met_cluster,
         };
-        Some(record.encode_to_vec().into())
+        Some(local_record.encode_to_vec().into())
     }
 
-    /// Returns the record for an empty joining node that replaces this one on the same open store,
-    /// and so continues this boot. It keeps the earlier boots, which peers may have pinned.
+    /// Returns the local record for an empty joining node that replaces this one on the same open
+    /// store, and so continues this boot. It keeps the earlier boots, which peers may have pinned.
     #[cfg(feature = "driver")]
-    pub(crate) fn record_of_joiner(&self) -> Bytes {
-        let record = proto::LocalRecord {
-            version: RECORD_VERSION,
+    pub(crate) fn local_record_of_joiner(&self) -> Bytes {
+        let local_record = proto::LocalRecord {
+            version: LOCAL_RECORD_VERSION,
             earlier: self.opening.before.to_bytes(),
             since: self.opening.before.since,
             has_met_cluster: self.has_met_cluster,
             ..proto::LocalRecord::default()
         };
-        record.encode_to_vec().into()
+        local_record.encode_to_vec().into()
     }
 
-    /// Notes that the oldest record in flight is durable.
-    pub(crate) fn record_persisted(&mut self) {
-        self.records_in_flight -= 1;
+    /// Notes that the oldest local record in flight is durable.
+    pub(crate) fn local_record_persisted(&mut self) {
+        self.local_records_in_flight -= 1;
         // `pins` is known to be on disk only if no later change is being written or waits to be.
-        if self.records_in_flight == 0 && !self.has_record() {
+        if self.local_records_in_flight == 0 && !self.has_local_record() {
             self.durable_pins.clone_from(&self.pins);
             self.unrecorded.clear();
         }
@@ -520,14 +524,15 @@ impl StoreIdentity {
         Ok(())
     }
 
-    /// Pins a verified incarnation, and decides whether the node must wait for the record.
+    /// Pins a verified incarnation, and decides whether the node must wait for the local record.
     fn set_pin(&mut self, from: NodeId, sender: Incarnation, membership: &Membership) {
         // The pin must normally be durable before this member acts on the sender's frames. After a
         // crash, it could otherwise accept an older copy of the sender's store.
         let is_first = self.pins.insert(from, sender).is_none();
-        // Nothing depends on a learner before its promotion, which follows this record in the log.
-        // A barrier would silence a leader with a slow disk for longer than an election timeout.
-        // Until `may_send` holds, the record of this member's own boot needs a barrier anyway.
+        // Nothing depends on a learner before its promotion, which follows this local record in the
+        // log. A barrier would silence a leader with a slow disk for longer than an election
+        // timeout. Until `may_send` holds, the local record of this member's own boot needs a
+        // barrier anyway.
         let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
         if is_first && is_learner && self.is_past_bootstrap() && self.may_send() {
             self.has_background_change = true;
@@ -722,11 +727,11 @@ impl StoreIdentity {
     }
 
     /// Returns `true` if the local record needs to be written.
-    pub(crate) fn has_record(&self) -> bool {
+    pub(crate) fn has_local_record(&self) -> bool {
         self.has_blocking_change || self.has_background_change
     }
 
-    /// Returns `true` if the node must wait until the next record is durable.
+    /// Returns `true` if the node must wait until the next local record is durable.
     pub(crate) fn needs_barrier(&self) -> bool {
         self.has_blocking_change
     }
@@ -815,8 +820,8 @@ fn pins_of(pins: &SmallMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {
     pins.iter().map(|(&node, &incarnation)| Pin { node, incarnation })
 }
 
-/// The version of the local record's format. A record of any other version is rejected.
-const RECORD_VERSION: u32 = 1;
+/// The version of the local record's format. A local record of any other version is rejected.
+const LOCAL_RECORD_VERSION: u32 = 1;
 const STORE_ID_BYTES: usize = 16;
 /// The maximum number of unknown members that peers can introduce. A lagging member learns of the
 /// rest later.

@@ -167,22 +167,23 @@ impl Admission {
         self.identity.set_diverged_at(0);
     }
 
-    /// Reports that the oldest record from [`take_record`](Self::take_record) is durable.
-    pub(super) fn record_persisted(&mut self) {
-        self.identity.record_persisted();
+    /// Reports that the oldest local record from [`take_local_record`](Self::take_local_record) is
+    /// durable.
+    pub(super) fn local_record_persisted(&mut self) {
+        self.identity.local_record_persisted();
     }
 
     /// Returns the local record to persist, if it has changed since the last call.
-    pub(super) fn take_record(&mut self) -> Option<Bytes> {
-        self.identity.take_record()
+    pub(super) fn take_local_record(&mut self) -> Option<Bytes> {
+        self.identity.take_local_record()
     }
 
     /// Returns `true` if the local record needs to be written.
-    pub(super) fn has_record(&self) -> bool {
-        self.identity.has_record()
+    pub(super) fn has_local_record(&self) -> bool {
+        self.identity.has_local_record()
     }
 
-    /// Returns `true` if the node must wait until the next record is durable.
+    /// Returns `true` if the node must wait until the next local record is durable.
     pub(super) fn needs_barrier(&self) -> bool {
         self.identity.needs_barrier()
     }
@@ -190,8 +191,8 @@ impl Admission {
     /// Returns the local record for an empty joiner that replaces this node on the same open store,
     /// and so continues this boot.
     #[cfg(feature = "driver")]
-    pub(super) fn record_of_joiner(&self) -> Bytes {
-        self.identity.record_of_joiner()
+    pub(super) fn local_record_of_joiner(&self) -> Bytes {
+        self.identity.local_record_of_joiner()
     }
 
     /// Returns the store and the boot of this member.

@@ -8,8 +8,7 @@
 //! belongs to another cluster with the same name. A *presence* is a member's description of itself,
 //! which a transport exchanges with every address of a peer's name, and *findings* are the results
 //! of that exchange. A numbered *server* is a process that keeps its number when it takes a new
-//! member id. The *permit* here is the permission to bootstrap a cluster, and not the permit to
-//! serve.
+//! member id. The *approval* is the permission to bootstrap a cluster.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "driver")]
@@ -105,7 +104,7 @@ impl Node {
         self.send(to, removal_notice(answers));
     }
 
-    /// Withdraws or restores the permit of the node's owner to bootstrap a cluster.
+    /// Withdraws or restores the approval of the node's owner to bootstrap a cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn suspend_bootstrap(&mut self, is_suspended: bool) {
         self.admission.suspend_bootstrap(is_suspended);
@@ -180,8 +179,8 @@ impl Node {
     }
 
     /// Returns the reason why the bootstrap check keeps this founder from bootstrapping.
-    pub(in crate::node) fn waits_for_permit(&self) -> Option<Waiting> {
-        self.admission.waits_for_permit()
+    pub(in crate::node) fn waits_for_approval(&self) -> Option<Waiting> {
+        self.admission.waits_for_approval()
     }
 
     /// Returns the wait of an empty server that has met only a cluster that it may not join.

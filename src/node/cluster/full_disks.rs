@@ -53,12 +53,12 @@ impl Node {
         members
     }
 
-    /// Warns when a write has stalled. A write that waits for space was already reported by
+    /// Warns when a write hangs. A write that waits for space was already reported by
     /// [`set_disk`](Self::set_disk). Call this once per tick.
-    pub(in crate::node) fn warn_of_stalled_write(&self) {
+    pub(in crate::node) fn warn_of_hung_write(&self) {
         // `waited` is the age of the oldest write, in ticks. The equality gives one warning per
         // write.
-        let is_due = self.disk.waited(self.clock.tick) == self.disk.stall_ticks();
+        let is_due = self.disk.waited(self.clock.tick) == self.disk.hung_write_ticks();
         if is_due && !self.disk.is_out_of_space() {
             slog::warn!(
                 self.config.logger,

@@ -114,7 +114,7 @@ impl Membership {
         SnapshotMeta { index, term, voters, learners }
     }
 
-    /// Encodes the members, as length-delimited records, and the removed ids, as little-endian
+    /// Encodes the members, as length-delimited items, and the removed ids, as little-endian
     /// `u64`s, for a snapshot.
     pub(crate) fn encode(&self) -> (Bytes, Bytes) {
         let mut members = BytesMut::new();
@@ -123,8 +123,8 @@ impl Membership {
                 Some(store) => Bytes::copy_from_slice(store.as_bytes()),
                 None => Bytes::new(),
             };
-            let record = proto::MemberRecord { node: id.as_u64(), voter: member.voter, store };
-            put_delimited(&mut members, &record);
+            let proto = proto::MemberRecord { node: id.as_u64(), voter: member.voter, store };
+            put_delimited(&mut members, &proto);
         }
         let removed: Vec<u8> =
             self.removed.iter().flat_map(|id| id.as_u64().to_le_bytes()).collect();
@@ -135,13 +135,13 @@ impl Membership {
     pub(crate) fn decode(mut members: Bytes, removed: &Bytes) -> Option<Self> {
         let mut membership = Self::default();
         while members.has_remaining() {
-            let record = proto::MemberRecord::decode_length_delimited(&mut members).ok()?;
-            let store = match record.store.len() {
+            let proto = proto::MemberRecord::decode_length_delimited(&mut members).ok()?;
+            let store = match proto.store.len() {
                 0 => None,
-                _ => Some(StoreId::from_bytes(record.store[..].try_into().ok()?)),
+                _ => Some(StoreId::from_bytes(proto.store[..].try_into().ok()?)),
             };
-            let id = NodeId::new(record.node)?;
-            let duplicate = membership.members.insert(id, MemberEntry::new(record.voter, store));
+            let id = NodeId::new(proto.node)?;
+            let duplicate = membership.members.insert(id, MemberEntry::new(proto.voter, store));
             if duplicate.is_some() || membership.members.len() > MEMBERS_MAX {
                 return None;
             }
@@ -189,7 +189,7 @@ mod tests {
         let membership = Membership::founding(&BTreeSet::from([id(1)]));
         let (members, _) = membership.encode();
         // The cases are a duplicate member, a removed id of less than 8 bytes, an id that is both a
-        // member and removed, and a record without its length prefix.
+        // member and removed, and an item without its length prefix.
         let twice: Bytes = [&members[..], &members[..]].concat().into();
         assert_eq!(Membership::decode(twice, &Bytes::new()), None);
         assert_eq!(Membership::decode(members.clone(), &Bytes::from_static(&[1])), None);

@@ -141,7 +141,7 @@ impl Node {
     pub(crate) fn restored_as_joiner(&self) -> Restored {
         let own = self.admission.incarnation();
         let mut restored = Restored::new(own.store, own.boot);
-        restored.local = Some(self.admission.record_of_joiner());
+        restored.local = Some(self.admission.local_record_of_joiner());
         restored
     }
 
@@ -156,19 +156,19 @@ impl Restored {
     /// Returns whether a process with a cluster's data has contacted this store while it was empty.
     /// The store then never bootstraps a cluster.
     pub(crate) fn has_met_cluster(&self) -> bool {
-        self.record().is_some_and(|record| record.has_met_cluster)
+        self.local_record().is_some_and(|local_record| local_record.has_met_cluster)
     }
 
     /// Returns the member id that this store last had, or `None` if that was a founder's or is not
     /// recorded.
     pub(crate) fn joined_as(&self) -> Option<NodeId> {
-        let record = self.record()?;
-        if record.founder {
+        let local_record = self.local_record()?;
+        if local_record.founder {
             return None;
         }
         // The pins in the store's local record name the store of each known member, including this
         // one.
-        let pins = Pin::decode_all(record.pins).ok()?;
+        let pins = Pin::decode_all(local_record.pins).ok()?;
         pins.into_iter().find(|pin| pin.incarnation.store == self.store).map(|pin| pin.node)
     }
 }

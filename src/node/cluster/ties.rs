@@ -175,9 +175,12 @@ impl Node {
         let silence_ticks = u64::from(self.config.election_ticks) * SILENT_ELECTIONS;
         let is_silent = self.consensus.leader().is_none()
             && !self.heard.within(partner.member, self.clock.tick, silence_ticks);
-        // A partner with a full disk still answers heartbeats, so only `is_stalled`, a long time
-        // without a commit, shows its loss.
-        has_restarted || self.heard.has_closed(partner.member) || is_silent || self.is_stalled()
+        // A partner with a full disk still answers heartbeats, so only `is_commit_overdue`, a long
+        // time without a commit, shows its loss.
+        has_restarted
+            || self.heard.has_closed(partner.member)
+            || is_silent
+            || self.is_commit_overdue()
     }
 
     /// Returns whether the record may still have the offer that was confirmed with `partner`.

@@ -4,8 +4,8 @@
 //!   [`delays`] postpones the expiry of leases after a slow turn, and [`reaper`] removes expired
 //!   znodes.
 //! - [`entries`] decodes the committed entries, [`apply`] applies their commands and produces the
-//!   responses, and [`log`] decides how many applied entries stay in memory. [`stall`] notices that
-//!   nothing is committed.
+//!   responses, and [`log`] decides how many applied entries stay in memory. [`commit_progress`]
+//!   notices that nothing is committed.
 //! - With automatic recovery, [`gate`] stops a leader that has not renewed the anchor's record.
 //!   `permits` prepares those renewals, and [`promises`] lets the leader go on while the anchor is
 //!   unreachable, if all voters promise not to begin a recovery.
@@ -13,6 +13,7 @@
 //!   `longest_ttl` tells a cluster that replaces this one how long the old leases may last.
 
 pub(super) mod apply;
+pub(super) mod commit_progress;
 mod delays;
 pub(super) mod entries;
 mod gate;
@@ -25,6 +26,5 @@ mod pace;
 pub(super) mod permits;
 pub(super) mod promises;
 pub(super) mod reaper;
-pub(super) mod stall;
 mod surplus;
 pub(super) mod suspension;

@@ -27,7 +27,7 @@ use crate::{
     mutant::Mutant,
 };
 
-/// The windows of a leader's followers, for one term.
+/// The proposal windows of a leader's followers, for one term.
 #[derive(Debug, Default)]
 pub(super) struct ProposalPace {
     /// The recent entries that some follower lacks, oldest first.
@@ -43,8 +43,8 @@ pub(super) struct ProposalPace {
     backlog_ticks: u32,
     /// The time of the last of those ticks.
     backlog_held_at: Duration,
-    /// The time from which an entry is proposed even if a window is full. It guarantees a minimum
-    /// rate of writes.
+    /// The time from which an entry is proposed even if a proposal window is full. It guarantees a
+    /// minimum rate of writes.
     due_at: Duration,
 }
 
@@ -59,7 +59,7 @@ struct Proposed {
     at: Duration,
 }
 
-/// The progress and the window of one follower.
+/// The progress and the proposal window of one follower.
 #[derive(Debug, Default)]
 struct Follower {
     /// The last index that the follower has acknowledged.
@@ -68,7 +68,7 @@ struct Follower {
     acknowledged: u64,
     acknowledged_at: Duration,
     /// The bytes that the follower has recently acknowledged, which determine the size of its
-    /// window.
+    /// proposal window.
     throughput: Throughput,
     /// The last time at which the follower has forwarded a command or a keep-alive.
     forwarded_at: Duration,
@@ -76,8 +76,8 @@ struct Follower {
     is_disconnected: bool,
     /// Whether the follower lacks only entries that may still be on their way.
     is_close: bool,
-    /// Whether the leader stops proposing while this follower's window is full. That applies only
-    /// until the follower's [`Holdup`] is exhausted.
+    /// Whether the leader stops proposing while this follower's proposal window is full. That
+    /// applies only until the follower's [`Holdup`] is exhausted.
     throttles_leader: bool,
 }
 
@@ -123,8 +123,8 @@ impl ProposalPace {
         }
     }
 
-    /// Updates the windows. `streamed` has the last acknowledged index of each follower to which
-    /// entries are streamed.
+    /// Updates the proposal windows. `streamed` has the last acknowledged index of each follower to
+    /// which entries are streamed.
     pub(super) fn update(
         &mut self,
         streamed: impl Iterator<Item = (NodeId, u64)>,
@@ -192,7 +192,7 @@ impl ProposalPace {
         }
     }
 
-    /// Returns whether the leader and the voters whose windows have room form a quorum.
+    /// Returns whether the leader and the voters whose proposal windows have room form a quorum.
     fn has_quorum_with_room(&self, voters: &BTreeSet<NodeId>, leader: NodeId) -> bool {
         let with_room = voters.iter().filter(|&&id| {
             id == leader
@@ -231,7 +231,7 @@ impl ProposalPace {
         self.full_windows().next()
     }
 
-    /// Returns the followers that throttle the leader and whose windows are full.
+    /// Returns the followers that throttle the leader and whose proposal windows are full.
     fn full_windows(&self) -> impl Iterator<Item = NodeId> {
         self.followers
             .iter()
@@ -257,7 +257,7 @@ impl Follower {
             // Entries before the first recorded one have been forgotten, and are not counted.
             let start = self.acknowledged.max(entries[0].start);
             let end = entries[entries.len() - 1].end;
-            // The round trip and the acknowledged bytes determine the size of the window.
+            // The round trip and the acknowledged bytes determine the size of the proposal window.
             // `end - start` bytes were in flight, whose queueing does not count as latency.
             self.throughput.observe(now.saturating_sub(newest.at), end - start);
             self.throughput.record(now, newest.end.saturating_sub(start));
@@ -277,7 +277,7 @@ impl Follower {
             return;
         };
         // Bytes before the next recorded entry are acknowledged or forgotten, and take no room in
-        // the window.
+        // the proposal window.
         self.acknowledged = next.start;
 
         // This is the time in which a working follower acknowledges its next entry: a round trip
@@ -298,8 +298,8 @@ impl Follower {
             has_clients && is_moving && is_recorded && (self.throttles_leader || self.is_close);
     }
 
-    /// Returns whether the follower's window has room. `proposed` is the size of all entries of
-    /// this term.
+    /// Returns whether the follower's proposal window has room. `proposed` is the size of all
+    /// entries of this term.
     fn has_room(&self, proposed: u64) -> bool {
         proposed - self.acknowledged < self.throughput.window()
     }
@@ -328,7 +328,8 @@ const HOLDUPS_PER_TIMEOUT: u32 = 5;
 /// forgotten.
 const KEPT_UP_MIN: Duration = Duration::from_secs(5);
 /// The bytes in the leader's buffer, besides the largest batch, that count as a backlog. It is less
-/// than a full window of any sender, even of a remote client whose window is full of tiny requests.
+/// than a full window of any sender, even of a remote client whose send window is full of tiny
+/// requests.
 const BACKLOG_BYTES_MIN: u64 = WINDOW_BYTES_MIN / 4;
 /// The age at which an entry is forgotten. A follower that still lacks it stops throttling the
 /// leader.

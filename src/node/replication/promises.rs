@@ -130,7 +130,7 @@ impl Node {
             permit.extension.as_ref().is_some_and(|known| known.voters.contains_key(&follower));
         // A leader that cannot commit asks for no promises, because they would hold off the
         // recovery.
-        let asks = (is_listed || Mutant::PresentVotersExtend.active()) && !self.is_stalled();
+        let asks = (is_listed || Mutant::PresentVotersExtend.active()) && !self.is_commit_overdue();
         let notice = PermitNotice {
             cluster_wait_zxid: permit.cluster_wait.zxid,
             remaining: permit.until.saturating_sub(self.latest_input_time()),

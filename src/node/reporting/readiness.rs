@@ -8,7 +8,7 @@
 //! the commit index advances while entries are waiting, both here and on the leader.
 //!
 //! The tree is *current* if it has all entries that were committed at a time no longer ago than the
-//! *limit* of ten election timeouts. Entries have *stalled* if they have waited for longer than the
+//! *limit* of ten election timeouts. Entries are *stuck* if they have waited for longer than the
 //! limit without any commit.
 
 use std::{collections::VecDeque, mem, time::Duration};
@@ -91,7 +91,7 @@ pub(crate) struct Lag {
 /// Entries that have not been committed within the limit.
 #[derive(Clone, Copy, Debug)]
 struct StuckEntries {
-    /// The commit index. The stall has ended once that advances.
+    /// The commit index. The entries are no longer stuck once that advances.
     commit: u64,
     /// The size of the largest of the entries.
     bytes: u64,
@@ -114,11 +114,11 @@ pub(in crate::node) struct Freshness {
     commit: u64,
     /// The last time at which the commit index had advanced or covered the whole log.
     committed_at: Option<Duration>,
-    /// The stall of the entries in this member's own log.
-    own_stall: Option<StuckEntries>,
-    /// The stall that the leader has reported. The stalled entries may never reach this member, so
+    /// The stuck entries in this member's own log.
+    own_stuck_entries: Option<StuckEntries>,
+    /// The stuck entries that the leader has reported. They may never reach this member, so
     /// its own log need not show it.
-    reported_stall: Option<StuckEntries>,
+    reported_stuck_entries: Option<StuckEntries>,
 }
 
 /// The facts on which readiness depends, which both a node and its status have.
@@ -188,7 +188,7 @@ impl Node {
         self.detect_stall(commit, has_advanced);
     }
 
-    /// Records a stall if entries have been waiting for too long without any commit.
+    /// Records that entries are stuck if they have been waiting for too long without any commit.
     fn detect_stall(&mut self, commit: u64, has_advanced: bool) {
         // Only a standstill counts against readiness, so a backlog of writes does not.
         let is_moving = has_advanced || commit == self.consensus.last_index();
@@ -196,18 +196,18 @@ impl Node {
         // full limit.
         if is_moving || self.freshness.committed_at.is_none() {
             self.freshness.committed_at = Some(self.clock.now.mono);
-            self.freshness.own_stall = None;
+            self.freshness.own_stuck_entries = None;
         }
 
-        let Freshness { limit, committed_at, own_stall, .. } = &mut self.freshness;
-        let has_stalled = committed_at.is_some_and(|at| self.clock.now.mono - at > *limit);
-        if has_stalled && own_stall.is_none() {
+        let Freshness { limit, committed_at, own_stuck_entries, .. } = &mut self.freshness;
+        let are_stuck = committed_at.is_some_and(|at| self.clock.now.mono - at > *limit);
+        if are_stuck && own_stuck_entries.is_none() {
             // The size is reported, because a transport that drops large messages is a likely
             // cause.
             let sizes = self.consensus.commands_after(commit).into_iter().map(|data| data.len());
             let bytes = sizes.max().unwrap_or(0) as u64;
-            *own_stall = Some(StuckEntries { commit, bytes });
-            // Only the leader logs the stall, so that it appears once for the cluster.
+            *own_stuck_entries = Some(StuckEntries { commit, bytes });
+            // Only the leader logs this, so that it appears once for the cluster.
             if self.leadership.is_some() {
                 slog::warn!(self.config.logger, "{}", describe_unconfirmed(*limit, Some(bytes)));
             }
@@ -215,11 +215,13 @@ impl Node {
     }
 
     /// Returns the size of the largest entry that does not commit, here or on the leader.
-    pub(in crate::node) fn stalled_bytes(&self) -> Option<u64> {
-        let stalls = [self.freshness.reported_stall, self.freshness.own_stall];
-        let mut stalls = stalls.into_iter().flatten();
-        // A stall has ended once this member's commit index has passed the stalled one.
-        stalls.find(|stall| self.consensus.commit() <= stall.commit).map(|stall| stall.bytes)
+    pub(in crate::node) fn stuck_bytes(&self) -> Option<u64> {
+        let stuck_entries =
+            [self.freshness.reported_stuck_entries, self.freshness.own_stuck_entries];
+        let mut stuck_entries = stuck_entries.into_iter().flatten();
+        // Entries are no longer stuck once this member's commit index has passed the one at which
+        // they stuck.
+        stuck_entries.find(|stuck| self.consensus.commit() <= stuck.commit).map(|stuck| stuck.bytes)
     }
 
     /// Returns the reason why this member's tree does not count as recent, or `None` if it does.
@@ -234,7 +236,7 @@ impl Node {
             Some(incoming) if incoming.id.index > applied => Some(incoming.id.index - applied),
             _ => self.freshness.missing_entries(self.clock.now.mono, applied),
         };
-        let stalled_bytes = self.stalled_bytes();
+        let stalled_bytes = self.stuck_bytes();
         if missing_entries.is_none() && stalled_bytes.is_none() {
             return None;
         }
@@ -284,8 +286,8 @@ impl Freshness {
             read_indexes: VecDeque::new(),
             commit: 0,
             committed_at: None,
-            own_stall: None,
-            reported_stall: None,
+            own_stuck_entries: None,
+            reported_stuck_entries: None,
         }
     }
 
@@ -305,9 +307,9 @@ impl Freshness {
         }
     }
 
-    /// Records whether the leader's entries after `commit` have stalled.
+    /// Records whether the leader's entries after `commit` are stuck.
     pub(in crate::node) fn leader_reported(&mut self, commit: u64, stalled_bytes: Option<u64>) {
-        self.reported_stall = stalled_bytes.map(|bytes| StuckEntries { commit, bytes });
+        self.reported_stuck_entries = stalled_bytes.map(|bytes| StuckEntries { commit, bytes });
     }
 
     /// Records that the tree reflects the log up to `applied`.

@@ -127,7 +127,7 @@ pub struct Status {
     /// `None` without automatic recovery.
     pub(crate) permit: Option<PermitStatus>,
     /// Whether the member has seen no commit for some time, although there should have been one.
-    pub(crate) is_stalled: bool,
+    pub(crate) is_commit_overdue: bool,
     /// The term of the entry at `commit`.
     pub(crate) commit_term: u64,
     /// The offer of a tie-break that this member should claim in the anchor's record, in order to
@@ -169,7 +169,7 @@ impl Status {
     /// Returns the leader, unless it cannot commit as far as this member can tell.
     #[cfg(feature = "tcp")]
     pub(crate) fn working_leader(&self) -> Option<NodeId> {
-        if self.is_stalled && !crate::mutant::Mutant::StalledLeaderRenews.active() {
+        if self.is_commit_overdue && !crate::mutant::Mutant::StalledLeaderRenews.active() {
             None
         } else {
             self.leader
@@ -564,7 +564,7 @@ impl Node {
             recover_after: self.namespace.recovery().and_then(|current| current.wait.finite()),
             recovery: self.namespace.recovery(),
             permit: self.permit_status(),
-            is_stalled: self.is_stalled(),
+            is_commit_overdue: self.is_commit_overdue(),
             commit_term: self.consensus.last_commit().term,
             tie: self.tie(),
             confirmed_offer: self.consensus.confirmed_offer(),
@@ -619,12 +619,12 @@ impl Node {
             Some(waiting @ (Waiting::OtherBootstrap(_) | Waiting::Unlisted(_))) => {
                 self.waits_to_join_restored().or(Some(waiting))
             }
-            // The reasons against a bootstrap come first (`waits_for_permit` concerns the
-            // permission to bootstrap, and not the permit to serve), then a missing quorum, and
-            // then those that only keep the member from serving clients.
+            // The reasons against a bootstrap come first (`waits_for_approval` concerns the
+            // bootstrap), then a missing quorum, and then those that only keep the member from
+            // serving clients.
             waiting => self
                 .waits_to_join_restored()
-                .or_else(|| self.waits_for_permit())
+                .or_else(|| self.waits_for_approval())
                 .or(waiting)
                 .or_else(|| self.waits_for_voters())
                 .or_else(|| self.waits_to_serve()),
@@ -694,9 +694,9 @@ impl Node {
         members.filter(|id| *id != self.config.id && self.keeps_up(*id)).collect_set()
     }
 
-    /// Returns `true` if a write has taken so long that it counts as stalled.
+    /// Returns `true` if a write has taken so long that it counts as hung.
     pub(in crate::node) fn disk_hangs(&self) -> bool {
-        self.has_write_taken(self.disk.stall_ticks())
+        self.has_write_taken(self.disk.hung_write_ticks())
     }
 
     /// Returns `true` if the disk has been working on one write for so many ticks.

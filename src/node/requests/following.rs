@@ -144,8 +144,8 @@ impl Node {
         }
     }
 
-    /// Sends the due retransmissions, the keep-alives, and the commands that fit into the window,
-    /// this member's limit on commands in flight.
+    /// Sends the due retransmissions, the keep-alives, and the commands that fit into the command
+    /// window, this member's limit on commands in flight.
     fn forward_outbox(&mut self, leader: NodeId) {
         let term = self.following.term;
         for (number, commands) in self.pending.take_retransmits(term) {

@@ -1,8 +1,8 @@
 //! Answers the admin requests of remote clients, and converts a member's [`Status`] and [`Image`]
 //! to and from the chunks of those responses.
 //!
-//! The records are defined in `proto/quorate.proto`. In them, a member id of 0 stands for `None`,
-//! as do empty bytes and a release of 0.
+//! The protobuf messages are defined in `proto/quorate.proto`. In them, a member id of 0 stands for
+//! `None`, as do empty bytes and a release of 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,21 +56,21 @@ impl Node {
         // ready member unready. `tie` is set while the other of two voters is lost.
         let cannot_serve = status.waiting.is_some()
             || status.leader.is_none()
-            || status.is_stalled
+            || status.is_commit_overdue
             || status.tie.is_some();
         if let (true, Some(explanation)) = (cannot_serve, explanation) {
             status.waiting = Some(Waiting::Told(explanation.to_owned()));
         }
-        let mut record = to_record(status);
-        record.limits = Some(self.namespace.parameters().to_record());
-        record.encode_to_vec().into()
+        let mut proto = to_proto(status);
+        proto.limits = Some(self.namespace.parameters().to_proto());
+        proto.encode_to_vec().into()
     }
 }
 
 impl Status {
     /// Decodes the chunks of a response. Returns `None` if they are invalid.
     pub(crate) fn from_pieces(chunks: Vec<Bytes>) -> Option<Self> {
-        from_record(proto::StatusRecord::decode(&chunks.concat()[..]).ok()?)
+        from_proto(proto::StatusRecord::decode(&chunks.concat()[..]).ok()?)
     }
 }
 
@@ -83,7 +83,7 @@ impl Image {
     }
 }
 
-fn to_record(status: Status) -> proto::StatusRecord {
+fn to_proto(status: Status) -> proto::StatusRecord {
     let members = status.members.iter().map(|(id, member)| proto::StandingRecord {
         id: id.as_u64(),
         voter: member.voter,
@@ -125,7 +125,7 @@ fn to_record(status: Status) -> proto::StatusRecord {
         belongs: status.belongs,
         waiting: status.waiting.map_or(Bytes::new(), |waiting| waiting.to_string().into()),
         strangers: encode_ids(&status.strangers),
-        divergence: status.divergence.map(divergence_to_record),
+        divergence: status.divergence.map(divergence_to_proto),
         refused_frames: status.refused_frames,
         rejected_messages: rejected.collect(),
         pending: status.pending as u64,
@@ -154,45 +154,43 @@ fn to_record(status: Status) -> proto::StatusRecord {
         lag_entries: status.lag.map(|lag| lag.entries),
         stalled_bytes: status.lag.and_then(|lag| lag.stalled_bytes),
         id_modulus: status.id_modulus.map_or(0, std::num::NonZeroU64::get),
-        elections: status.elections.into_iter().map(election_to_record).collect(),
+        elections: status.elections.into_iter().map(election_to_proto).collect(),
         lag_limit_ms: status.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
     }
 }
 
-/// Decodes a status. Returns `None` if a field is invalid. Fields that the record does not carry
-/// are left empty.
-fn from_record(record: proto::StatusRecord) -> Option<Status> {
+/// Decodes a status. Returns `None` if a field is invalid. Fields that the protobuf message does
+/// not carry are left empty.
+fn from_proto(proto: proto::StatusRecord) -> Option<Status> {
     let mut members = BTreeMap::new();
-    for member in record.members {
+    for member in proto.members {
         let store = decode_store(&member.store);
         members.insert(NodeId::new(member.id)?, MemberEntry::new(member.voter, store));
     }
     let mut peers = BTreeMap::new();
-    for peer in record.peers {
+    for peer in proto.peers {
         peers.insert(NodeId::new(peer.id)?, Peer::new(decode_text(&peer.address), peer.connected));
     }
-    let boot = Boot { counter: record.boot, nonce: record.nonce };
-    let rejected = record
-        .rejected_messages
-        .iter()
-        .map(|rejected| (decode_text(&rejected.why), rejected.count));
-    // The record has only the replicated limits, so the member's local ones appear as their
-    // defaults.
-    let limits = record
+    let boot = Boot { counter: proto.boot, nonce: proto.nonce };
+    let rejected =
+        proto.rejected_messages.iter().map(|rejected| (decode_text(&rejected.why), rejected.count));
+    // The protobuf message has only the replicated limits, so the member's local ones appear as
+    // their defaults.
+    let limits = proto
         .limits
-        .map(Parameters::from_record)
+        .map(Parameters::from_proto)
         .map(|parameters| parameters.limits(&Limits::default()));
     // The condition travels as text, so a client can show one that its release does not know.
-    let waiting = if record.waiting.is_empty() {
+    let waiting = if proto.waiting.is_empty() {
         None
     } else {
-        Some(Waiting::Told(decode_text(&record.waiting)))
+        Some(Waiting::Told(decode_text(&proto.waiting)))
     };
 
     Some(Status {
-        id: NodeId::new(record.id)?,
-        incarnation: Incarnation { store: decode_store(&record.store)?, boot },
-        role: match record.role {
+        id: NodeId::new(proto.id)?,
+        incarnation: Incarnation { store: decode_store(&proto.store)?, boot },
+        role: match proto.role {
             1 => Role::Follower,
             2 => Role::PreCandidate,
             3 => Role::Candidate,
@@ -200,25 +198,25 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
             5 => Role::Learner,
             _ => return None,
         },
-        term: record.term,
-        leader: NodeId::new(record.leader),
-        commit: record.commit,
-        applied: record.applied,
-        last_index: record.last_index,
-        last_term: record.last_term,
-        zxid: Zxid::new(record.zxid),
-        lineage: Lineage::from_bytes(record.lineage[..].try_into().ok()?),
-        predecessors: Lineage::decode_list(&record.predecessors)?,
-        configured: decode_ids(&record.configured),
-        applicants: decode_ids(&record.applicants),
-        warnings: record.warnings.clone(),
+        term: proto.term,
+        leader: NodeId::new(proto.leader),
+        commit: proto.commit,
+        applied: proto.applied,
+        last_index: proto.last_index,
+        last_term: proto.last_term,
+        zxid: Zxid::new(proto.zxid),
+        lineage: Lineage::from_bytes(proto.lineage[..].try_into().ok()?),
+        predecessors: Lineage::decode_list(&proto.predecessors)?,
+        configured: decode_ids(&proto.configured),
+        applicants: decode_ids(&proto.applicants),
+        warnings: proto.warnings.clone(),
         mistakes: Vec::new(),
         certificate_warnings: Vec::new(),
-        elections: record.elections.into_iter().filter_map(election_from_record).collect(),
+        elections: proto.elections.into_iter().filter_map(election_from_proto).collect(),
         promotable: BTreeSet::new(),
         added_as_observers: BTreeSet::new(),
         awaits_promotion: false,
-        is_stalled: false,
+        is_commit_overdue: false,
         commit_term: 0,
         tie: None,
         confirmed_offer: None,
@@ -229,50 +227,50 @@ fn from_record(record: proto::StatusRecord) -> Option<Status> {
         is_late_founder: false,
         recovery: None,
         permit: None,
-        recover_after: match record.recover_after_seconds {
+        recover_after: match proto.recover_after_seconds {
             0 => None,
             seconds => Some(Duration::from_secs(seconds)),
         },
         members,
         peers,
-        belongs: record.belongs,
+        belongs: proto.belongs,
         waiting,
-        strangers: decode_ids(&record.strangers),
+        strangers: decode_ids(&proto.strangers),
         // A stopped member does not serve remote clients.
         ended: None,
-        divergence: record.divergence.and_then(divergence_from_record),
-        refused_frames: record.refused_frames,
+        divergence: proto.divergence.and_then(divergence_from_proto),
+        refused_frames: proto.refused_frames,
         rejected_messages: rejected.collect_map(),
-        pending: usize::try_from(record.pending).ok()?,
-        watches: usize::try_from(record.watches).ok()?,
-        sessions: usize::try_from(record.sessions).ok()?,
-        znodes: usize::try_from(record.znodes).ok()?,
-        ephemerals: record.ephemerals,
-        tree_bytes: record.tree_bytes,
-        digest: record.digest,
-        synced: decode_ids(&record.synced),
+        pending: usize::try_from(proto.pending).ok()?,
+        watches: usize::try_from(proto.watches).ok()?,
+        sessions: usize::try_from(proto.sessions).ok()?,
+        znodes: usize::try_from(proto.znodes).ok()?,
+        ephemerals: proto.ephemerals,
+        tree_bytes: proto.tree_bytes,
+        digest: proto.digest,
+        synced: decode_ids(&proto.synced),
         disk: DiskUse {
-            log_bytes: record.log_bytes,
-            snapshot_bytes: record.snapshot_bytes,
-            is_full: record.disk_full,
-            log_room_bytes: record.log_room_bytes,
-            free_bytes: record.free_bytes,
+            log_bytes: proto.log_bytes,
+            snapshot_bytes: proto.snapshot_bytes,
+            is_full: proto.disk_full,
+            log_room_bytes: proto.log_room_bytes,
+            free_bytes: proto.free_bytes,
         },
-        full_disks: decode_ids(&record.full_disks),
+        full_disks: decode_ids(&proto.full_disks),
         limits: limits.unwrap_or_default(),
-        release: Release::from_u32(record.release)?,
-        upgrade: Release::from_u32(record.upgrade)
-            .map(|to| Upgrade { to, held_back_by: decode_ids(&record.held_back_by) }),
-        lag: record.lag_entries.map(|entries| Lag {
+        release: Release::from_u32(proto.release)?,
+        upgrade: Release::from_u32(proto.upgrade)
+            .map(|to| Upgrade { to, held_back_by: decode_ids(&proto.held_back_by) }),
+        lag: proto.lag_entries.map(|entries| Lag {
             entries,
-            limit: Duration::from_millis(record.lag_limit_ms),
-            stalled_bytes: record.stalled_bytes,
+            limit: Duration::from_millis(proto.lag_limit_ms),
+            stalled_bytes: proto.stalled_bytes,
         }),
-        id_modulus: std::num::NonZeroU64::new(record.id_modulus),
+        id_modulus: std::num::NonZeroU64::new(proto.id_modulus),
     })
 }
 
-fn election_to_record(election: Election) -> proto::ElectionRecord {
+fn election_to_proto(election: Election) -> proto::ElectionRecord {
     proto::ElectionRecord {
         term: election.term,
         previous: election.previous.as_u64(),
@@ -284,19 +282,19 @@ fn election_to_record(election: Election) -> proto::ElectionRecord {
     }
 }
 
-fn election_from_record(record: proto::ElectionRecord) -> Option<Election> {
-    let outage = Duration::from_micros(record.outage_us);
+fn election_from_proto(proto: proto::ElectionRecord) -> Option<Election> {
+    let outage = Duration::from_micros(proto.outage_us);
     Some(Election {
-        term: record.term,
-        previous: NodeId::new(record.previous)?,
-        successor: NodeId::new(record.successor).map(|leader| (leader, outage)),
-        at_ms: record.at_ms,
-        cause: record.cause,
-        why: record.why,
+        term: proto.term,
+        previous: NodeId::new(proto.previous)?,
+        successor: NodeId::new(proto.successor).map(|leader| (leader, outage)),
+        at_ms: proto.at_ms,
+        cause: proto.cause,
+        why: proto.why,
     })
 }
 
-fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
+fn divergence_to_proto(divergence: Divergence) -> proto::DivergenceRecord {
     match divergence {
         Divergence::Unresolved { index, digests } => {
             let digests = digests
@@ -309,14 +307,14 @@ fn divergence_to_record(divergence: Divergence) -> proto::DivergenceRecord {
                 ..proto::DivergenceRecord::default()
             }
         }
-        Divergence::Quarantined(mismatch) => mismatch_to_record(QUARANTINED, mismatch),
+        Divergence::Quarantined(mismatch) => mismatch_to_proto(QUARANTINED, mismatch),
         Divergence::Replaced { mismatch, index } => {
-            proto::DivergenceRecord { replaced_at: index, ..mismatch_to_record(REPLACED, mismatch) }
+            proto::DivergenceRecord { replaced_at: index, ..mismatch_to_proto(REPLACED, mismatch) }
         }
     }
 }
 
-fn mismatch_to_record(kind: u32, mismatch: Mismatch) -> proto::DivergenceRecord {
+fn mismatch_to_proto(kind: u32, mismatch: Mismatch) -> proto::DivergenceRecord {
     proto::DivergenceRecord {
         kind,
         index: mismatch.index,
@@ -326,22 +324,22 @@ fn mismatch_to_record(kind: u32, mismatch: Mismatch) -> proto::DivergenceRecord 
     }
 }
 
-fn divergence_from_record(record: proto::DivergenceRecord) -> Option<Divergence> {
+fn divergence_from_proto(proto: proto::DivergenceRecord) -> Option<Divergence> {
     let mismatch = Mismatch {
-        index: record.index,
-        last_good: record.last_good.map(Zxid::new),
-        first_bad: record.first_bad.map(Zxid::new),
+        index: proto.index,
+        last_good: proto.last_good.map(Zxid::new),
+        first_bad: proto.first_bad.map(Zxid::new),
     };
-    Some(match record.kind {
+    Some(match proto.kind {
         UNRESOLVED => {
-            let digests = record
+            let digests = proto
                 .digests
                 .iter()
                 .filter_map(|vote| Some((NodeId::new(vote.node)?, vote.digest)));
-            Divergence::Unresolved { index: record.index, digests: digests.collect_map() }
+            Divergence::Unresolved { index: proto.index, digests: digests.collect_map() }
         }
         QUARANTINED => Divergence::Quarantined(mismatch),
-        REPLACED => Divergence::Replaced { mismatch, index: record.replaced_at },
+        REPLACED => Divergence::Replaced { mismatch, index: proto.replaced_at },
         _ => return None,
     })
 }

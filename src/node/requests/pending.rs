@@ -11,8 +11,8 @@
 //! A session is *attached* to the member that serves it, and each new attachment has a higher
 //! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
 //! each flow gets a fair share of the capacity. Requests to open sessions have a flow of their own
-//! for each sender, `Flow::Openings`. The *window* limits the commands that have been sent and have
-//! not yet appeared in the log.
+//! for each sender, `Flow::Openings`. The *command window* limits the commands that have been sent
+//! and have not yet appeared in the log.
 
 #[cfg(feature = "driver")]
 mod openings;
@@ -341,8 +341,8 @@ impl PendingCommands {
 
         self.tick = clock.tick;
         self.window.tick(clock.now.mono);
-        // The window may admit a waiting (parked) flow just because time has passed, so all of them
-        // are tried again.
+        // The command window may admit a waiting (parked) flow just because time has passed, so all
+        // of them are tried again.
         self.outbox.unpark();
 
         // A sessionless command is sent only while enough of its timeout is left for the answer:

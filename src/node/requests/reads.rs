@@ -206,10 +206,10 @@ impl Node {
         }
 
         // On the leader, the round also confirms the rounds that followers have requested. The
-        // replies tell them whether commits have stalled, and how long the leader's permit to serve
+        // replies tell them whether entries are stuck, and how long the leader's permit to serve
         // lasts.
         let term = self.consensus.term();
-        let stalled_bytes = self.stalled_bytes();
+        let stalled_bytes = self.stuck_bytes();
         for (follower, context) in confirmed.remote {
             let permit = self.permit_notice(follower);
             self.send(

@@ -46,7 +46,7 @@ impl ReplayWindows {
         }
         let window = self.windows.entry(from).or_default();
         // `nonce` is that of the boot under which the admission has last accepted the sender, so a
-        // late frame of an earlier boot cannot reset the window.
+        // late frame of an earlier boot cannot reset the replay window.
         if window.nonce != nonce {
             *window = ReplayWindow { nonce, ..ReplayWindow::default() };
         }

@@ -315,10 +315,10 @@ impl Node {
     ) -> Result<(), SubmitError> {
         self.check_txn_locally(txn, writer)?;
         if let Some(path) = txn.foreign_creation(writer) {
-            // The transaction creates a znode among the records that the reserved subtree has for
+            // The transaction creates a znode among the reports that the reserved subtree has for
             // another session. Earlier releases allow this. It is refused only if an ACL protects
-            // the records, because otherwise any client can delete them anyway.
-            if self.namespace.protects_session_records() {
+            // the reports, because otherwise any client can delete them anyway.
+            if self.namespace.protects_session_reports() {
                 return Err(SubmitError::Reserved { path: path.to_owned() });
             }
         }

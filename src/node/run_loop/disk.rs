@@ -58,7 +58,7 @@ pub(in crate::node) struct DiskWrites {
     token_dropped: Arc<AtomicBool>,
     /// While the node is blocked, the times at which this was first and last observed.
     blocked: Option<(Duration, Duration)>,
-    /// Whether the node stays blocked even if its stalled write completes. The driver sets this
+    /// Whether the node stays blocked even if its hung write completes. The driver sets this
     /// when the member has been allowed to stop because of its disk, so that the member does not
     /// take part again if the disk recovers.
     pub(in crate::node) is_withdrawn: bool,
@@ -182,7 +182,7 @@ impl DiskWrites {
         }
 
         if let Some(next) = self.in_flight.front_mut() {
-            // Time in the queue does not show that the disk has stalled.
+            // Time in the queue does not show that the disk hangs.
             next.started_tick = tick;
         }
         done.effects
@@ -223,22 +223,22 @@ impl DiskWrites {
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
         let barrier = self.in_flight.back().is_some_and(|write| write.effects.barrier);
         let is_backed_up = self.in_flight.len() >= WRITES_IN_FLIGHT_MAX;
-        barrier || is_backed_up || self.is_write_stalled(tick) || self.is_withdrawn
+        barrier || is_backed_up || self.is_write_hung(tick) || self.is_withdrawn
     }
 
-    fn is_write_stalled(&self, tick: u64) -> bool {
+    fn is_write_hung(&self, tick: u64) -> bool {
         // The first comparison is the cheaper one, and this runs for every input.
         let waited = self.waited(tick);
-        waited >= self.election_ticks && waited >= self.stall_ticks()
+        waited >= self.election_ticks && waited >= self.hung_write_ticks()
     }
 
-    /// Returns the ticks after which a write counts as stalled, and blocks the node.
+    /// Returns the ticks after which a write counts as hung, and blocks the node.
     ///
     /// The limit is an election timeout, plus an allowance that grows with the usual time of a
     /// commit. A write that starts a segment or completes a snapshot needs several fsyncs, so it
-    /// can take longer than an election timeout on a slow disk that has not stalled. A disk whose
+    /// can take longer than an election timeout on a slow disk that does not hang. A disk whose
     /// commits all take an election timeout gets no allowance, because its member should not lead.
-    pub(in crate::node) fn stall_ticks(&self) -> u64 {
+    pub(in crate::node) fn hung_write_ticks(&self) -> u64 {
         // A commit seems short if the node's ticks stopped meanwhile, so the median is used as the
         // usual time, and not the minimum.
         let mut commits = Vec::from(self.commit_ticks.clone());

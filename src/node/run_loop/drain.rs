@@ -218,7 +218,7 @@ impl Node {
             self.check_consensus();
         }
         if effects.local_record {
-            self.admission.record_persisted();
+            self.admission.local_record_persisted();
         }
         if effects.staged {
             self.on_snapshot_staged();
@@ -345,7 +345,7 @@ impl Node {
     /// or its installation, and most changes of the local record.
     ///
     /// A write that has taken an election timeout also blocks the node, because a member with a
-    /// stalled disk should not be the leader. A disk that is always slow gets more time.
+    /// hung disk should not be the leader. A disk that is always slow gets more time.
     pub fn is_blocked(&self) -> bool {
         self.disk.is_blocked(self.clock.tick)
     }
@@ -423,7 +423,7 @@ impl Node {
     fn may_go_ahead(&self) -> bool {
         self.admission.may_send()
             // A change of the local record would become part of the write.
-            && !self.admission.has_record()
+            && !self.admission.has_local_record()
             && self.disk.next.is_empty()
             && self.disk.has_room()
     }
@@ -452,9 +452,9 @@ impl Node {
         // entries the log still has.
         let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot) || self.admission.needs_barrier();
-        let record = self.admission.take_record();
-        let local_record = record.is_some();
-        write.local = record.or(write.local);
+        let changed = self.admission.take_local_record();
+        let local_record = changed.is_some();
+        write.local = changed.or(write.local);
 
         let mut effects = Effects {
             barrier,

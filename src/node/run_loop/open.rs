@@ -7,7 +7,7 @@
 //!
 //! A *founder* is one of the first voters of a new cluster. A *boot* is one opening of a store. The
 //! *local record* is the part of the store that is not replicated: the member's identity, and the
-//! stores of its peers. A log has a *cut tail* if its damaged last record was truncated. The member
+//! stores of its peers. A log has a *cut tail* if its damaged last batch was truncated. The member
 //! is then *recovering*, and does not vote until it has caught up.
 
 use std::{
@@ -35,7 +35,7 @@ use crate::{
             releases::Releases, ties::Ties,
         },
         invariants::LogEnd,
-        replication::{log::AppliedLog, promises::Promises, stall::CommitProgress},
+        replication::{commit_progress::CommitProgress, log::AppliedLog, promises::Promises},
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
         requests::rounds::ReadRounds,
@@ -173,11 +173,11 @@ impl Node {
         let bootstrap_crc = founding.as_ref().map_or(0, |founding| founding.crc);
         let founders = config.founders.clone();
         let mut identity = StoreIdentity::new(config.id, own, bootstrap_crc, backup_crc, founders);
-        if let Some(record) = restored.local.clone() {
-            identity.restore(record)?;
+        if let Some(local_record) = restored.local.clone() {
+            identity.restore(local_record)?;
         }
         // A sole founder that need not look for an existing cluster bootstraps at once.
-        identity.found_alone_if_permitted(&config);
+        identity.found_alone_if_approved(&config);
         if identity.repeats_nonce() {
             return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
         }

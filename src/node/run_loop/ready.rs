@@ -241,7 +241,7 @@ pub struct Restored {
     pub(crate) backlog: Option<ReplayBacklog>,
     /// The size of the largest record that the store accepts.
     pub(crate) record_bytes_max: usize,
-    /// Whether a damaged last record, which may have been acknowledged, was truncated. If so, the
+    /// Whether a damaged last batch, which may have been acknowledged, was truncated. If so, the
     /// node must not vote until it has caught up.
     pub tail_cut: bool,
 }
@@ -265,7 +265,7 @@ impl Restored {
     /// Returns `true` if the store belongs to a member that joins or has joined its cluster. Such a
     /// store must be opened with [`Config::joining`](crate::Config::joining).
     pub fn is_joiner(&self) -> bool {
-        self.record().is_some_and(|record| !record.founder)
+        self.local_record().is_some_and(|local_record| !local_record.founder)
     }
 
     /// Converts the store of a founder that has not bootstrapped its cluster into that of a member
@@ -274,22 +274,22 @@ impl Restored {
     /// Call this before opening the node with [`Config::joining`](crate::Config::joining), if it
     /// has reported [`Waiting::RestoredPeer`](crate::node::Waiting::RestoredPeer).
     pub fn abandon_bootstrap(&mut self) {
-        let Some(mut record) = self.record() else { return };
+        let Some(mut local_record) = self.local_record() else { return };
         // `founded` is set once the bootstrap has completed.
-        if !record.founder || record.founded {
+        if !local_record.founder || local_record.founded {
             return;
         }
-        let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
+        let Ok(pins) = Pin::decode_all(local_record.pins.clone()) else { return };
 
         // Keep only the pin of this store, because peers may know its earlier boots. The pins of
         // the peers are dropped, because their stores may have been replaced.
         let mut own_pin = Vec::new();
         for pin in pins.into_iter().filter(|pin| pin.incarnation.store == self.store) {
-            put_delimited(&mut own_pin, &pin.to_record());
+            put_delimited(&mut own_pin, &pin.to_proto());
         }
-        record.pins = own_pin.into();
-        record.founder = false;
-        self.local = Some(prost::Message::encode_to_vec(&record).into());
+        local_record.pins = own_pin.into();
+        local_record.founder = false;
+        self.local = Some(prost::Message::encode_to_vec(&local_record).into());
     }
 
     /// Returns whether the store has nothing but the snapshot with which a founder starts.
@@ -299,7 +299,7 @@ impl Restored {
     }
 
     /// Decodes the local record. Returns `None` if there is none, or if it is malformed.
-    pub(in crate::node) fn record(&self) -> Option<crate::proto::LocalRecord> {
+    pub(in crate::node) fn local_record(&self) -> Option<crate::proto::LocalRecord> {
         prost::Message::decode(self.local.clone()?).ok()
     }
 }
@@ -309,15 +309,15 @@ impl Restored {
     /// Returns whether this is a founder's store, or `None` if no node has used it yet.
     #[cfg(feature = "tcp")]
     pub(crate) fn is_of_founder(&self) -> Option<bool> {
-        self.record().map(|record| record.founder)
+        self.local_record().map(|local_record| local_record.founder)
     }
 
     /// Returns `true` if the store holds cluster state. Otherwise it can be discarded without loss.
     pub fn has_state(&self) -> bool {
-        match self.record() {
+        match self.local_record() {
             // A founder stores its initial snapshot before the bootstrap completes, so a snapshot
             // proves nothing.
-            Some(record) if record.founder => record.founded,
+            Some(local_record) if local_record.founder => local_record.founded,
             // A founder that has abandoned its bootstrap still has the snapshot of that bootstrap.
             Some(_) if self.has_only_bootstrap() => false,
             _ => self.snapshot.is_some() || !self.entries.is_empty(),

@@ -1,7 +1,7 @@
 //! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
 //!
-//! The receiver *pulls* the offset that it needs next, and the sender responds with a *window* of
-//! chunks from there. Each chunk is decoded as it arrives. A lagging member also *stages* the
+//! The receiver *pulls* the offset that it needs next, and the sender responds with a *chunk
+//! window* from there. Each chunk is decoded as it arrives. A lagging member also *stages* the
 //! chunks: it writes them to its disk, beside its current snapshot. A quarantined member, whose
 //! state has diverged, uses the same type to copy the state of a peer, and keeps that copy only in
 //! memory.
@@ -34,7 +34,7 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) crc: u32,
     /// `None` once the last chunk has been decoded.
     decoder: Option<Decoder>,
-    /// The chunks that have overtaken the one at `offset`. At most a window is kept.
+    /// The chunks that have overtaken the one at `offset`. At most a chunk window is kept.
     early: Vec<Chunk>,
     /// The decoded state, once the snapshot is complete.
     pub(crate) decoded: Option<Box<(Namespace, Membership)>>,

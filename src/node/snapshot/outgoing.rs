@@ -37,8 +37,8 @@ pub(crate) struct OutgoingSnapshot {
     /// The last tick at which the snapshot was offered to the peer.
     offered_tick: u64,
     /// Whether Raft is waiting for this snapshot. While Raft waits, the log after the snapshot is
-    /// retained. The wait ends if the transfer stalls, or if that log grows too large. The transfer
-    /// can then be resumed only if the log still has all entries after the snapshot.
+    /// retained. The wait ends if the transfer becomes inactive, or if that log grows too large.
+    /// The transfer can then be resumed only if the log still has all entries after the snapshot.
     pub(crate) is_awaited_by_raft: bool,
 }
 
@@ -82,7 +82,7 @@ impl OutgoingSnapshot {
             if is_overtaken {
                 return Vec::new();
             }
-            // The chunks in flight count as lost, and are sent again with the initial window.
+            // The chunks in flight count as lost, and are sent again with the initial chunk window.
             self.in_flight = 0;
             self.window = ChunkWindow::new();
         }
@@ -100,7 +100,7 @@ impl OutgoingSnapshot {
         self.next_burst(tick)
     }
 
-    /// Returns the next chunks that the window allows, and counts them as in flight.
+    /// Returns the next chunks that the chunk window allows, and counts them as in flight.
     fn next_burst(&mut self, tick: u64) -> Vec<Chunk> {
         let mut burst = Vec::new();
         while self.in_flight < self.window.chunks && burst.len() < BURST_CHUNKS_MAX {
@@ -125,7 +125,7 @@ impl OutgoingSnapshot {
     }
 
     /// Returns whether no new chunk has been pulled for `ticks_max` ticks.
-    pub(crate) fn has_stalled(&self, tick: u64, ticks_max: u64) -> bool {
+    pub(crate) fn is_inactive(&self, tick: u64, ticks_max: u64) -> bool {
         tick - self.progress_tick >= ticks_max
     }
 
@@ -212,14 +212,14 @@ impl ChunkWindow {
         Self { chunks: WINDOW_CHUNKS_MIN, timed: None }
     }
 
-    /// Adapts the window if the timed chunk lies before `offset`.
+    /// Adapts the chunk window if the timed chunk lies before `offset`.
     fn acknowledged(&mut self, offset: u64, tick: u64, election_ticks: u64, chunks_max: usize) {
         let Some((_, sent_tick)) = self.timed.take_if(|(timed, _)| *timed < offset) else {
             return;
         };
         let chunks = match tick - sent_tick {
-            // The round trip took less than a tick. Such a short link needs no large window, and
-            // encoding one would delay the leader's writes, so the window shrinks slowly.
+            // The round trip took less than a tick. Such a short link needs no large chunk window,
+            // and encoding one would delay the leader's writes, so the window shrinks slowly.
             0 => self.chunks - self.chunks.div_ceil(8),
             ticks if ticks <= election_ticks => self.chunks * 2,
             // The link is saturated, and heartbeats wait behind the queued chunks.
@@ -234,9 +234,10 @@ impl ChunkWindow {
 pub(super) const WINDOW_BYTES_MAX: usize = 8 << 20;
 /// The most chunks in flight, if they are small.
 pub(super) const WINDOW_CHUNKS_MAX: usize = 256;
-/// The window at the start of a transfer, and after a loss.
+/// The chunk window at the start of a transfer, and after a loss.
 const WINDOW_CHUNKS_MIN: usize = 2;
-/// The most chunks that one pull releases, so that a growing window leaves gaps for heartbeats.
+/// The most chunks that one pull releases, so that a growing chunk window leaves gaps for
+/// heartbeats.
 const BURST_CHUNKS_MAX: usize = 3;
 /// The maximum number of chunks that one pull encodes and discards to reach its offset, which
 /// bounds the time for which it holds up the node.

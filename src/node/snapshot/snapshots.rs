@@ -79,10 +79,10 @@ impl Node {
         }
     }
 
-    /// Repeats unanswered offers, stops retaining the log for stalled transfers, and drops finished
-    /// ones.
+    /// Repeats unanswered offers, stops retaining the log for inactive transfers, and drops
+    /// finished ones.
     fn tick_outgoing(&mut self) {
-        let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
+        let inactive_ticks_max = u64::from(self.config.limits.transfer_ticks_max);
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
         let mut done = Vec::new();
@@ -93,7 +93,8 @@ impl Node {
                 if self.leadership.is_some() { self.consensus.progress(to) } else { None };
             if progress.is_some_and(|progress| progress.matched >= outgoing.id.index) {
                 done.push(to);
-            } else if outgoing.is_awaited_by_raft && outgoing.has_stalled(tick, stall_ticks) {
+            } else if outgoing.is_awaited_by_raft && outgoing.is_inactive(tick, inactive_ticks_max)
+            {
                 // The transfer itself is kept,
                 // so that it can be resumed if the peer returns.
                 outgoing.is_awaited_by_raft = false;
@@ -308,7 +309,8 @@ impl Node {
         }
 
         // A transfer that is in progress or complete finishes sooner than a new one.
-        let is_kept = is_same || tick - incoming.progress_tick < election_ticks * STALL_ELECTIONS;
+        let is_kept =
+            is_same || tick - incoming.progress_tick < election_ticks * INACTIVE_ELECTIONS;
         if let Some(answer) = answer {
             self.send(from, answer);
         }
@@ -432,4 +434,4 @@ const STARTUP_ELECTIONS: u64 = 10;
 /// The delay before retrying a snapshot that failed for lack of space, in election timeouts.
 const RETRY_ELECTIONS: u64 = 10;
 /// The election timeouts without progress after which an incoming snapshot may be replaced.
-const STALL_ELECTIONS: u64 = 3;
+const INACTIVE_ELECTIONS: u64 = 3;

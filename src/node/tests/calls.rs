@@ -201,7 +201,7 @@ fn a_command_that_survives_its_leader_is_not_sent_again() {
 fn a_duplicated_frame_of_plain_commands_is_applied_once() {
     let mut cluster = Cluster::elected(3);
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     let path: crate::Path = "/once".parse().expect("valid");
     cluster.node(at).submit(plain(create("/once"))).expect("taken");
     cluster.run(3);
@@ -211,7 +211,7 @@ fn a_duplicated_frame_of_plain_commands_is_applied_once() {
         cluster.node(at).submit(request).expect("taken");
         cluster.run(1);
     }
-    cluster.record = false;
+    cluster.keeps_sent_frames = false;
     let commands = |bytes: &&Bytes| {
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX);
         frame.is_ok_and(|it| it.to == leader && matches!(it.body, Body::Forward(_)))

@@ -271,7 +271,7 @@ fn an_unanswered_change_is_unknown_and_an_unsent_one_has_no_effect() {
 fn a_change_is_taken_once_and_in_its_term_alone() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
     let is_ask = |bytes: &&Bytes| {
         let frame = Frame::decode(bytes, usize::MAX).expect("our own");
@@ -306,7 +306,7 @@ fn a_change_is_taken_once_and_in_its_term_alone() {
 fn a_malformed_change_is_refused() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
     let frames = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("our own"));
     let mut frame = frames.filter(|it| matches!(it.body, Body::ChangeAsk(_))).last().expect("sent");

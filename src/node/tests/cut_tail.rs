@@ -47,7 +47,7 @@ fn a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
     assert_eq!(waiting(&cluster, id(1)), None);
     assert!(cluster.exists(id(1), "/n3") && !cluster.exists(id(1), "/n4"));
     cluster.write(id(1), create("/on")).expect("it goes on");
-    // The lost record may have held a vote, so the member skips terms.
+    // The lost batch may have held a vote, so the member skips terms.
     assert!(cluster.nodes[&id(1)].status().term > term + 1, "whatever it voted is behind it");
     // The option is needed for only one start.
     cluster.accept_cut_tail = false;

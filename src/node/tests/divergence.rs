@@ -126,7 +126,7 @@ fn a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
     let read =
         Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };
     assert_eq!(cluster.node(bad).read(read), Err(SubmitError::Quarantined));
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     write_some(&mut cluster, leader);
     cluster.run(30);
     assert_eq!(cluster.nodes[&bad].status().role, Role::Follower, "its time stands still");
@@ -244,7 +244,7 @@ fn an_early_request_is_answered_later() {
     };
     let index = cluster.nodes[&asked].log.applied + 1;
     cluster.node(asked).handle_verification_message(asking, Body::DigestAsk { index });
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.write(leader, set("/b")).expect("written");
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
     let told = |it: &Frame| matches!(it.body, Body::DigestReport(it) if it.index == index);
@@ -320,7 +320,7 @@ fn lost_reports_are_requested_again() {
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::DigestReport(_)));
     write_some(&mut cluster, leader);
     cluster.run(400);
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.sent.clear();
     cluster.run(100);
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
@@ -389,7 +389,7 @@ fn a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
     cluster.node(peer).namespace.corrupt_clock();
     cluster.lose =
         Box::new(move |frame| matches!(frame.body, Body::StateAsk { .. }) && frame.to != peer);
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.run(100);
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
     let chunks = sent.filter(|it| it.to == bad && matches!(it.body, Body::SnapshotChunk(_)));
@@ -578,7 +578,7 @@ fn an_idle_cluster_writes_nothing() {
     // The comparison after the last change follows within 200 ticks.
     cluster.run(250);
     let last = cluster.nodes[&leader].status().last_index;
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.sent.clear();
     cluster.run(2_000);
     assert_eq!(cluster.nodes[&leader].status().last_index, last);

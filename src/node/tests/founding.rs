@@ -164,10 +164,10 @@ fn other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     let (mut grown, mut three, mut upgraded) = (grown(), Cluster::elected(3), Cluster::elected(1));
     // Release 0.1.0 did not record the time of the bootstrap.
     let disk = upgraded.disks.get_mut(&id(1)).expect("a disk");
-    let record = disk.local.clone().expect("it was written");
-    let mut record = proto::LocalRecord::decode(record).expect("its own");
-    record.member_since_ms = 0;
-    disk.local = Some(record.encode_to_vec().into());
+    let local_record = disk.local.clone().expect("it was written");
+    let mut local_record = proto::LocalRecord::decode(local_record).expect("its own");
+    local_record.member_since_ms = 0;
+    disk.local = Some(local_record.encode_to_vec().into());
     upgraded.restart(id(1));
     upgraded.run(30);
     // Even a much older cluster stops none of these.

@@ -391,16 +391,16 @@ fn frames_of_others_are_refused_and_have_no_effect() {
     assert!(after.refused_frames > 100);
 }
 
-/// The record comes from a disk, and can contain any value.
+/// The local record comes from a disk, and can contain any value.
 #[test]
 fn a_record_with_the_maximum_boot_number_is_read() {
     let mut cluster = Cluster::elected(1);
     let disk = cluster.disks.get_mut(&id(1)).expect("a disk");
-    let record = disk.local.clone().expect("it was founded");
-    let mut record = proto::LocalRecord::decode(record).expect("its own");
+    let local_record = disk.local.clone().expect("it was founded");
+    let mut local_record = proto::LocalRecord::decode(local_record).expect("its own");
     // These are 16 earlier boots, each with a counter and a nonce of `u64::MAX`.
-    record.earlier = vec![0xff; 16 * 16].into();
-    disk.local = Some(record.encode_to_vec().into());
+    local_record.earlier = vec![0xff; 16 * 16].into();
+    disk.local = Some(local_record.encode_to_vec().into());
     cluster.restart(id(1));
     cluster.elect();
 }

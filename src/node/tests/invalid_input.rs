@@ -63,7 +63,7 @@ fn real_frames() -> Vec<Frame> {
         ..Limits::default()
     };
     let mut cluster = Cluster::with_limits(3, limits);
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     let leader = cluster.elect();
     let other = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     cluster.kill(other);

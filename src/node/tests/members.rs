@@ -317,7 +317,7 @@ fn a_transfer_to_a_learner_is_refused_because_it_does_not_vote() {
 fn the_same_inputs_give_the_same_bytes() {
     let run = || {
         let mut cluster = Cluster::new(3);
-        cluster.record = true;
+        cluster.keeps_sent_frames = true;
         let mut count = 0u64;
         cluster.lose = Box::new(move |_| {
             count += 1;

@@ -141,7 +141,7 @@ pub(super) struct Disk {
     pub(super) begun: usize,
     /// The number of persisted writes.
     pub(super) writes: usize,
-    /// Whether its last record was truncated, and may have been acknowledged.
+    /// Whether its last batch was truncated, and may have been acknowledged.
     pub(super) tail_cut: bool,
 }
 
@@ -245,9 +245,9 @@ pub(super) struct Cluster {
     pub(super) limits: Limits,
     /// The operations per second and the burst that each session is allowed.
     pub(super) session_rate: Option<(u32, u32)>,
-    /// The frames that were sent while `record` was set, including the lost ones.
+    /// The frames that were sent while `keeps_sent_frames` was set, including the lost ones.
     pub(super) sent: Vec<Bytes>,
-    pub(super) record: bool,
+    pub(super) keeps_sent_frames: bool,
     /// Whether a member may vote although its disk reports `tail_cut`.
     pub(super) accept_cut_tail: bool,
     /// Whether the founders skip the period in which they listen for an existing cluster.
@@ -291,7 +291,7 @@ impl Cluster {
             limits,
             session_rate: None,
             sent: Vec::new(),
-            record: false,
+            keeps_sent_frames: false,
             accept_cut_tail: false,
             found_at_once: true,
             name: "test",
@@ -425,7 +425,7 @@ impl Cluster {
         }
         assert_eq!(node.check_invariants(), Ok(()), "member {member}");
         for message in messages {
-            if self.record {
+            if self.keeps_sent_frames {
                 self.sent.push(message.bytes.clone());
             }
             self.network.push_back((member, message.to, message.bytes));

@@ -16,7 +16,7 @@ use super::*;
 /// Runs both clusters. The frames of `caller` also reach those members of `called` that have their
 /// receiver's id, while the frames of `called` stay within it.
 fn run_beside(caller: &mut Cluster, called: &mut Cluster, ticks: usize) {
-    caller.record = true;
+    caller.keeps_sent_frames = true;
     for _ in 0..ticks {
         caller.run(1);
         for bytes in std::mem::take(&mut caller.sent) {
@@ -53,8 +53,8 @@ fn a_cluster_of_copies_replaces_no_running_member() {
         if is_written_since {
             production.write(leader, create("/acknowledged")).expect("written");
         }
-        // `record` collects the frames in `sent`, from which `run_beside` forwards them.
-        copy.record = true;
+        // `keeps_sent_frames` collects the frames in `sent`, from which `run_beside` forwards them.
+        copy.keeps_sent_frames = true;
         (1..=3).for_each(|member| copy.start(id(member)));
         run_beside(&mut copy, &mut production, 60);
 
@@ -124,7 +124,7 @@ fn copy_of(production: &Cluster, member: NodeId) -> Cluster {
     copy.founders.clone_from(&production.founders);
     copy.configure = production.configure;
     copy.disks = production.disks.clone();
-    copy.record = true;
+    copy.keeps_sent_frames = true;
     copy.start(member);
     copy
 }
@@ -139,7 +139,7 @@ fn a_restarted_server_accepts_no_copy_before_it_dials_the_original() {
     let followers: Vec<NodeId> = (1..=3).map(id).filter(|member| *member != leader).collect();
     let (restarted, copied) = (followers[0], followers[1]);
     let mut copy = copy_of(&production, copied);
-    production.record = true;
+    production.keeps_sent_frames = true;
     dial(production.node(leader), &followers, true);
     dial(production.node(copied), &[leader, restarted], true);
     production.restart(restarted);

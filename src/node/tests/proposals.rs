@@ -1,10 +1,10 @@
 //! Tests of when a leader proposes commands and time (docs/design/flow-control.md, "The slowest
 //! member", and docs/design/sessions.md, "Replicated time").
 //!
-//! The leader keeps a *window* of unacknowledged entries for each follower, and delays the commands
-//! of clients while one is full. A *backlog* is a lasting queue of such commands. A follower may
-//! hold it up for a fifth of the request timeout. Proposals also wait for room on the disk and in
-//! the uncommitted log.
+//! The leader keeps a *proposal window* of unacknowledged entries for each follower, and delays the
+//! commands of clients while one is full. A *backlog* is a lasting queue of such commands. A
+//! follower may hold it up for a fifth of the request timeout. Proposals also wait for room on the
+//! disk and in the uncommitted log.
 //!
 //! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
 //! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
@@ -32,10 +32,10 @@ fn clock(cluster: &Cluster, at: NodeId) -> Duration {
     Duration::from_micros(cluster.nodes[&at].namespace.clock_us())
 }
 
-/// Returns a cluster, its leader, and a follower that lacks an entry which fills its window. The
-/// leader waits 14 ticks of 50 ms for the acknowledgement: 300 ms, plus the time of 500,000 bytes
-/// at 10 Mbit/s. With the request timeout of 20 ticks, that entry delays the next one for two ticks
-/// (a tenth), and a backlog may be held up for four.
+/// Returns a cluster, its leader, and a follower that lacks an entry which fills its proposal
+/// window. The leader waits 14 ticks of 50 ms for the acknowledgement: 300 ms, plus the time of
+/// 500,000 bytes at 10 Mbit/s. With the request timeout of 20 ticks, that entry delays the next one
+/// for two ticks (a tenth), and a backlog may be held up for four.
 fn with_slow_follower() -> (Cluster, NodeId, NodeId) {
     let limits = Limits { request_ticks_max: 20, entry_bytes_max: 1 << 10, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
@@ -254,7 +254,7 @@ fn a_large_probe_is_not_repeated_for_each_heartbeat_on_a_congested_link() {
         // response.
         cluster.node(leader).unreachable(peer);
         cluster.write(leader, set_root(5_000)).unwrap();
-        cluster.record = true;
+        cluster.keeps_sent_frames = true;
         cluster.run(8);
         let copies = cluster.sent.iter().filter(is_large).count();
         assert_eq!(copies == 0, is_congested, "{copies} copies");

@@ -26,7 +26,7 @@ fn has_entries(frame: &Frame) -> bool {
 fn idle_members_stay_ready_with_one_round_of_the_leader_per_second() {
     let mut cluster = Cluster::elected(5);
     let leader = cluster.leader().expect("elected");
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     for _ in 0..200 {
         cluster.run(1);
         assert!((1..=5).all(|member| readiness(&cluster, id(member)).is_ok()));

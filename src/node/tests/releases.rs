@@ -86,8 +86,8 @@ fn an_entry_of_a_later_release_names_that_release() {
 fn each_entry_names_the_release_that_wrote_it() {
     // The entry has no commands, and the zeros are its advance of the clock and its wall time.
     let entry = crate::command::Entry::encode(0, 0, &[]);
-    let record = proto::EntryRecord::decode(entry).expect("our own");
-    assert_eq!((record.version, record.needs_release), (1, Release::OWN.to_u32()));
+    let proto = proto::EntryRecord::decode(entry).expect("our own");
+    assert_eq!((proto.version, proto.needs_release), (1, Release::OWN.to_u32()));
 }
 
 /// Returns the rules that are in force on each member.
@@ -274,8 +274,8 @@ fn assert_0_3_is_refused(cluster: &mut Cluster, rules: Release, held_back_by: &[
         assert!(needed <= rules, "{command:?}");
     }
     let snapshot = cluster.nodes[&id(1)].image().chunks().collect::<Vec<_>>().concat();
-    let record = proto::SnapshotRecord::decode_length_delimited(&snapshot[..]).expect("valid");
-    let Some(proto::snapshot_record::Kind::Head(head)) = record.kind else {
+    let proto = proto::SnapshotRecord::decode_length_delimited(&snapshot[..]).expect("valid");
+    let Some(proto::snapshot_record::Kind::Head(head)) = proto.kind else {
         panic!("a snapshot starts with its head");
     };
     // The snapshot keeps a format that the oldest member can read. The pair is the version of that

@@ -77,7 +77,7 @@ fn run_with_slow_disk(
     let member = node.config.id;
     let mut tokens = Vec::new();
     let mut outputs = Vec::new();
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     for tick in 0..ticks {
         if let Some(request) = requests.remove(&tick) {
             node.submit(request).expect("taken");
@@ -112,7 +112,7 @@ fn a_leader_counts_for_the_quorum_of_a_change_while_its_slow_disk_is_behind() {
     // Returns a request for the first tick of a run.
     let write = |path: &str| (0, plain(create(path)));
     // The leader learns from its last eight commits that its disk is always slow. A write may then
-    // take several election timeouts before it counts as stalled and blocks the node.
+    // take several election timeouts before it counts as hung and blocks the node.
     for number in 0..8 {
         run_with_slow_disk(&mut cluster, &mut node, 7, [write(&format!("/{number}"))].into());
     }

@@ -339,7 +339,7 @@ fn a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
         tickets.push(cluster.submit(at, plain(large())));
         cluster.settle();
     }
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.run(35);
     // Only the newest commands are repeated while nothing shows that the others were lost. The
     // bounds allow 2 to 9 of the 20 commands.

@@ -144,7 +144,7 @@ fn only_the_voter_with_room_has_a_tie_when_a_disk_is_full() {
     fill_disk(&mut cluster, follower);
     let ticket = submit_large_write(&mut cluster, leader);
     let ticks = ticks_until_tie(&mut cluster, leader).unwrap();
-    // The leader counts as stalled after three election timeouts without a commit.
+    // The commit counts as overdue after three election timeouts without a commit.
     assert!((29..=31).contains(&ticks), "{ticks}");
     assert_eq!(ticks_until_tie(&mut cluster, follower), None);
     win(&mut cluster, leader);
@@ -309,7 +309,8 @@ fn voters_that_hear_each_other_and_elect_no_leader_have_a_tie() {
     let (mut cluster, [_, follower]) = pair();
     // Only requests for pre-votes (kind 17) arrive.
     cluster.lose = Box::new(|frame| matches!(&frame.body, Body::Raft(raft) if raft.kind != 17));
-    // The partner is not silent, so the tie comes from the stall, after three election timeouts.
+    // The partner is not silent, so the tie comes from the overdue commit, after three election
+    // timeouts.
     assert!(ticks_until_tie(&mut cluster, follower).is_some_and(|ticks| ticks > 30));
     win(&mut cluster, follower);
     assert_eq!(cluster.node(follower).status().working_leader(), Some(follower));

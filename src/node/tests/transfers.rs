@@ -349,7 +349,7 @@ fn chunks_and_pulls_that_overtake_each_other_are_not_sent_again() {
     let mut cluster = cluster();
     let (_, lagging) = lagging(&mut cluster);
     // From here on, the cluster keeps every frame in `sent`.
-    cluster.record = true;
+    cluster.keeps_sent_frames = true;
     cluster.start(lagging);
     for _ in 0..100 {
         exchange_in_reverse(&mut cluster);

@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// Retries requests that have timed out, and drops stalled state transfers.
+    /// Retries requests that have timed out, and drops inactive state transfers.
     pub(in crate::node) fn tick_divergence(&mut self) {
         let tick = self.clock.tick;
         let election_ticks = u64::from(self.config.election_ticks);
@@ -159,9 +159,9 @@ impl Node {
         }
         self.compare_digests();
 
-        let stall_ticks = u64::from(self.config.limits.transfer_ticks_max);
+        let inactive_ticks_max = u64::from(self.config.limits.transfer_ticks_max);
         let stalled = remove_matching(&mut self.transfers.to_quarantined, |transfer| {
-            transfer.has_stalled(tick, stall_ticks)
+            transfer.is_inactive(tick, inactive_ticks_max)
         });
         self.drain.garbage.add(stalled);
     }

@@ -34,7 +34,7 @@ pub(in crate::node) struct Integrity {
     pub(in crate::node) replaced: Option<Replaced>,
 }
 
-/// A record that a diverged state was replaced with a copy from a peer.
+/// A note that a diverged state was replaced with a copy from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Replaced {
     /// The mismatch that caused the replacement.

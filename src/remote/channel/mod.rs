@@ -6,9 +6,9 @@
 //! half, and `sender` the sending half. `client` opens a client's channels, and
 //! `driver::server::channels` accepts them on a member.
 //!
-//! A *frame* is one unit of the remote protocol, of any size. The *window* is the range of
-//! [`WINDOW`] segment numbers that the receiver buffers. It advances only as frames are consumed,
-//! so a receiver that stops reading also stops the sender.
+//! A *frame* is one unit of the remote protocol, of any size. The *segment window* is the range of
+//! [`WINDOW_SEGMENTS`] segment numbers that the receiver buffers. It advances only as frames are
+//! consumed, so a receiver that stops reading also stops the sender.
 //!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
 //! limit. At most a window of segments and one incomplete frame are buffered in each direction.
@@ -28,7 +28,7 @@ use thiserror::Error;
 
 pub(crate) use self::{client::ClientChannels, packet::Packet};
 use self::{
-    packet::{Ack, FrameSegment, HEADER_BYTES, PACKET_BYTES_MAX, WINDOW},
+    packet::{Ack, FrameSegment, HEADER_BYTES, PACKET_BYTES_MAX, WINDOW_SEGMENTS},
     sender::Sender,
 };
 #[cfg(any(test, feature = "sim"))]
@@ -75,7 +75,7 @@ impl Channel {
         let Some(segment) = segment else { return };
         // A duplicate is acknowledged too, because the earlier acknowledgement may have been lost.
         self.owes_ack = true;
-        if (self.next..self.next + WINDOW as u64).contains(&segment.number) {
+        if (self.next..self.next + WINDOW_SEGMENTS as u64).contains(&segment.number) {
             self.received.insert(segment.number, segment);
         }
     }
@@ -85,7 +85,7 @@ impl Channel {
         while let Some(segment) = self.received.remove(&self.next) {
             debug_assert_eq!(segment.number, self.next, "a segment is consumed out of order");
             self.next += 1;
-            // The window has moved, and the peer may be waiting for that.
+            // The segment window has moved, and the peer may be waiting for that.
             self.owes_ack = true;
             if self.frame.len() + segment.bytes.len() > bytes_max {
                 return Err(FrameTooLong(bytes_max));
@@ -135,7 +135,7 @@ impl Channel {
 
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        let window = self.next..self.next + WINDOW as u64;
+        let window = self.next..self.next + WINDOW_SEGMENTS as u64;
         let ends =
             self.received.first_key_value().into_iter().chain(self.received.last_key_value());
         for (number, _) in ends {

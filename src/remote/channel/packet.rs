@@ -37,10 +37,10 @@ pub(crate) enum Packet {
 /// The segments that a receiver has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Ack {
-    /// The first segment that has not been consumed. The window begins there.
+    /// The first segment that has not been consumed. The segment window begins there.
     pub(super) next: u64,
     /// One bit for each segment from `next` on, which is set if the receiver has it.
-    received: [u8; WINDOW / 8],
+    received: [u8; WINDOW_SEGMENTS / 8],
 }
 
 /// A part of a frame.
@@ -132,7 +132,7 @@ impl Packet {
 }
 
 impl Ack {
-    /// Creates an acknowledgement. The `received` numbers must be within the window.
+    /// Creates an acknowledgement. The `received` numbers must be within the segment window.
     pub(super) fn new(next: u64, received: impl Iterator<Item = u64>) -> Self {
         let mut ack = Self { next, ..Self::default() };
         for offset in received.map(|number| (number - next) as usize) {
@@ -144,7 +144,8 @@ impl Ack {
     /// Returns whether the receiver has the segment `number`, or has consumed it.
     pub(super) fn covers(&self, number: u64) -> bool {
         let Some(offset) = number.checked_sub(self.next) else { return true };
-        offset < WINDOW as u64 && self.received[offset as usize / 8] & (1 << (offset % 8)) != 0
+        offset < WINDOW_SEGMENTS as u64
+            && self.received[offset as usize / 8] & (1 << (offset % 8)) != 0
     }
 
     fn decode(rest: &mut &[u8]) -> Option<Self> {
@@ -165,11 +166,11 @@ fn size_limit(rest: &mut &[u8]) -> Option<usize> {
 }
 
 /// The number of segments that may be sent and not yet consumed.
-pub(super) const WINDOW: usize = 256;
+pub(super) const WINDOW_SEGMENTS: usize = 256;
 /// The size of a data packet without its segment's bytes.
 pub(super) const HEADER_BYTES: usize = 65;
 /// The largest packet, which is used unless the transport has a lower limit. A receiver buffers up
-/// to `WINDOW` packets.
+/// to `WINDOW_SEGMENTS` packets.
 pub(super) const PACKET_BYTES_MAX: usize = 8 << 10;
 /// The first bytes of every packet, which tell it from the frames between members.
 const MAGIC: &[u8; 4] = b"QRC1";

@@ -4,14 +4,14 @@
 //! a number of its own. A segment counts as lost if a later transmission was acknowledged and it
 //! has had time to arrive, or if nothing was acknowledged within the retransmission timeout. The
 //! peer acknowledges a segment when it has *received* it, and again when it has *consumed* it,
-//! which is when its owner reads the frame. The *window* has the segments that are not consumed
-//! yet, and at most `WINDOW` of them.
+//! which is when its owner reads the frame. The *segment window* has the segments that are not
+//! consumed yet, and at most `WINDOW_SEGMENTS` of them.
 
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::packet::{Ack, FrameSegment, WINDOW};
+use super::packet::{Ack, FrameSegment, WINDOW_SEGMENTS};
 #[cfg(any(test, feature = "sim"))]
 use crate::invariant::{check_consecutive, ensure};
 
@@ -156,7 +156,7 @@ impl Sender {
         let room = self.congestion.limit.saturating_sub(in_flight);
 
         let mut segments = Vec::new();
-        for position in 0..WINDOW {
+        for position in 0..WINDOW_SEGMENTS {
             if segments.len() == room {
                 self.congestion.was_reached = true;
                 break;
@@ -246,7 +246,10 @@ impl Sender {
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn check_invariants(&self) -> Result<(), String> {
         let count = self.window.len();
-        ensure!(count <= WINDOW, "{count} segments are outstanding, more than {WINDOW}");
+        ensure!(
+            count <= WINDOW_SEGMENTS,
+            "{count} segments are outstanding, more than {WINDOW_SEGMENTS}"
+        );
         let next = self.next_number;
         let end = self.window.back().map_or(next, |sent| sent.segment.number + 1);
         ensure!(end == next, "the outstanding segments end at {end} instead of {next}");
@@ -314,7 +317,7 @@ impl Congestion {
             // Only a limit that was reached has been tested. An unused one would grow without
             // bound.
             let growth = if self.has_overflowed { self.limit.div_ceil(8) } else { self.limit };
-            self.limit = WINDOW.min(self.limit + growth);
+            self.limit = WINDOW_SEGMENTS.min(self.limit + growth);
         }
         self.received = 0;
         self.lost = 0;
@@ -358,7 +361,7 @@ mod tests {
                 ("end at 3 instead of 4", |sender| sender.next_number += 1),
                 ("not consecutive", |sender| sender.window.swap(0, 1)),
                 ("more than", |sender| {
-                    for _ in 0..WINDOW {
+                    for _ in 0..WINDOW_SEGMENTS {
                         sender.extend_window(|| Some("d".into()));
                     }
                 }),

@@ -144,11 +144,11 @@ fn a_receiver_that_does_not_read_pauses_the_sender_until_it_does() {
     let sent = frames(1_000, |_| 100);
     let mut pair = Pair { is_reading: false, ..Pair::new(&sent) };
     pair.run(5_000 * MILLISECOND);
-    // Each frame is one segment, and `WINDOW` segments may be sent and not yet consumed.
-    assert_eq!(pair.unsent.len(), sent.len() - WINDOW);
+    // Each frame is one segment, and `WINDOW_SEGMENTS` segments may be sent and not yet consumed.
+    assert_eq!(pair.unsent.len(), sent.len() - WINDOW_SEGMENTS);
     pair.is_reading = true;
-    // The acknowledgement that reopens the window is lost, so the sender must repeat a segment to
-    // get another.
+    // The acknowledgement that reopens the segment window is lost, so the sender must repeat a
+    // segment to get another.
     pair.loss_percent = 100;
     pair.run(6_000 * MILLISECOND);
     pair.loss_percent = 0;
@@ -204,7 +204,7 @@ fn broken_invariants_are_detected() {
         &[
             ("segment 1 is buffered outside", |channel| channel.next = 2),
             ("is buffered outside", |channel| {
-                channel.received.insert(WINDOW as u64, channel.received[&1].clone());
+                channel.received.insert(WINDOW_SEGMENTS as u64, channel.received[&1].clone());
             }),
         ],
     );

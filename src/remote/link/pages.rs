@@ -22,7 +22,7 @@ pub(super) struct PageWindow {
     /// The waiting requests in the order of their priority, each with the time at which it began to
     /// wait.
     waiting: BTreeMap<(PageKind, u64), Duration>,
-    /// The expected size of a page, once one has arrived since the window was last empty.
+    /// The expected size of a page, once one has arrived since the page window was last empty.
     page_bytes: Option<usize>,
 }
 
@@ -91,9 +91,9 @@ impl PageWindow {
     /// pages are in flight. A small one lowers it by at most a quarter, and not at all if it is
     /// only the last page of a longer scan (`is_remainder`).
     pub(super) fn record(&mut self, bytes: usize, is_remainder: bool) {
-        // With nothing in flight, this page has bypassed the window. The first page of a session's
-        // scan does so, because its snapshot must not include the session's later writes. Its size
-        // must not become the estimate for later scans.
+        // With nothing in flight, this page has bypassed the page window. The first page of a
+        // session's scan does so, because its snapshot must not include the session's later writes.
+        // Its size must not become the estimate for later scans.
         if !self.in_flight.is_empty() {
             let expected = self.expected_bytes();
             let least = if is_remainder { expected } else { expected / 4 * 3 };
@@ -136,7 +136,7 @@ impl PageWindow {
 
 /// The expected size of all pages in flight. A few full pages keep the connection busy.
 const WINDOW_BYTES: usize = 4 * List::BYTES_MAX;
-/// The smallest expected size of a page, which limits the window to 256 pages.
+/// The smallest expected size of a page, which limits the page window to 256 pages.
 const PAGE_BYTES_MIN: usize = WINDOW_BYTES / 256;
 /// The number of waiting later pages beyond which no first page passes them.
 const LATER_MAX: usize = 64;

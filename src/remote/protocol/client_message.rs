@@ -1,12 +1,12 @@
 //! Messages from a client to a member, and their conversion to and from a `ClientMessageRecord`.
 //!
-//! A function that decodes a record returns `None` if the record is invalid. The member then closes
-//! the connection.
+//! A function that decodes a protobuf message returns `None` if it is invalid. The member then
+//! closes the connection.
 //!
-//! The records are generated from `proto/quorate.proto`, where a name that ends in `Ask` is that of
-//! a request. An `Inquiry` is an admin request. A message without content is encoded as a `bool`
-//! whose value is ignored. The plain numbers for consistencies, filters and details are those of
-//! that file, and never change.
+//! The protobuf messages are generated from `proto/quorate.proto`, where a name that ends in `Ask`
+//! is that of a request. An `Inquiry` is an admin request. A message without content is encoded as
+//! a `bool` whose value is ignored. The plain numbers for consistencies, filters and details are
+//! those of that file, and never change.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -16,8 +16,8 @@ use prost::Message as _;
 use super::{FrameItems, ProtocolError, codes};
 use crate::{
     command::{
-        list_from_record, list_to_record, step_from_record, step_to_record, txn_from_record,
-        txn_to_record,
+        list_from_proto, list_to_proto, step_from_proto, step_to_proto, txn_from_proto,
+        txn_to_proto,
     },
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     op::{Detail, EventKind, Filter, Identities, Op, Step},
@@ -106,7 +106,7 @@ impl ClientMessage {
 
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
-        let kind = Some(self.what.to_record());
+        let kind = Some(self.what.to_proto());
         put_delimited(out, &proto::ClientMessageRecord { number: self.number, kind });
     }
 
@@ -117,138 +117,138 @@ impl ClientMessage {
 
     /// Decodes the first message of `bytes`, and advances past it.
     fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
-        let record = proto::ClientMessageRecord::decode_length_delimited(bytes);
-        let record = record.map_err(|_| ProtocolError("request"))?;
+        let proto = proto::ClientMessageRecord::decode_length_delimited(bytes);
+        let proto = proto.map_err(|_| ProtocolError("request"))?;
         let what =
-            record.kind.and_then(ClientPayload::from_record).ok_or(ProtocolError("request"))?;
-        Ok(Self { number: record.number, what })
+            proto.kind.and_then(ClientPayload::from_proto).ok_or(ProtocolError("request"))?;
+        Ok(Self { number: proto.number, what })
     }
 }
 
 impl ClientPayload {
-    fn to_record(&self) -> client_message_record::Kind {
-        use client_message_record::Kind as Record;
+    fn to_proto(&self) -> client_message_record::Kind {
+        use client_message_record::Kind as Proto;
         match self {
-            Self::Request(request) => request_to_record(request),
-            Self::Read(read) => Record::Read(read_to_record(read)),
+            Self::Request(request) => request_to_proto(request),
+            Self::Read(read) => Proto::Read(read_to_proto(read)),
             Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports } => {
-                Record::Watch(proto::WatchAsk {
+                Proto::Watch(proto::WatchAsk {
                     content: *content,
                     in_parts: *in_parts,
                     is_claim: *is_claim,
                     takes_edits: *takes_edits,
                     takes_reports: *takes_reports,
-                    ..watch_to_record(watch)
+                    ..watch_to_proto(watch)
                 })
             }
-            Self::Claim(claim) => Record::Claim(proto::ClaimAsk {
+            Self::Claim(claim) => Proto::Claim(proto::ClaimAsk {
                 session: claim.session.as_u64(),
                 path: text_to_bytes(claim.path.as_str()),
                 as_of: claim.as_of.as_u64(),
             }),
-            Self::ReceiveWindowEnd(bytes) => Record::WindowEnd(*bytes),
-            // This reuses the record of a keep-alive, which has the same fields.
-            Self::Shorten { session, epoch, ttl } => Record::Shorten(proto::KeepAlive {
+            Self::ReceiveWindowEnd(bytes) => Proto::WindowEnd(*bytes),
+            // This reuses the protobuf message of a keep-alive, which has the same fields.
+            Self::Shorten { session, epoch, ttl } => Proto::Shorten(proto::KeepAlive {
                 session: session.as_u64(),
                 epoch: *epoch,
                 short_ttl_us: as_micros(*ttl),
                 ..proto::KeepAlive::default()
             }),
-            Self::EndScan(zxid) => Record::EndScan(zxid.as_u64()),
-            Self::Credit(events) => Record::Credit((*events).into()),
-            Self::Progress => Record::Progress(true),
-            Self::Unwatch => Record::Unwatch(true),
-            Self::Login { user, password } => Record::Login(proto::LoginAsk {
+            Self::EndScan(zxid) => Proto::EndScan(zxid.as_u64()),
+            Self::Credit(events) => Proto::Credit((*events).into()),
+            Self::Progress => Proto::Progress(true),
+            Self::Unwatch => Proto::Unwatch(true),
+            Self::Login { user, password } => Proto::Login(proto::LoginAsk {
                 user: text_to_bytes(user),
                 password: text_to_bytes(password.expose()),
             }),
-            Self::Name(name) => Record::Name(name.clone()),
-            Self::More => Record::More(true),
-            Self::Admin(AdminRequest::Status) => Record::Inquiry(codes::ADMIN_STATUS),
-            Self::Admin(AdminRequest::Image) => Record::Inquiry(codes::ADMIN_IMAGE),
-            Self::Admin(AdminRequest::Loads) => Record::Inquiry(codes::ADMIN_LOADS),
+            Self::Name(name) => Proto::Name(name.clone()),
+            Self::More => Proto::More(true),
+            Self::Admin(AdminRequest::Status) => Proto::Inquiry(codes::ADMIN_STATUS),
+            Self::Admin(AdminRequest::Image) => Proto::Inquiry(codes::ADMIN_IMAGE),
+            Self::Admin(AdminRequest::Loads) => Proto::Inquiry(codes::ADMIN_LOADS),
             Self::Admin(AdminRequest::TransferLeader(to)) => {
                 member_record(*to, codes::TRANSFER_LEADER)
             }
         }
     }
 
-    fn from_record(record: client_message_record::Kind) -> Option<Self> {
-        use client_message_record::Kind as Record;
-        Some(match record {
-            Record::Read(record) => Self::Read(read_from_record(record)?),
-            Record::Watch(record) => {
+    fn from_proto(proto: client_message_record::Kind) -> Option<Self> {
+        use client_message_record::Kind as Proto;
+        Some(match proto {
+            Proto::Read(proto) => Self::Read(read_from_proto(proto)?),
+            Proto::Watch(proto) => {
                 let proto::WatchAsk {
                     content, in_parts, is_claim, takes_edits, takes_reports, ..
-                } = record;
-                let watch = watch_from_record(record)?;
+                } = proto;
+                let watch = watch_from_proto(proto)?;
                 Self::Watch { watch, content, in_parts, is_claim, takes_edits, takes_reports }
             }
-            Record::Claim(record) => Self::Claim(Claim {
-                session: SessionId::new(record.session)?,
-                path: path_from_bytes(&record.path)?,
-                as_of: Zxid::new(record.as_of),
+            Proto::Claim(proto) => Self::Claim(Claim {
+                session: SessionId::new(proto.session)?,
+                path: path_from_bytes(&proto.path)?,
+                as_of: Zxid::new(proto.as_of),
             }),
-            Record::WindowEnd(bytes) => Self::ReceiveWindowEnd(bytes),
-            Record::Shorten(record) => Self::Shorten {
-                session: SessionId::new(record.session)?,
-                epoch: record.epoch,
-                ttl: Duration::from_micros(record.short_ttl_us),
+            Proto::WindowEnd(bytes) => Self::ReceiveWindowEnd(bytes),
+            Proto::Shorten(proto) => Self::Shorten {
+                session: SessionId::new(proto.session)?,
+                epoch: proto.epoch,
+                ttl: Duration::from_micros(proto.short_ttl_us),
             },
-            Record::EndScan(zxid) => Self::EndScan(Zxid::new(zxid)),
-            Record::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
-            Record::Progress(_) => Self::Progress,
-            Record::Unwatch(_) => Self::Unwatch,
-            Record::Login(login) => Self::Login {
+            Proto::EndScan(zxid) => Self::EndScan(Zxid::new(zxid)),
+            Proto::Credit(events) => Self::Credit(u32::try_from(events).ok()?),
+            Proto::Progress(_) => Self::Progress,
+            Proto::Unwatch(_) => Self::Unwatch,
+            Proto::Login(login) => Self::Login {
                 user: String::from_utf8(login.user.to_vec()).ok()?,
                 password: Password::new(String::from_utf8(login.password.to_vec()).ok()?),
             },
-            Record::Name(name) if name.len() > ClientLoad::NAME_BYTES_MAX => return None,
-            Record::Name(name) => Self::Name(name),
-            Record::More(_) => Self::More,
-            Record::Inquiry(codes::ADMIN_STATUS) => Self::Admin(AdminRequest::Status),
-            Record::Inquiry(codes::ADMIN_IMAGE) => Self::Admin(AdminRequest::Image),
-            Record::Inquiry(codes::ADMIN_LOADS) => Self::Admin(AdminRequest::Loads),
-            Record::Member(proto::MemberAsk { node, change: codes::TRANSFER_LEADER }) => {
+            Proto::Name(name) if name.len() > ClientLoad::NAME_BYTES_MAX => return None,
+            Proto::Name(name) => Self::Name(name),
+            Proto::More(_) => Self::More,
+            Proto::Inquiry(codes::ADMIN_STATUS) => Self::Admin(AdminRequest::Status),
+            Proto::Inquiry(codes::ADMIN_IMAGE) => Self::Admin(AdminRequest::Image),
+            Proto::Inquiry(codes::ADMIN_LOADS) => Self::Admin(AdminRequest::Loads),
+            Proto::Member(proto::MemberAsk { node, change: codes::TRANSFER_LEADER }) => {
                 Self::Admin(AdminRequest::TransferLeader(NodeId::new(node)?))
             }
-            request => Self::Request(request_from_record(request)?),
+            request => Self::Request(request_from_proto(request)?),
         })
     }
 }
 
-fn request_to_record(request: &Request) -> client_message_record::Kind {
-    use client_message_record::Kind as Record;
+fn request_to_proto(request: &Request) -> client_message_record::Kind {
+    use client_message_record::Kind as Proto;
     match request {
-        Request::SessionTxn { seq, txn } => Record::SessionTxn(proto::SessionTxn {
+        Request::SessionTxn { seq, txn } => Proto::SessionTxn(proto::SessionTxn {
             session: seq.session.as_u64(),
             epoch: seq.epoch,
             seq: seq.seq,
             acked: seq.acked,
-            txn: Some(txn_to_record(txn)),
+            txn: Some(txn_to_proto(txn)),
         }),
-        Request::Txn { txn, .. } => Record::Txn(txn_to_record(txn)),
-        Request::CloseSession { seq } => Record::Close(proto::CloseSession {
+        Request::Txn { txn, .. } => Proto::Txn(txn_to_proto(txn)),
+        Request::CloseSession { seq } => Proto::Close(proto::CloseSession {
             session: seq.session.as_u64(),
             epoch: seq.epoch,
             seq: seq.seq,
         }),
-        Request::OpenSession { secret, ttl, .. } => Record::Open(proto::OpenAsk {
+        Request::OpenSession { secret, ttl, .. } => Proto::Open(proto::OpenAsk {
             secret: secret_to_bytes(*secret),
             ttl_us: as_micros(*ttl),
         }),
-        Request::Attach { session, secret, epoch, .. } => Record::Attach(proto::AttachAsk {
+        Request::Attach { session, secret, epoch, .. } => Proto::Attach(proto::AttachAsk {
             session: session.as_u64(),
             secret: secret_to_bytes(*secret),
             epoch: *epoch,
         }),
-        Request::KeepAlive { session, epoch, acked } => Record::KeepAlive(proto::KeepAlive {
+        Request::KeepAlive { session, epoch, acked } => Proto::KeepAlive(proto::KeepAlive {
             session: session.as_u64(),
             epoch: *epoch,
             acked: *acked,
             ..proto::KeepAlive::default()
         }),
-        Request::KeepLeaseAlive { session, epoch, lease } => Record::KeepAlive(proto::KeepAlive {
+        Request::KeepLeaseAlive { session, epoch, lease } => Proto::KeepAlive(proto::KeepAlive {
             session: session.as_u64(),
             epoch: *epoch,
             lease: lease.as_u64(),
@@ -258,39 +258,39 @@ fn request_to_record(request: &Request) -> client_message_record::Kind {
         Request::Promote(id) => member_record(*id, codes::PROMOTE),
         Request::Remove(id) => member_record(*id, codes::REMOVE),
         Request::ForceRemove(id) => member_record(*id, codes::FORCE_REMOVE),
-        Request::FinishUpgrade => Record::FinishUpgrade(true),
-        // These are never sent, because `Link` refuses them. The default record has the change code
-        // 0, which a member would reject as malformed.
-        Request::SetLimits(_) | Request::Demote(_) => Record::Member(Default::default()),
+        Request::FinishUpgrade => Proto::FinishUpgrade(true),
+        // These are never sent, because `Link` refuses them. The default protobuf message has the
+        // change code 0, which a member would reject as malformed.
+        Request::SetLimits(_) | Request::Demote(_) => Proto::Member(Default::default()),
     }
 }
 
-fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
-    use client_message_record::Kind as Record;
+fn request_from_proto(proto: client_message_record::Kind) -> Option<Request> {
+    use client_message_record::Kind as Proto;
     // The member replaces these with the identities of the connection.
     let identities = Identities::none();
-    Some(match record {
-        Record::SessionTxn(request) => Request::SessionTxn {
+    Some(match proto {
+        Proto::SessionTxn(request) => Request::SessionTxn {
             seq: seq(request.session, request.epoch, request.seq, request.acked)?,
-            txn: txn_from_record(request.txn).ok()?,
+            txn: txn_from_proto(request.txn).ok()?,
         },
-        Record::Txn(txn) => Request::Txn { identities, txn: txn_from_record(Some(txn)).ok()? },
-        Record::Close(close) => {
+        Proto::Txn(txn) => Request::Txn { identities, txn: txn_from_proto(Some(txn)).ok()? },
+        Proto::Close(close) => {
             // A close acknowledges no replies, because it discards all of them.
             Request::CloseSession { seq: seq(close.session, close.epoch, close.seq, 0)? }
         }
-        Record::Open(open) => Request::OpenSession {
+        Proto::Open(open) => Request::OpenSession {
             secret: secret_from_bytes(&open.secret)?,
             ttl: Duration::from_micros(open.ttl_us),
             identities,
         },
-        Record::Attach(attach) => Request::Attach {
+        Proto::Attach(attach) => Request::Attach {
             session: SessionId::new(attach.session)?,
             secret: secret_from_bytes(&attach.secret)?,
             epoch: attach.epoch,
             identities,
         },
-        Record::KeepAlive(keep_alive) => {
+        Proto::KeepAlive(keep_alive) => {
             let session = SessionId::new(keep_alive.session)?;
             let epoch = keep_alive.epoch;
             let acked = keep_alive.acked;
@@ -300,7 +300,7 @@ fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
                 lease => Request::KeepLeaseAlive { session, epoch, lease: LeaseId::new(lease)? },
             }
         }
-        Record::Member(member) => {
+        Proto::Member(member) => {
             let id = NodeId::new(member.node)?;
             match member.change {
                 codes::ADD_LEARNER => Request::AddLearner(id),
@@ -310,13 +310,13 @@ fn request_from_record(record: client_message_record::Kind) -> Option<Request> {
                 _ => return None,
             }
         }
-        Record::FinishUpgrade(_) => Request::FinishUpgrade,
+        Proto::FinishUpgrade(_) => Request::FinishUpgrade,
         _ => return None,
     })
 }
 
-fn read_to_record(read: &Read) -> proto::ReadAsk {
-    use read_ask::Op as Record;
+fn read_to_proto(read: &Read) -> proto::ReadAsk {
+    use read_ask::Op as Proto;
     let (consistency, zxid) = match read.consistency {
         Consistency::Local => (0, 0),
         Consistency::AtLeast(zxid) => (1, zxid.as_u64()),
@@ -327,22 +327,22 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         ReadOp::Exists(path) => tree_read(Op::Exists { path }),
         ReadOp::List(list) => tree_read(Op::List(list)),
         ReadOp::GetAcl(path) => tree_read(Op::GetAcl { path }),
-        ReadOp::Quota(path) => Record::Quota(text_to_bytes(path.as_str())),
-        ReadOp::Lease(lease) => Record::Lease(lease.as_u64()),
-        ReadOp::Owned { lease, after } => Record::Owned(proto::OwnedAsk {
+        ReadOp::Quota(path) => Proto::Quota(text_to_bytes(path.as_str())),
+        ReadOp::Lease(lease) => Proto::Lease(lease.as_u64()),
+        ReadOp::Owned { lease, after } => Proto::Owned(proto::OwnedAsk {
             lease: lease.as_u64(),
             after: after.map(|path| text_to_bytes(path.as_str())),
         }),
         ReadOp::Descendants { path, max } => {
-            Record::Descendants(proto::DescendantsAsk { path: text_to_bytes(path.as_str()), max })
+            Proto::Descendants(proto::DescendantsAsk { path: text_to_bytes(path.as_str()), max })
         }
-        ReadOp::Scan { list, snapshot } => Record::Scan(proto::ScanAsk {
-            list: Some(list_to_record(&list)),
-            snapshot: snapshot.map(snapshot_to_record),
+        ReadOp::Scan { list, snapshot } => Proto::Scan(proto::ScanAsk {
+            list: Some(list_to_proto(&list)),
+            snapshot: snapshot.map(snapshot_to_proto),
         }),
         // `View` is listed only to make the match complete. A view cannot leave the member's
         // process, so `Link` refuses that read.
-        ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
+        ReadOp::View | ReadOp::Barrier => Proto::Barrier(true),
     };
     // A waiter for a lock names its own znode, so that the member can leave out the parts of the
     // lock's queue that this waiter does not need.
@@ -358,19 +358,19 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
 
 /// Encodes a read that is also an operation of a transaction.
 fn tree_read(op: Op) -> read_ask::Op {
-    read_ask::Op::Tree(proto::OpRecord { kind: Some(step_to_record(&Step::from(op))) })
+    read_ask::Op::Tree(proto::OpRecord { kind: Some(step_to_proto(&Step::from(op))) })
 }
 
-fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
+fn read_from_proto(proto: proto::ReadAsk) -> Option<Read> {
     use op_record::Kind as Tree;
-    use read_ask::Op as Record;
-    let op = match record.op? {
-        Record::Tree(proto::OpRecord {
+    use read_ask::Op as Proto;
+    let op = match proto.op? {
+        Proto::Tree(proto::OpRecord {
             kind: Some(kind @ (Tree::Get(_) | Tree::Exists(_) | Tree::List(_) | Tree::GetAcl(_))),
-        }) => match step_from_record(kind).ok()?.op {
+        }) => match step_from_proto(kind).ok()?.op {
             Op::Get { path } => ReadOp::Get(path),
             Op::Exists { path } => ReadOp::Exists(path),
-            Op::List(list) => ReadOp::List(match &record.contender {
+            Op::List(list) => ReadOp::List(match &proto.contender {
                 Some(name) if name.len() > Path::BYTES_MAX => return None,
                 Some(name) => list.for_contender(std::str::from_utf8(name).ok()?),
                 None => list,
@@ -378,38 +378,38 @@ fn read_from_record(record: proto::ReadAsk) -> Option<Read> {
             Op::GetAcl { path } => ReadOp::GetAcl(path),
             _ => return None,
         },
-        Record::Tree(_) => return None,
-        Record::Quota(path) => ReadOp::Quota(path_from_bytes(&path)?),
-        Record::Lease(lease) => ReadOp::Lease(LeaseId::new(lease)?),
-        Record::Owned(owned) => ReadOp::Owned {
+        Proto::Tree(_) => return None,
+        Proto::Quota(path) => ReadOp::Quota(path_from_bytes(&path)?),
+        Proto::Lease(lease) => ReadOp::Lease(LeaseId::new(lease)?),
+        Proto::Owned(owned) => ReadOp::Owned {
             lease: LeaseId::new(owned.lease)?,
             after: match owned.after {
                 Some(after) => Some(path_from_bytes(&after)?),
                 None => None,
             },
         },
-        Record::Descendants(descendants) => {
+        Proto::Descendants(descendants) => {
             ReadOp::Descendants { path: path_from_bytes(&descendants.path)?, max: descendants.max }
         }
-        Record::Scan(scan) => ReadOp::Scan {
-            list: Box::new(list_from_record(scan.list?).ok()?),
+        Proto::Scan(scan) => ReadOp::Scan {
+            list: Box::new(list_from_proto(scan.list?).ok()?),
             snapshot: match scan.snapshot {
-                Some(snapshot) => Some(snapshot_from_record(&snapshot)?),
+                Some(snapshot) => Some(snapshot_from_proto(&snapshot)?),
                 None => None,
             },
         },
-        Record::Barrier(_) => ReadOp::Barrier,
+        Proto::Barrier(_) => ReadOp::Barrier,
     };
-    let consistency = match record.consistency {
+    let consistency = match proto.consistency {
         0 => Consistency::Local,
-        1 => Consistency::AtLeast(Zxid::new(record.zxid)),
+        1 => Consistency::AtLeast(Zxid::new(proto.zxid)),
         2 => Consistency::Linearizable,
         _ => return None,
     };
-    Some(Read { caller: caller(record.session)?, op, consistency })
+    Some(Read { caller: caller(proto.session)?, op, consistency })
 }
 
-fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
+fn watch_to_proto(watch: &Watch) -> proto::WatchAsk {
     let (filter, path) = match &watch.filter {
         Filter::Node(path) => (0, path),
         Filter::Children(path) => (1, path),
@@ -438,34 +438,34 @@ fn watch_to_record(watch: &Watch) -> proto::WatchAsk {
     }
 }
 
-fn watch_from_record(record: proto::WatchAsk) -> Option<Watch> {
-    let path = path_from_bytes(&record.path)?;
-    let filter = match record.filter {
+fn watch_from_proto(proto: proto::WatchAsk) -> Option<Watch> {
+    let path = path_from_bytes(&proto.path)?;
+    let filter = match proto.filter {
         0 => Filter::Node(path),
         1 => Filter::Children(path),
         2 => Filter::Subtree(path),
         _ => return None,
     };
-    // The bits of `record.kinds` stand for the four codes of `kind_code`.
-    let kinds = (1..=4).filter(|code| record.kinds & 1 << (code - 1) != 0);
+    // The bits of `proto.kinds` stand for the four codes of `kind_code`.
+    let kinds = (1..=4).filter(|code| proto.kinds & 1 << (code - 1) != 0);
     Some(Watch {
-        caller: caller(record.session)?,
+        caller: caller(proto.session)?,
         kinds: kinds.filter_map(kind_from_code).collect(),
-        detail: match record.detail {
+        detail: match proto.detail {
             0 => Detail::Path,
             1 => Detail::After,
             2 => Detail::BeforeAndAfter,
             _ => return None,
         },
-        once: record.once,
-        progress_ticks: NonZeroU32::new(record.progress_ticks),
-        from: record.from.map(Zxid::new),
-        lineage: if record.lineage.is_empty() {
+        once: proto.once,
+        progress_ticks: NonZeroU32::new(proto.progress_ticks),
+        from: proto.from.map(Zxid::new),
+        lineage: if proto.lineage.is_empty() {
             None
         } else {
-            Some(lineage_from_bytes(&record.lineage)?)
+            Some(lineage_from_bytes(&proto.lineage)?)
         },
-        ..Watch::of(filter, record.credit)
+        ..Watch::of(filter, proto.credit)
     })
 }
 
@@ -504,12 +504,12 @@ pub(super) fn lineage_from_bytes(bytes: &[u8]) -> Option<Lineage> {
 }
 
 /// Encodes the identity of the snapshot that a scan reads.
-pub(super) fn snapshot_to_record((lineage, zxid): (Lineage, Zxid)) -> proto::ScanSnapshot {
+pub(super) fn snapshot_to_proto((lineage, zxid): (Lineage, Zxid)) -> proto::ScanSnapshot {
     proto::ScanSnapshot { lineage: Bytes::copy_from_slice(lineage.as_bytes()), zxid: zxid.as_u64() }
 }
 
-pub(super) fn snapshot_from_record(record: &proto::ScanSnapshot) -> Option<(Lineage, Zxid)> {
-    Some((lineage_from_bytes(&record.lineage)?, Zxid::new(record.zxid)))
+pub(super) fn snapshot_from_proto(proto: &proto::ScanSnapshot) -> Option<(Lineage, Zxid)> {
+    Some((lineage_from_bytes(&proto.lineage)?, Zxid::new(proto.zxid)))
 }
 
 /// Returns the number that stands for `kind` in events and in the filters of watches.

@@ -58,7 +58,7 @@ mod refused {
 }
 
 /// Encodes a request failure. Errors of the state machine are sent as replies instead.
-pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
+pub(super) fn failed_to_proto(error: &RequestError) -> FailureRecord {
     match error {
         RequestError::Unknown(why) => {
             let reason = match why {
@@ -68,22 +68,22 @@ pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
                 Unknown::NodeEnded => unknown::NODE_ENDED,
                 Unknown::ConnectionLost => unknown::CONNECTION_LOST,
             };
-            record(failed::UNKNOWN, reason, 0, 0)
+            proto(failed::UNKNOWN, reason, 0, 0)
         }
-        RequestError::Membership(why) => membership_to_record(failed::MEMBERSHIP, *why),
+        RequestError::Membership(why) => membership_to_proto(failed::MEMBERSHIP, *why),
         RequestError::NoMajorityLeft { silent } => FailureRecord {
             nodes: nodes_to_bytes(silent),
-            ..record(failed::NO_MAJORITY_LEFT, 0, 0, 0)
+            ..proto(failed::NO_MAJORITY_LEFT, 0, 0, 0)
         },
-        RequestError::NoLeader => record(failed::NO_LEADER, 0, 0, 0),
+        RequestError::NoLeader => proto(failed::NO_LEADER, 0, 0, 0),
         // `Op` does not get here, and is listed only to make the match complete.
-        RequestError::TimedOut | RequestError::Op(_) => record(failed::TIMED_OUT, 0, 0, 0),
+        RequestError::TimedOut | RequestError::Op(_) => proto(failed::TIMED_OUT, 0, 0, 0),
     }
 }
 
-pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError> {
-    Some(match record.code {
-        failed::UNKNOWN => RequestError::Unknown(match record.a {
+pub(super) fn failed_from_proto(proto: &FailureRecord) -> Option<RequestError> {
+    Some(match proto.code {
+        failed::UNKNOWN => RequestError::Unknown(match proto.a {
             unknown::TIMED_OUT => Unknown::TimedOut,
             unknown::SNAPSHOT_INSTALLED => Unknown::SnapshotInstalled,
             unknown::SESSION_ENDED => Unknown::SessionEnded,
@@ -91,9 +91,9 @@ pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError>
             unknown::CONNECTION_LOST => Unknown::ConnectionLost,
             _ => return None,
         }),
-        failed::MEMBERSHIP => RequestError::Membership(membership_from_record(record)?),
+        failed::MEMBERSHIP => RequestError::Membership(membership_from_proto(proto)?),
         failed::NO_MAJORITY_LEFT => {
-            RequestError::NoMajorityLeft { silent: nodes_from_bytes(&record.nodes)? }
+            RequestError::NoMajorityLeft { silent: nodes_from_bytes(&proto.nodes)? }
         }
         failed::NO_LEADER => RequestError::NoLeader,
         failed::TIMED_OUT => RequestError::TimedOut,
@@ -101,53 +101,53 @@ pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError>
     })
 }
 
-pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
+pub(super) fn refused_to_proto(error: &SubmitError) -> FailureRecord {
     match error {
         SubmitError::NotAttached { session, epoch } => {
-            record(refused::NOT_ATTACHED, session.as_u64(), *epoch, 0)
+            proto(refused::NOT_ATTACHED, session.as_u64(), *epoch, 0)
         }
         SubmitError::NoLease { session, lease } => {
-            record(refused::NO_LEASE, session.as_u64(), lease.as_u64(), 0)
+            proto(refused::NO_LEASE, session.as_u64(), lease.as_u64(), 0)
         }
         SubmitError::OutOfSequence { expected, actual } => {
-            record(refused::OUT_OF_SEQUENCE, *expected, *actual, 0)
+            proto(refused::OUT_OF_SEQUENCE, *expected, *actual, 0)
         }
         SubmitError::Limit { limit, value, max } => FailureRecord {
             text: text_to_bytes(limit_name(*limit)),
-            ..record(refused::LIMIT, *value, *max, 0)
+            ..proto(refused::LIMIT, *value, *max, 0)
         },
         SubmitError::Overloaded { what, max } => {
-            FailureRecord { text: text_to_bytes(what), ..record(refused::OVERLOADED, *max, 0, 0) }
+            FailureRecord { text: text_to_bytes(what), ..proto(refused::OVERLOADED, *max, 0, 0) }
         }
         SubmitError::RateLimited { session, what, max, retry_after } => FailureRecord {
             text: text_to_bytes(what),
-            ..record(refused::RATE_LIMITED, session.as_u64(), *max, as_micros(*retry_after))
+            ..proto(refused::RATE_LIMITED, session.as_u64(), *max, as_micros(*retry_after))
         },
-        SubmitError::DiskFull => record(refused::DISK_FULL, 0, 0, 0),
-        SubmitError::DiskHangs { waited } => record(refused::DISK_HANGS, as_micros(*waited), 0, 0),
+        SubmitError::DiskFull => proto(refused::DISK_FULL, 0, 0, 0),
+        SubmitError::DiskHangs { waited } => proto(refused::DISK_HANGS, as_micros(*waited), 0, 0),
         // A conflict (a peer has another history under the same cluster name) has no code of its
         // own. Like a quarantine (this member's state has diverged), it concerns only this member,
         // and this code makes clients of all releases try another.
         SubmitError::Quarantined | SubmitError::Conflict { .. } => {
-            record(refused::QUARANTINED, 0, 0, 0)
+            proto(refused::QUARANTINED, 0, 0, 0)
         }
-        SubmitError::NoLeader => record(refused::NO_LEADER, 0, 0, 0),
-        SubmitError::Membership(why) => membership_to_record(refused::MEMBERSHIP, *why),
+        SubmitError::NoLeader => proto(refused::NO_LEADER, 0, 0, 0),
+        SubmitError::Membership(why) => membership_to_proto(refused::MEMBERSHIP, *why),
         SubmitError::Behind { from, applied } => {
-            record(refused::BEHIND, from.as_u64(), applied.as_u64(), 0)
+            proto(refused::BEHIND, from.as_u64(), applied.as_u64(), 0)
         }
         SubmitError::Compacted { from, resume_at } => {
-            record(refused::COMPACTED, from.as_u64(), resume_at.as_u64(), 0)
+            proto(refused::COMPACTED, from.as_u64(), resume_at.as_u64(), 0)
         }
         SubmitError::NeedsRelease { needed, held_back_by } => FailureRecord {
             nodes: nodes_to_bytes(held_back_by),
-            ..record(refused::NEEDS_RELEASE, needed.to_u32().into(), 0, 0)
+            ..proto(refused::NEEDS_RELEASE, needed.to_u32().into(), 0, 0)
         },
         SubmitError::Ended(why) => {
-            FailureRecord { text: text_to_bytes(why), ..record(refused::ENDED, 0, 0, 0) }
+            FailureRecord { text: text_to_bytes(why), ..proto(refused::ENDED, 0, 0, 0) }
         }
         SubmitError::Refused { why } => {
-            FailureRecord { text: text_to_bytes(why), ..record(refused::OTHER, 0, 0, 0) }
+            FailureRecord { text: text_to_bytes(why), ..proto(refused::OTHER, 0, 0, 0) }
         }
         // A client needs no fields of these errors, so their text is enough.
         SubmitError::Path(_)
@@ -158,28 +158,26 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
         | SubmitError::Unreachable { .. }
         | SubmitError::Misuse(_) => FailureRecord {
             text: text_to_bytes(&error.to_string()),
-            ..record(refused::OTHER, 0, 0, 0)
+            ..proto(refused::OTHER, 0, 0, 0)
         },
     }
 }
 
-pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError> {
-    let &FailureRecord { code, a, b, c, .. } = record;
+pub(super) fn refused_from_proto(proto: &FailureRecord) -> Option<SubmitError> {
+    let &FailureRecord { code, a, b, c, .. } = proto;
     Some(match code {
         refused::NOT_ATTACHED => SubmitError::NotAttached { session: SessionId::new(a)?, epoch: b },
         refused::NO_LEASE => {
             SubmitError::NoLease { session: SessionId::new(a)?, lease: LeaseId::new(b)? }
         }
         refused::OUT_OF_SEQUENCE => SubmitError::OutOfSequence { expected: a, actual: b },
-        refused::LIMIT => {
-            SubmitError::Limit { limit: limit_named(&record.text)?, value: a, max: b }
-        }
+        refused::LIMIT => SubmitError::Limit { limit: limit_named(&proto.text)?, value: a, max: b },
         refused::OVERLOADED => {
-            SubmitError::Overloaded { what: static_limit_name(&record.text), max: a }
+            SubmitError::Overloaded { what: static_limit_name(&proto.text), max: a }
         }
         refused::RATE_LIMITED => SubmitError::RateLimited {
             session: SessionId::new(a)?,
-            what: static_limit_name(&record.text),
+            what: static_limit_name(&proto.text),
             max: b,
             retry_after: Duration::from_micros(c),
         },
@@ -187,28 +185,28 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
         refused::DISK_HANGS => SubmitError::DiskHangs { waited: Duration::from_micros(a) },
         refused::QUARANTINED => SubmitError::Quarantined,
         refused::NO_LEADER => SubmitError::NoLeader,
-        refused::MEMBERSHIP => SubmitError::Membership(membership_from_record(record)?),
+        refused::MEMBERSHIP => SubmitError::Membership(membership_from_proto(proto)?),
         refused::BEHIND => SubmitError::Behind { from: Zxid::new(a), applied: Zxid::new(b) },
         refused::COMPACTED => {
             SubmitError::Compacted { from: Zxid::new(a), resume_at: Zxid::new(b) }
         }
         refused::NEEDS_RELEASE => SubmitError::NeedsRelease {
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
-            held_back_by: nodes_from_bytes(&record.nodes)?,
+            held_back_by: nodes_from_bytes(&proto.nodes)?,
         },
-        refused::ENDED => SubmitError::Ended(message_text(record)),
+        refused::ENDED => SubmitError::Ended(message_text(proto)),
         // `refused::OTHER`, or a code that a later release has added.
-        _ => SubmitError::Refused { why: message_text(record) },
+        _ => SubmitError::Refused { why: message_text(proto) },
     })
 }
 
-/// Returns a record with a code and three numbers.
-fn record(code: u32, a: u64, b: u64, c: u64) -> FailureRecord {
+/// Returns a protobuf message with a code and three numbers.
+fn proto(code: u32, a: u64, b: u64, c: u64) -> FailureRecord {
     FailureRecord { code, a, b, c, ..FailureRecord::default() }
 }
 
-fn message_text(record: &FailureRecord) -> String {
-    String::from_utf8_lossy(&record.text).into_owned()
+fn message_text(proto: &FailureRecord) -> String {
+    String::from_utf8_lossy(&proto.text).into_owned()
 }
 
 /// Returns the name of a limit as the `&'static str` that the error needs. An unknown name is
@@ -230,13 +228,13 @@ const LIMITS: [&str; 7] = [
 ];
 
 /// Encodes a [`MembershipError`], which can be both a refusal and a failure.
-fn membership_to_record(code: u32, why: MembershipError) -> FailureRecord {
+fn membership_to_proto(code: u32, why: MembershipError) -> FailureRecord {
     let (reason, a, b) = why.to_numbers();
     FailureRecord { code, a, b, c: reason.into(), ..FailureRecord::default() }
 }
 
-fn membership_from_record(record: &FailureRecord) -> Option<MembershipError> {
-    MembershipError::from_numbers((u32::try_from(record.c).ok()?, record.a, record.b))
+fn membership_from_proto(proto: &FailureRecord) -> Option<MembershipError> {
+    MembershipError::from_numbers((u32::try_from(proto.c).ok()?, proto.a, proto.b))
 }
 
 /// Encodes member ids as consecutive little-endian numbers of 8 bytes.

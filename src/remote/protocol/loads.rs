@@ -14,19 +14,19 @@ use crate::{
 
 impl ClientLoads {
     pub(crate) fn encode(&self) -> Bytes {
-        let clients = self.clients.iter().map(to_record).collect();
+        let clients = self.clients.iter().map(to_proto).collect();
         ClientLoadsRecord { member: self.member.as_u64(), clients }.encode_to_vec().into()
     }
 
     /// Returns `None` if `bytes` are invalid. Clients of an unknown kind are left out.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let record = ClientLoadsRecord::decode(bytes).ok()?;
-        let clients = record.clients.into_iter().filter_map(from_record).collect();
-        Some(Self { member: NodeId::new(record.member)?, clients })
+        let proto = ClientLoadsRecord::decode(bytes).ok()?;
+        let clients = proto.clients.into_iter().filter_map(from_proto).collect();
+        Some(Self { member: NodeId::new(proto.member)?, clients })
     }
 }
 
-fn to_record(client: &ClientLoad) -> ClientLoadRecord {
+fn to_proto(client: &ClientLoad) -> ClientLoadRecord {
     let Load { reads, writes, written_bytes, read_bytes, events } = client.load;
     ClientLoadRecord {
         kind: match client.kind {
@@ -51,20 +51,20 @@ fn to_record(client: &ClientLoad) -> ClientLoadRecord {
 }
 
 /// Returns `None` for a kind of client that a later release has added.
-fn from_record(record: ClientLoadRecord) -> Option<ClientLoad> {
-    let ClientLoadRecord { reads, writes, written_bytes, read_bytes, events, .. } = record;
+fn from_proto(proto: ClientLoadRecord) -> Option<ClientLoad> {
+    let ClientLoadRecord { reads, writes, written_bytes, read_bytes, events, .. } = proto;
     Some(ClientLoad {
-        kind: match record.kind {
+        kind: match proto.kind {
             1 => ClientKind::Local,
             2 => ClientKind::Remote,
             3 => ClientKind::Gateway,
             4 => ClientKind::Closed,
             _ => return None,
         },
-        connection: (record.queue, record.number),
-        address: record.address,
-        name: record.name,
-        sessions: record.sessions.into_iter().filter_map(SessionId::new).collect(),
+        connection: (proto.queue, proto.number),
+        address: proto.address,
+        name: proto.name,
+        sessions: proto.sessions.into_iter().filter_map(SessionId::new).collect(),
         load: Load { reads, writes, written_bytes, read_bytes, events },
     })
 }

@@ -3,8 +3,8 @@
 //! The messages carry the types of [`request`](crate::request), so a handle works the same with a
 //! local or a remote member.
 //!
-//! A connection carries *frames*. Each frame has one or more length-prefixed records, and each
-//! record is one message.
+//! A connection carries *frames*. Each frame has one or more length-prefixed items, and each
+//! item is one message.
 
 mod client_message;
 mod codes;
@@ -29,10 +29,10 @@ pub(crate) use self::{
 #[error("received an invalid {0}")]
 pub(crate) struct ProtocolError(&'static str);
 
-/// An iterator over the records of one frame.
+/// An iterator over the items of one frame.
 pub(crate) struct FrameItems<T> {
     rest: Bytes,
-    /// Decodes one record, and advances past it.
+    /// Decodes one item, and advances past it.
     read: fn(&mut Bytes) -> Result<T, ProtocolError>,
 }
 
@@ -45,7 +45,7 @@ impl<T> Iterator for FrameItems<T> {
         }
         let read = (self.read)(&mut self.rest);
         if read.is_err() {
-            // The start of the next record is unknown, so the iteration ends here.
+            // The start of the next item is unknown, so the iteration ends here.
             self.rest.clear();
         }
         Some(read)

@@ -1,10 +1,10 @@
 //! Messages from a member to a client, and their conversion to and from a `ServerMessageRecord`.
 //!
-//! A function that decodes a record returns `None` if the record is invalid. The client then closes
-//! the connection.
+//! A function that decodes a protobuf message returns `None` if it is invalid. The client then
+//! closes the connection.
 //!
-//! The records are generated from `proto/quorate.proto`, and some have other names than the
-//! messages: a `Piece` is a chunk, `Changed` is a reply without an outcome, and `led` is
+//! The protobuf messages are generated from `proto/quorate.proto`, and some have other names than
+//! the messages: a `Piece` is a chunk, `Changed` is a reply without an outcome, and `led` is
 //! `has_leader`. A message without content is encoded as a `bool` whose value is ignored.
 
 use std::time::Duration;
@@ -15,16 +15,16 @@ use prost::Message as _;
 use super::{
     FrameItems, ProtocolError,
     client_message::{
-        kind_code, kind_from_code, lineage_from_bytes, path_from_bytes, snapshot_from_record,
-        snapshot_to_record, text_to_bytes,
+        kind_code, kind_from_code, lineage_from_bytes, path_from_bytes, snapshot_from_proto,
+        snapshot_to_proto, text_to_bytes,
     },
     codes,
-    failure::{failed_from_record, failed_to_record, refused_from_record, refused_to_record},
+    failure::{failed_from_proto, failed_to_proto, refused_from_proto, refused_to_proto},
 };
 use crate::{
-    command::access::{quota_from_record, quota_to_record},
+    command::access::{quota_from_proto, quota_to_proto},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
-    namespace::{ScanPage, reply_from_record, reply_to_record, stat_from_record, stat_to_record},
+    namespace::{ScanPage, reply_from_proto, reply_to_proto, stat_from_proto, stat_to_proto},
     op::{Content, Event, EventList, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, server_message_record},
@@ -138,7 +138,7 @@ impl ServerMessage {
 
     /// Appends this message to a frame.
     pub(crate) fn put(&self, out: &mut impl BufMut) {
-        let kind = Some(self.what.to_record());
+        let kind = Some(self.what.to_proto());
         put_delimited(out, &proto::ServerMessageRecord { number: self.number, kind });
     }
 
@@ -149,43 +149,42 @@ impl ServerMessage {
 
     /// Decodes the first message of `bytes`, and advances past it.
     fn decode_next(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
-        let record = proto::ServerMessageRecord::decode_length_delimited(bytes);
-        let record = record.map_err(|_| ProtocolError("answer"))?;
-        let what =
-            record.kind.and_then(ServerPayload::from_record).ok_or(ProtocolError("answer"))?;
-        Ok(Self { number: record.number, what })
+        let proto = proto::ServerMessageRecord::decode_length_delimited(bytes);
+        let proto = proto.map_err(|_| ProtocolError("answer"))?;
+        let what = proto.kind.and_then(ServerPayload::from_proto).ok_or(ProtocolError("answer"))?;
+        Ok(Self { number: proto.number, what })
     }
 }
 
 impl ServerPayload {
-    fn to_record(&self) -> server_message_record::Kind {
-        use server_message_record::Kind as Record;
+    fn to_proto(&self) -> server_message_record::Kind {
+        use server_message_record::Kind as Proto;
         match self {
             Self::Reply { zxid, result } => reply(*zxid, result),
-            Self::Found { zxid, outcome } => Record::Found(proto::FoundRecord {
+            Self::Found { zxid, outcome } => Proto::Found(proto::FoundRecord {
                 zxid: zxid.as_u64(),
-                kind: Some(found_to_record(outcome)),
+                kind: Some(found_to_proto(outcome)),
             }),
-            Self::Attached(attachment) => Record::Attached(proto::AttachedRecord {
+            Self::Attached(attachment) => Proto::Attached(proto::AttachedRecord {
                 session: attachment.session.as_u64(),
                 epoch: attachment.epoch,
                 ttl_us: as_micros(attachment.ttl),
                 last_seq: attachment.last_seq,
             }),
-            Self::Refused(error) => Record::Refused(refused_to_record(error)),
-            Self::Renewed => Record::Renewed(true),
-            Self::RenewedFor(ttl) => Record::RenewedForUs(as_micros(*ttl)),
-            Self::ClaimChecked(status) => Record::ClaimChecked(match status {
+            Self::Refused(error) => Proto::Refused(refused_to_proto(error)),
+            Self::Renewed => Proto::Renewed(true),
+            Self::RenewedFor(ttl) => Proto::RenewedForUs(as_micros(*ttl)),
+            Self::ClaimChecked(status) => Proto::ClaimChecked(match status {
                 ClaimStatus::Present => codes::CLAIM_PRESENT,
                 ClaimStatus::Removed => codes::CLAIM_REMOVED,
                 ClaimStatus::Detached => codes::CLAIM_DETACHED,
             }),
-            Self::ClaimRemoved => Record::ClaimRemoved(true),
-            Self::LeaseEnded { session, lease } => Record::LeaseEnded(proto::LeaseEnded {
+            Self::ClaimRemoved => Proto::ClaimRemoved(true),
+            Self::LeaseEnded { session, lease } => Proto::LeaseEnded(proto::LeaseEnded {
                 session: session.as_u64(),
                 lease: lease.as_u64(),
             }),
-            Self::Detached { session, epoch, cause } => Record::Detached(proto::DetachedRecord {
+            Self::Detached { session, epoch, cause } => Proto::Detached(proto::DetachedRecord {
                 session: session.as_u64(),
                 epoch: *epoch,
                 cause: match cause {
@@ -198,30 +197,30 @@ impl ServerPayload {
                 },
             }),
             Self::Events { zxid, events } | Self::FirstEvents { zxid, events } => {
-                Record::Events(proto::EventsRecord {
+                Proto::Events(proto::EventsRecord {
                     more: matches!(self, Self::FirstEvents { .. }),
                     zxid: zxid.as_u64(),
-                    events: delimited(events.iter().map(event_to_record)),
+                    events: delimited(events.iter().map(event_to_proto)),
                     base_zxid: None,
                 })
             }
-            Self::EditedEvent { base, event } => Record::Events(proto::EventsRecord {
+            Self::EditedEvent { base, event } => Proto::Events(proto::EventsRecord {
                 more: false,
                 zxid: event.zxid.as_u64(),
-                events: delimited([event_to_record(event)].into_iter()),
+                events: delimited([event_to_proto(event)].into_iter()),
                 base_zxid: Some(base.as_u64()),
             }),
-            Self::Progress(zxid) => Record::Progress(zxid.as_u64()),
-            Self::Access(access) => Record::Access(match access {
+            Self::Progress(zxid) => Proto::Progress(zxid.as_u64()),
+            Self::Access(access) => Proto::Access(match access {
                 Access::Granted => codes::ACCESS_GRANTED,
                 Access::Denied => codes::ACCESS_DENIED,
                 Access::Outdated => codes::ACCESS_OUTDATED,
                 Access::Shrunk => codes::ACCESS_SHRUNK,
             }),
             Self::Chunk { data, last } => {
-                Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
+                Proto::Piece(proto::PieceRecord { data: data.clone(), last: *last })
             }
-            Self::WatchEnded(end) => Record::WatchEnded(match end {
+            Self::WatchEnded(end) => Proto::WatchEnded(match end {
                 WatchEnd::Compacted { resume_at } => proto::WatchEndRecord {
                     cause: codes::WATCH_COMPACTED,
                     resume_at: resume_at.as_u64(),
@@ -237,39 +236,38 @@ impl ServerPayload {
                     proto::WatchEndRecord { cause: codes::WATCH_NODE_ENDED, resume_at: 0 }
                 }
             }),
-            Self::Armed { zxid, lineage } => Record::Armed(proto::ArmedRecord {
+            Self::Armed { zxid, lineage } => Proto::Armed(proto::ArmedRecord {
                 zxid: zxid.as_u64(),
                 lineage: Bytes::copy_from_slice(lineage.as_bytes()),
             }),
-            Self::Content { zxid, nodes, last } => Record::Content(proto::ContentRecord {
+            Self::Content { zxid, nodes, last } => Proto::Content(proto::ContentRecord {
                 zxid: zxid.as_u64(),
                 nodes: delimited(nodes.iter().map(|entry| proto::ZnodeEntryRecord {
                     path: text_to_bytes(entry.path.as_str()),
-                    node: Some(content_to_record(&entry.content)),
+                    node: Some(content_to_proto(&entry.content)),
                 })),
                 last: *last,
             }),
-            Self::State(state) => Record::State(state_to_record(state)),
+            Self::State(state) => Proto::State(state_to_proto(state)),
         }
     }
 
-    fn from_record(record: server_message_record::Kind) -> Option<Self> {
-        use server_message_record::Kind as Record;
-        Some(match record {
-            Record::Reply(record) => {
-                let Reply { zxid, result } = reply_from_record(record)?;
+    fn from_proto(proto: server_message_record::Kind) -> Option<Self> {
+        use server_message_record::Kind as Proto;
+        Some(match proto {
+            Proto::Reply(proto) => {
+                let Reply { zxid, result } = reply_from_proto(proto)?;
                 Self::Reply { zxid, result: result.map(Some).map_err(RequestError::Op) }
             }
-            Record::Changed(zxid) => Self::Reply { zxid: Zxid::new(zxid), result: Ok(None) },
-            Record::Failed(failed) => Self::Reply {
+            Proto::Changed(zxid) => Self::Reply { zxid: Zxid::new(zxid), result: Ok(None) },
+            Proto::Failed(failed) => Self::Reply {
                 zxid: Zxid::new(failed.zxid),
-                result: Err(failed_from_record(&failed)?),
+                result: Err(failed_from_proto(&failed)?),
             },
-            Record::Found(found) => Self::Found {
-                zxid: Zxid::new(found.zxid),
-                outcome: found_from_record(found.kind?)?,
-            },
-            Record::Attached(attached) => Self::Attached(Attachment {
+            Proto::Found(found) => {
+                Self::Found { zxid: Zxid::new(found.zxid), outcome: found_from_proto(found.kind?)? }
+            }
+            Proto::Attached(attached) => Self::Attached(Attachment {
                 session: SessionId::new(attached.session)?,
                 epoch: attached.epoch,
                 ttl: Duration::from_micros(attached.ttl_us),
@@ -278,25 +276,25 @@ impl ServerPayload {
                 last_seq: attached.last_seq,
                 lineage: Lineage::NONE,
             }),
-            Record::Refused(refused) => Self::Refused(refused_from_record(&refused)?),
-            Record::Renewed(_) => Self::Renewed,
-            Record::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
-            Record::ClaimChecked(status) => Self::ClaimChecked(match status {
+            Proto::Refused(refused) => Self::Refused(refused_from_proto(&refused)?),
+            Proto::Renewed(_) => Self::Renewed,
+            Proto::RenewedForUs(ttl_us) => Self::RenewedFor(Duration::from_micros(ttl_us)),
+            Proto::ClaimChecked(status) => Self::ClaimChecked(match status {
                 codes::CLAIM_PRESENT => ClaimStatus::Present,
                 codes::CLAIM_REMOVED => ClaimStatus::Removed,
                 codes::CLAIM_DETACHED => ClaimStatus::Detached,
                 _ => return None,
             }),
-            Record::ClaimRemoved(_) => Self::ClaimRemoved,
+            Proto::ClaimRemoved(_) => Self::ClaimRemoved,
             // Copy the bytes, because they outlive the frame.
-            Record::Piece(piece) => {
+            Proto::Piece(piece) => {
                 Self::Chunk { data: Bytes::copy_from_slice(&piece.data), last: piece.last }
             }
-            Record::LeaseEnded(ended) => Self::LeaseEnded {
+            Proto::LeaseEnded(ended) => Self::LeaseEnded {
                 session: SessionId::new(ended.session)?,
                 lease: LeaseId::new(ended.lease)?,
             },
-            Record::Detached(detached) => Self::Detached {
+            Proto::Detached(detached) => Self::Detached {
                 session: SessionId::new(detached.session)?,
                 epoch: detached.epoch,
                 cause: match detached.cause {
@@ -307,19 +305,18 @@ impl ServerPayload {
                     _ => return None,
                 },
             },
-            Record::State(state) => Self::State(state_from_record(&state)?),
-            other => return Self::from_watch_record(other),
+            Proto::State(state) => Self::State(state_from_proto(&state)?),
+            other => return Self::from_watch_proto(other),
         })
     }
 
-    /// Decodes the records that belong to a watch.
-    fn from_watch_record(record: server_message_record::Kind) -> Option<Self> {
-        use server_message_record::Kind as Record;
-        Some(match record {
-            Record::Events(batch) => {
+    /// Decodes the protobuf messages that belong to a watch.
+    fn from_watch_proto(proto: server_message_record::Kind) -> Option<Self> {
+        use server_message_record::Kind as Proto;
+        Some(match proto {
+            Proto::Events(batch) => {
                 let zxid = Zxid::new(batch.zxid);
-                let events =
-                    decode_delimited(batch.events, |event| event_from_record(event, zxid))?;
+                let events = decode_delimited(batch.events, |event| event_from_proto(event, zxid))?;
                 if let Some(base) = batch.base_zxid {
                     let [event] = <[Event; 1]>::try_from(events).ok()?;
                     Self::EditedEvent { base: Zxid::new(base), event: Box::new(event) }
@@ -329,15 +326,15 @@ impl ServerPayload {
                     Self::Events { zxid, events: events.into() }
                 }
             }
-            Record::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
-            Record::Access(access) => Self::Access(match access {
+            Proto::Progress(zxid) => Self::Progress(Zxid::new(zxid)),
+            Proto::Access(access) => Self::Access(match access {
                 codes::ACCESS_GRANTED => Access::Granted,
                 codes::ACCESS_DENIED => Access::Denied,
                 codes::ACCESS_OUTDATED => Access::Outdated,
                 codes::ACCESS_SHRUNK => Access::Shrunk,
                 _ => return None,
             }),
-            Record::WatchEnded(ended) => Self::WatchEnded(match ended.cause {
+            Proto::WatchEnded(ended) => Self::WatchEnded(match ended.cause {
                 codes::WATCH_COMPACTED => {
                     WatchEnd::Compacted { resume_at: Zxid::new(ended.resume_at) }
                 }
@@ -346,16 +343,16 @@ impl ServerPayload {
                 codes::WATCH_NODE_ENDED => WatchEnd::NodeEnded,
                 _ => return None,
             }),
-            Record::Armed(armed) => Self::Armed {
+            Proto::Armed(armed) => Self::Armed {
                 zxid: Zxid::new(armed.zxid),
                 lineage: lineage_from_bytes(&armed.lineage)?,
             },
-            Record::Content(content) => Self::Content {
+            Proto::Content(content) => Self::Content {
                 zxid: Zxid::new(content.zxid),
                 nodes: decode_delimited(content.nodes, |entry: proto::ZnodeEntryRecord| {
                     Some(ZnodeEntry {
                         path: path_from_bytes(&entry.path)?,
-                        content: content_from_record(entry.node?)?,
+                        content: content_from_proto(entry.node?)?,
                     })
                 })?,
                 last: content.last,
@@ -365,7 +362,7 @@ impl ServerPayload {
     }
 }
 
-fn state_to_record(state: &MemberState) -> proto::MemberState {
+fn state_to_proto(state: &MemberState) -> proto::MemberState {
     proto::MemberState {
         zxid: state.zxid.as_u64(),
         lineage: Bytes::copy_from_slice(state.lineage.as_bytes()),
@@ -383,63 +380,63 @@ fn state_to_record(state: &MemberState) -> proto::MemberState {
     }
 }
 
-fn state_from_record(record: &proto::MemberState) -> Option<MemberState> {
-    let addresses = std::str::from_utf8(&record.addresses).ok()?;
-    let refusal = if record.refusal.is_empty() {
+fn state_from_proto(proto: &proto::MemberState) -> Option<MemberState> {
+    let addresses = std::str::from_utf8(&proto.addresses).ok()?;
+    let refusal = if proto.refusal.is_empty() {
         None
     } else {
-        Some(String::from_utf8_lossy(&record.refusal).into_owned())
+        Some(String::from_utf8_lossy(&proto.refusal).into_owned())
     };
     Some(MemberState {
-        zxid: Zxid::new(record.zxid),
-        lineage: lineage_from_bytes(&record.lineage)?,
-        has_leader: record.led,
-        version: record.version,
+        zxid: Zxid::new(proto.zxid),
+        lineage: lineage_from_bytes(&proto.lineage)?,
+        has_leader: proto.led,
+        version: proto.version,
         addresses: addresses.lines().map(str::to_owned).collect(),
-        voters: usize::try_from(record.voters).ok()?,
+        voters: usize::try_from(proto.voters).ok()?,
         // The field is empty if the member does not report its cluster.
-        cluster: record.cluster[..].try_into().ok().map(ClusterId::from_bytes),
-        predecessors: Lineage::decode_list(&record.predecessors)?,
-        inherited: record.inherited,
+        cluster: proto.cluster[..].try_into().ok().map(ClusterId::from_bytes),
+        predecessors: Lineage::decode_list(&proto.predecessors)?,
+        inherited: proto.inherited,
         refusal,
     })
 }
 
-/// Encodes a reply. A result of the state machine has the same record as in a snapshot.
+/// Encodes a reply. A result of the state machine has the same protobuf message as in a snapshot.
 fn reply(
     zxid: Zxid,
     result: &Result<Option<Outcome>, RequestError>,
 ) -> server_message_record::Kind {
-    use server_message_record::Kind as Record;
+    use server_message_record::Kind as Proto;
     match result {
-        Ok(None) => Record::Changed(zxid.as_u64()),
+        Ok(None) => Proto::Changed(zxid.as_u64()),
         Ok(Some(outcome)) => {
-            Record::Reply(reply_to_record(&Reply { zxid, result: Ok(outcome.clone()) }))
+            Proto::Reply(reply_to_proto(&Reply { zxid, result: Ok(outcome.clone()) }))
         }
         Err(RequestError::Op(error)) => {
-            Record::Reply(reply_to_record(&Reply { zxid, result: Err(error.clone()) }))
+            Proto::Reply(reply_to_proto(&Reply { zxid, result: Err(error.clone()) }))
         }
         Err(error) => {
             let zxid = zxid.as_u64();
-            Record::Failed(proto::FailureRecord { zxid, ..failed_to_record(error) })
+            Proto::Failed(proto::FailureRecord { zxid, ..failed_to_proto(error) })
         }
     }
 }
 
 /// Encodes a read result. The kinds that are also outcomes of a transaction do not get here,
 /// because the member sends them as replies.
-fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
-    use found_record::Kind as Record;
+fn found_to_proto(outcome: &ReadOutcome) -> found_record::Kind {
+    use found_record::Kind as Proto;
     match outcome {
-        ReadOutcome::Quota(found) => Record::Quota(match found {
+        ReadOutcome::Quota(found) => Proto::Quota(match found {
             Some((quota, usage)) => proto::QuotaFound {
-                quota: Some(quota_to_record(quota)),
+                quota: Some(quota_to_proto(quota)),
                 nodes: usage.nodes,
                 bytes: usage.bytes,
             },
             None => proto::QuotaFound::default(),
         }),
-        ReadOutcome::Lease(stat) => Record::Lease(proto::LeaseFound {
+        ReadOutcome::Lease(stat) => Proto::Lease(proto::LeaseFound {
             lease: stat.lease.as_u64(),
             session: stat.session.as_u64(),
             ttl_us: as_micros(stat.ttl),
@@ -448,38 +445,38 @@ fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
         }),
         ReadOutcome::Owned(page) => {
             let paths: Vec<&str> = page.paths.iter().map(Path::as_str).collect();
-            Record::Owned(proto::OwnedFound {
+            Proto::Owned(proto::OwnedFound {
                 // No path contains a NUL.
                 paths: text_to_bytes(&paths.join("\0")),
                 resume: page.resume.as_ref().map(|path| text_to_bytes(path.as_str())),
             })
         }
         ReadOutcome::Descendants { nodes, more } => {
-            Record::Descendants(proto::DescendantsFound { nodes: *nodes, more: *more })
+            Proto::Descendants(proto::DescendantsFound { nodes: *nodes, more: *more })
         }
-        ReadOutcome::Scanned { page, snapshot } => Record::Scan(proto::ScanFound {
-            page: Some(page.to_record()),
-            snapshot: Some(snapshot_to_record(*snapshot)),
+        ReadOutcome::Scanned { page, snapshot } => Proto::Scan(proto::ScanFound {
+            page: Some(page.to_proto()),
+            snapshot: Some(snapshot_to_proto(*snapshot)),
         }),
         // This leaves `Barrier`, the result of a read that returns only its zxid.
-        _ => Record::Barrier(true),
+        _ => Proto::Barrier(true),
     }
 }
 
-fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
-    use found_record::Kind as Record;
-    Some(match record {
-        Record::Quota(found) => ReadOutcome::Quota(found.quota.map(|quota| {
-            (quota_from_record(&quota), Usage { nodes: found.nodes, bytes: found.bytes })
+fn found_from_proto(proto: found_record::Kind) -> Option<ReadOutcome> {
+    use found_record::Kind as Proto;
+    Some(match proto {
+        Proto::Quota(found) => ReadOutcome::Quota(found.quota.map(|quota| {
+            (quota_from_proto(&quota), Usage { nodes: found.nodes, bytes: found.bytes })
         })),
-        Record::Lease(found) => ReadOutcome::Lease(LeaseStat {
+        Proto::Lease(found) => ReadOutcome::Lease(LeaseStat {
             lease: LeaseId::new(found.lease)?,
             session: SessionId::new(found.session)?,
             ttl: Duration::from_micros(found.ttl_us),
             remaining: Duration::from_micros(found.remaining_us),
             nodes: found.nodes,
         }),
-        Record::Owned(page) => {
+        Proto::Owned(page) => {
             // An empty list would otherwise be split into one empty path.
             let paths = page.paths.split(|byte| *byte == 0).filter(|path| !path.is_empty());
             ReadOutcome::Owned(Owned {
@@ -490,39 +487,39 @@ fn found_from_record(record: found_record::Kind) -> Option<ReadOutcome> {
                 },
             })
         }
-        Record::Descendants(count) => {
+        Proto::Descendants(count) => {
             ReadOutcome::Descendants { nodes: count.nodes, more: count.more }
         }
-        Record::Scan(scan) => ReadOutcome::Scanned {
-            page: ScanPage::from_record(scan.page?)?,
-            snapshot: snapshot_from_record(&scan.snapshot?)?,
+        Proto::Scan(scan) => ReadOutcome::Scanned {
+            page: ScanPage::from_proto(scan.page?)?,
+            snapshot: snapshot_from_proto(&scan.snapshot?)?,
         },
-        Record::Barrier(_) => ReadOutcome::Barrier,
+        Proto::Barrier(_) => ReadOutcome::Barrier,
     })
 }
 
-fn event_to_record(event: &Event) -> proto::EventRecord {
+fn event_to_proto(event: &Event) -> proto::EventRecord {
     proto::EventRecord {
         kind: kind_code(event.kind),
         path: text_to_bytes(event.path.as_str()),
         czxid: event.czxid.as_u64(),
-        before: event.before.as_deref().map(content_to_record),
-        after: event.after.as_deref().map(content_to_record),
+        before: event.before.as_deref().map(content_to_proto),
+        after: event.after.as_deref().map(content_to_proto),
     }
 }
 
-fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
+fn event_from_proto(proto: proto::EventRecord, zxid: Zxid) -> Option<Event> {
     Some(Event {
         zxid,
-        kind: kind_from_code(record.kind)?,
-        path: path_from_bytes(&record.path)?,
-        czxid: Zxid::new(record.czxid),
-        before: match record.before {
-            Some(before) => Some(Box::new(content_from_record(before)?)),
+        kind: kind_from_code(proto.kind)?,
+        path: path_from_bytes(&proto.path)?,
+        czxid: Zxid::new(proto.czxid),
+        before: match proto.before {
+            Some(before) => Some(Box::new(content_from_proto(before)?)),
             None => None,
         },
-        after: match record.after {
-            Some(after) => Some(Box::new(content_from_record(after)?)),
+        after: match proto.after {
+            Some(after) => Some(Box::new(content_from_proto(after)?)),
             None => None,
         },
         // The ACLs are not sent. Only the member needs them, to decide which watches may see the
@@ -532,26 +529,26 @@ fn event_from_record(record: proto::EventRecord, zxid: Zxid) -> Option<Event> {
     })
 }
 
-fn content_to_record(content: &Content) -> proto::NodeOutcome {
-    proto::NodeOutcome { data: content.data.clone(), stat: Some(stat_to_record(&content.stat)) }
+fn content_to_proto(content: &Content) -> proto::NodeOutcome {
+    proto::NodeOutcome { data: content.data.clone(), stat: Some(stat_to_proto(&content.stat)) }
 }
 
-fn content_from_record(record: proto::NodeOutcome) -> Option<Content> {
+fn content_from_proto(proto: proto::NodeOutcome) -> Option<Content> {
     // Copy the data, because a slice would keep the whole frame allocated.
-    let data = Bytes::copy_from_slice(&record.data);
-    Some(Content { data, stat: stat_from_record(&record.stat?)? })
+    let data = Bytes::copy_from_slice(&proto.data);
+    Some(Content { data, stat: stat_from_proto(&proto.stat?)? })
 }
 
-/// Encodes a list of records, each with its length.
-fn delimited<T: prost::Message>(records: impl Iterator<Item = T>) -> Bytes {
+/// Encodes a list of items, each with its length.
+fn delimited<T: prost::Message>(protos: impl Iterator<Item = T>) -> Bytes {
     let mut bytes = BytesMut::new();
-    for record in records {
-        put_delimited(&mut bytes, &record);
+    for proto in protos {
+        put_delimited(&mut bytes, &proto);
     }
     bytes.freeze()
 }
 
-/// Decodes the output of [`delimited`], and converts each record with `read`.
+/// Decodes the output of [`delimited`], and converts each item with `read`.
 fn decode_delimited<R: prost::Message + Default, T>(
     mut bytes: Bytes,
     read: impl Fn(R) -> Option<T>,

@@ -1,9 +1,9 @@
 //! How flow control counts each message (docs/design/flow-control.md, "Windows").
 //!
 //! A member stops reading from a connection that has too many unanswered requests, and then reads
-//! no keep-alives either. A link's window keeps its requests below the member's limit only if both
-//! sides count the same messages, so both ask this module. Its matches have no wildcard arm: a new
-//! kind of message does not compile until it has a class.
+//! no keep-alives either. A link's send window keeps its requests below the member's limit only if
+//! both sides count the same messages, so both ask this module. Its matches have no wildcard arm: a
+//! new kind of message does not compile until it has a class.
 //!
 //! The *window* is the limit on a link's requests in flight. A *claim* is the znode by which a
 //! session holds a lock, and a member checks it before a renewal may extend that lock.
@@ -14,14 +14,14 @@ use crate::request::Request;
 /// The class of a message from a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TrafficClass {
-    /// A request of the application. It waits for room in the link's window, and the member counts
-    /// it until it has sent the [response](ServerPayload::is_counted_response).
+    /// A request of the application. It waits for room in the link's send window, and the member
+    /// counts it until it has sent the [response](ServerPayload::is_counted_response).
     Windowed,
     /// A request on which a lease depends. The member counts it, but it does not wait for the
-    /// link's window, which leaves a reserve for it.
+    /// link's send window, which leaves a reserve for it.
     Urgent,
-    /// The check of a claim. It does not wait for the link's window. The member answers it at once
-    /// and ahead of all data, and limits the checks separately.
+    /// The check of a claim. It does not wait for the link's send window. The member answers it at
+    /// once and ahead of all data, and limits the checks separately.
     ClaimCheck,
     /// A keep-alive, or a message that only controls an earlier request or the connection. Neither
     /// side counts it.

@@ -6,9 +6,9 @@
 //! waits in one of three queues, so that the confirmation of a keep-alive never waits behind data,
 //! and events and small responses need not wait behind large values.
 //!
-//! The client's *window* is the total number of bytes that it has allowed the member to send. A
-//! *claim* is the znode by which a session holds a lock. Requests and watches are identified by the
-//! client's numbers for them.
+//! The client's *receive window* is the total number of bytes that it has allowed the member to
+//! send. A *claim* is the znode by which a session holds a lock. Requests and watches are
+//! identified by the client's numbers for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -33,7 +33,7 @@ use crate::{
 /// has yet to answer.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionBacklog {
-    /// The messages on which leases depend. They go first, whatever the window.
+    /// The messages on which leases depend. They go first, whatever the receive window.
     control: VecDeque<ServerMessage>,
     /// The ordinary messages in the member's order, each with its share of `event_bytes`.
     ordered: VecDeque<(ServerMessage, usize)>,
@@ -68,7 +68,7 @@ pub(crate) struct ConnectionBacklog {
     /// The size of all messages that were sent so far.
     sent_bytes: u64,
     /// The value of `sent_bytes` up to which the client takes data. Clients before release 0.5 have
-    /// no window, and get all messages in order.
+    /// no receive window, and get all messages in order.
     window_end: Option<u64>,
     /// The number of requests whose response has not been sent.
     unanswered: usize,
@@ -124,7 +124,8 @@ impl ConnectionBacklog {
                 None
             }
             ClientPayload::ReceiveWindowEnd(end) => {
-                // A client that moves its window is still reading, so it may be sent more edits.
+                // A client that moves its receive window is still reading, so it may be sent more
+                // edits.
                 self.edits.window_moved();
                 self.window_end = Some(*end);
                 None
@@ -159,7 +160,8 @@ impl ConnectionBacklog {
             self.forget(message.number);
         }
 
-        // A client without a window runs a release before 0.5, and gets all messages in order.
+        // A client without a receive window runs a release before 0.5, and gets all messages in
+        // order.
         let may_reorder = self.window_end.is_some();
         let follows_value = session.is_some_and(|session| self.values_of.contains_key(&session));
         if is_control && may_reorder && !Mutant::ConfirmationWaits.active() {
@@ -182,8 +184,8 @@ impl ConnectionBacklog {
         }
     }
 
-    /// Appends queued messages to `frame`, as far as the window allows, until it has at least
-    /// `bytes` bytes.
+    /// Appends queued messages to `frame`, as far as the receive window allows, until it has at
+    /// least `bytes` bytes.
     pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes: usize) {
         while frame.len() < bytes {
             let Some(message) = self.next_message() else { break };
@@ -232,10 +234,10 @@ impl ConnectionBacklog {
         self.control.len() + self.ordered.len() + self.values.len() > OUTGOING_MAX
     }
 
-    /// Returns whether the client's window allows more data to be sent.
+    /// Returns whether the client's receive window allows more data to be sent.
     fn has_room(&self) -> bool {
-        // The window is ignored while unanswered requests stop the reading. The client's next
-        // `ReceiveWindowEnd` is not read then either, so their responses would wait for ever.
+        // The receive window is ignored while unanswered requests stop the reading. The client's
+        // next `ReceiveWindowEnd` is not read then either, so their responses would wait for ever.
         self.window_end.is_none_or(|end| self.sent_bytes < end) || self.unanswered >= UNANSWERED_MAX
     }
 
@@ -301,7 +303,7 @@ impl ConnectionBacklog {
         }
     }
 
-    /// Takes the next message from the queue whose turn it is, if the window allows one.
+    /// Takes the next message from the queue whose turn it is, if the receive window allows one.
     fn next_message(&mut self) -> Option<ServerMessage> {
         if let Some(message) = self.control.pop_front() {
             return Some(message);

@@ -5,8 +5,8 @@
 //! claim is therefore replaced with a placeholder, which keeps the next holder out until that lease
 //! must have run out.
 //!
-//! A *claim* is the ephemeral znode through which a session holds a lock, a leadership, a permit or
-//! a partition. Its czxid tells it from a later znode at the same path.
+//! A *claim* is the ephemeral znode through which a session holds a lock, a leadership, a semaphore
+//! permit or a partition. Its czxid tells it from a later znode at the same path.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::{
 /// A znode to take from its owner, with its czxid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Eviction {
-    /// A place in a queue, or a permit.
+    /// A place in a queue, or a semaphore permit.
     Place(Path, Zxid),
     /// The claim on a partition.
     Partition(Path, Zxid),

@@ -163,7 +163,7 @@ impl SchedulePaths {
     }
 }
 
-/// Returns the parent of the [records of sessions](super::SessionRecord).
+/// Returns the parent of the [reports of sessions](super::SessionRecord).
 pub fn session_records() -> Path {
     Path::new(reserved::SESSIONS).expect("the path is valid")
 }
@@ -199,14 +199,14 @@ pub fn is_placeholder(path: &Path, stat: &Stat) -> bool {
     stat.version > 0 && path.parent().is_some_and(|parent| parent.name() == Part::Owners.name())
 }
 
-/// Returns whether `name` is that of a znode that stands in for a contender or a permit.
+/// Returns whether `name` is that of a znode that stands in for a contender or a semaphore permit.
 pub(in crate::service) fn is_placeholder_name(name: &str) -> bool {
     name.contains(PLACEHOLDER)
 }
 
-/// Returns the name of the znode that stands in for a contender or a permit. It has the same
-/// sequence number as `name`, and sorts later. A listing in several pages that misses the deleted
-/// znode thus finds the placeholder.
+/// Returns the name of the znode that stands in for a contender or a semaphore permit. It has the
+/// same sequence number as `name`, and sorts later. A listing in several pages that misses the
+/// deleted znode thus finds the placeholder.
 pub(super) fn placeholder(name: &str) -> String {
     let prefixed = format!("{PLACEHOLDER}{name}");
     // `~` sorts after all other printable ASCII. If the name starts with an even later character,

@@ -7,7 +7,7 @@ mod evict;
 mod last_failure;
 mod layout;
 mod runs;
-mod session_record;
+mod session_report;
 
 pub use drain_scope::{DrainScope, SCOPED_MARKER_PREFIX, acl_in_force};
 pub use evict::{Eviction, evict, ttl_to_await};
@@ -20,8 +20,8 @@ pub use layout::{
     is_reserved, session_records,
 };
 pub use runs::{Run, RunOutcome};
-pub(super) use session_record::recipe_checksum;
-pub use session_record::{RecentFailure, SessionRecord};
+pub(super) use session_report::recipe_checksum;
+pub use session_report::{RecentFailure, SessionRecord};
 
 pub use super::recipes::{
     is_group_member, outcome_name, partition_count, schedule_entries, upcoming_times,

@@ -110,8 +110,8 @@ pub(super) struct ClaimRequest {
     data: Bytes,
     /// The limit on the wait for other holders.
     timeout: Option<Duration>,
-    /// The kind of job that logs and statuses show. It is `None` for a lock or permits, which are
-    /// shown with the label of their recipe.
+    /// The kind of job that logs and statuses show. It is `None` for a lock or semaphore permits,
+    /// which are shown with the label of their recipe.
     report_role: Option<reporter::ClaimRole>,
     /// Set when the call first has to wait for another holder.
     pub(super) on_blocked: Option<Latch<()>>,
@@ -252,7 +252,7 @@ pub(super) struct RecipeClaim {
     /// The znode whose existence guards the holder's writes, and whose czxid is its fencing token.
     /// It is deleted last.
     fence: Held,
-    /// The further znodes of the same transaction, such as a job's other permits.
+    /// The further znodes of the same transaction, such as a job's other semaphore permits.
     others: Vec<Held>,
     /// Counts the call in the metric of holders.
     holder: Option<Counted>,
@@ -320,7 +320,7 @@ pub(super) struct ClaimAttempt {
     /// The data for the claim's znodes.
     data: Bytes,
     timeout: Option<Timeout>,
-    /// The record by which the service warns of a long wait. `None` if the recipe runs no job.
+    /// The entry by which the service warns of a long wait. `None` if the recipe runs no job.
     wait: Option<Arc<Wait>>,
     /// See [`ClaimRequest::on_blocked`].
     on_blocked: Option<Latch<()>>,

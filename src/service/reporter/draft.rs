@@ -1,10 +1,10 @@
-//! The record of a session before it is written (docs/design/operating.md, "The record of a
+//! The report of a session before it is written (docs/design/operating.md, "The report of a
 //! session").
 //!
 //! The stored [`SessionRecord`] has ages, which change all the time. A [`Draft`] has points in time
 //! on the client's clock instead, so two drafts differ only if the facts do.
 //!
-//! The *record* is the znode in which a service describes itself and its jobs to `quorate jobs`,
+//! The *report* is the znode in which a service describes itself and its jobs to `quorate jobs`,
 //! the operator's command that lists them.
 
 use std::{
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The facts that the record of a session should state. Each claim is identified by the czxid of
+/// The facts that the report of a session should state. Each claim is identified by the czxid of
 /// its znode, and each recipe by the checksum of its path.
 #[derive(Default)]
 pub(super) struct Draft {
@@ -77,8 +77,8 @@ impl Draft {
             || self.stalled_since != stored.stalled_since
     }
 
-    /// Returns the record to store at `now`, which also describes this process.
-    pub(super) fn to_record(&self, client: &Client, now: Duration) -> SessionRecord {
+    /// Returns the report to store at `now`, which also describes this process.
+    pub(super) fn to_report(&self, client: &Client, now: Duration) -> SessionRecord {
         let ages = |times: &BTreeMap<Zxid, Duration>| {
             let mut ages = times.clone();
             for value in ages.values_mut() {

@@ -1,6 +1,6 @@
-//! The log records and metrics of one running job, and its lines in the record of the session.
+//! The log records and metrics of one running job, and its lines in the report of the session.
 //!
-//! The *record* is the znode in which a service describes its jobs to `quorate jobs`, and a
+//! The *report* is the znode in which a service describes its jobs to `quorate jobs`, and a
 //! [`Draft`] is its next content. A *claim* is the znode through which a job holds its lock. An
 //! async job is *stalled* while one poll of it blocks the executor's thread.
 
@@ -25,7 +25,7 @@ use crate::{
 /// The purpose of a claim, which decides what is logged about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::service) enum ClaimRole {
-    /// A lock or permits, with the recipe's label in the metrics.
+    /// A lock or semaphore permits, with the recipe's label in the metrics.
     Lock(&'static str),
     /// The leadership of an election.
     Leadership,
@@ -49,7 +49,7 @@ pub(super) struct RunningJob {
     pub(super) subscription: Option<JobSubscription>,
     began_at: Duration,
     /// Whether the job has waited for its claim. The claim's znode is then noticeably older than
-    /// the job, so that the record must state the job's age.
+    /// the job, so that the report must state the job's age.
     pub(super) has_waited: bool,
     /// The number of the poll that was in progress at the last check, and the time at which a check
     /// first saw it.
@@ -192,7 +192,7 @@ impl RunningJob {
     /// Adds the times at which the job began and stalled to `draft`. A job that has not waited for
     /// its claim, and ends within `AGE_PRECISION`, adds nothing, and so costs no write.
     pub(super) fn describe(&self, draft: &mut Draft, now: Duration) {
-        // The record identifies a claim by the czxid of its znode, which is also its fencing token.
+        // The report identifies a claim by the czxid of its znode, which is also its fencing token.
         let claim = self.term.ownership().token();
         if self.role == ClaimRole::Run && now.saturating_sub(self.began_at) >= AGE_PRECISION {
             try_insert(&mut draft.running_since, claim, self.began_at);
@@ -293,7 +293,7 @@ impl ClaimRole {
     }
 }
 
-/// Adds an entry to one list of a record. Returns `false` if the list is full.
+/// Adds an entry to one list of a report. Returns `false` if the list is full.
 fn try_insert(entries: &mut BTreeMap<Zxid, Duration>, claim: Zxid, time: Duration) -> bool {
     if entries.len() >= ENTRIES_MAX {
         return false;

@@ -1,13 +1,13 @@
-//! Reports a service's jobs to its operator, in log records, metrics and the record of its session
+//! Reports a service's jobs to its operator, in log records, metrics and the report of its session
 //! (docs/design/operating.md). No safety rule depends on this module.
 //!
-//! The *record* is the znode in which a service describes its jobs to `quorate jobs`. It identifies
+//! The *report* is the znode in which a service describes its jobs to `quorate jobs`. It identifies
 //! a *claim*, the znode through which a job holds its lock, by its czxid, and a recipe by the
 //! checksum of its path. A recipe is *contended* once a call of this service has waited there.
 //!
 //! Jobs register with the [`Reporter`] when they begin and end. The service's monitor calls
-//! [`Reporter::check`] periodically, which builds a [`Draft`] of the record and passes it to the
-//! [`Publisher`]. A check visits only the jobs that have changed or that the record may list, so a
+//! [`Reporter::check`] periodically, which builds a [`Draft`] of the report and passes it to the
+//! [`Publisher`]. A check visits only the jobs that have changed or that the report may list, so a
 //! large number of idle jobs costs nothing.
 
 mod changes;
@@ -43,7 +43,7 @@ use crate::{
     path::Path,
 };
 
-/// The running jobs of one service, and the recent events that the record of its session shows.
+/// The running jobs of one service, and the recent events that the report of its session shows.
 #[derive(Default)]
 pub(super) struct Reporter {
     /// The running jobs, by their keys, which grow with the time at which the jobs began.
@@ -51,10 +51,10 @@ pub(super) struct Reporter {
     /// The keys of the jobs that the next check must visit.
     changed: ChangedJobs,
     /// The session and key of each job that has waited for its claim. Its znode was created when
-    /// the wait began, so the record must state the job's age even if the job has not changed.
+    /// the wait began, so the report must state the job's age even if the job has not changed.
     late_starters: Mutex<BTreeSet<(SessionId, u64)>>,
     /// The session, recipe checksum and key of each job whose recipe has a queue of waiters: a
-    /// lock, an election or a schedule. The record lists the jobs of the contended recipes.
+    /// lock, an election or a schedule. The report lists the jobs of the contended recipes.
     by_recipe: Mutex<BTreeSet<(SessionId, u32, u64)>>,
     /// The latest failure of each job, oldest first.
     failures: Mutex<Vec<NotedFailure>>,
@@ -119,24 +119,24 @@ impl Reporter {
         finished.insert(term.token(), term.client().now());
     }
 
-    /// Returns whether a job has failed or finished so recently that the record may not say so yet.
+    /// Returns whether a job has failed or finished so recently that the report may not say so yet.
     /// The monitor ends once no call of the service needs it, but not while this is true.
     pub(super) fn has_recent_end(&self, now: Duration) -> bool {
         if self.failures.lock().iter().any(|failure| awaits_publication(failure.failed_at, now)) {
             return true;
         }
-        // A job that has finished is not worth a first record, because a session with only a brief
+        // A job that has finished is not worth a first report, because a session with only a brief
         // job should write nothing.
-        let has_record = self.publisher.lock().has_tried_to_write();
-        has_record && self.finished_at.lock().values().any(|time| awaits_publication(*time, now))
+        let has_report = self.publisher.lock().has_tried_to_write();
+        has_report && self.finished_at.lock().values().any(|time| awaits_publication(*time, now))
     }
 
-    /// Returns whether the record has a failure that an operator must still see.
+    /// Returns whether the report has a failure that an operator must still see.
     pub(super) fn shows_failure(&self, now: Duration) -> bool {
         self.failures.lock().iter().any(|failure| now.saturating_sub(failure.failed_at) < RETENTION)
     }
 
-    /// Looks for jobs that are stalled or have lost their claims, and updates the record.
+    /// Looks for jobs that are stalled or have lost their claims, and updates the report.
     pub(super) fn check(&self, service: &Arc<Inner>) {
         let now = service.client.now();
         let session = service.session.current();
@@ -155,7 +155,7 @@ impl Reporter {
         let has_jobs = !self.jobs.lock().is_empty()
             || !draft.failures.is_empty()
             || !draft.finished_at.is_empty();
-        // A call that is refused at once must leave the tree as it was, so a record needs a job or
+        // A call that is refused at once must leave the tree as it was, so a report needs a job or
         // a wait of some length.
         if !has_jobs && !service.waits.has_waiter_since(now.saturating_sub(WAIT_MIN)) {
             return;
@@ -165,7 +165,7 @@ impl Reporter {
         }
     }
 
-    /// Checks the jobs that may have changed or that the record lists, and adds those of `session`
+    /// Checks the jobs that may have changed or that the report lists, and adds those of `session`
     /// to `draft`. Returns the events that the caller must log.
     fn check_jobs(
         &self,
@@ -197,20 +197,20 @@ impl Reporter {
         events
     }
 
-    /// Adds to `keys` the jobs that the record of `session` may list even if they have not changed.
+    /// Adds to `keys` the jobs that the report of `session` may list even if they have not changed.
     fn add_listed_jobs(
         &self,
         session: SessionId,
         contended: &BTreeSet<u32>,
         keys: &mut BTreeSet<u64>,
     ) {
-        // One job more than fits is needed to mark the record as truncated.
+        // One job more than fits is needed to mark the report as truncated.
         let limit = ENTRIES_MAX + 1;
         let late_starters = self.late_starters.lock();
         let own = late_starters.range((session, 0)..=(session, u64::MAX));
         keys.extend(own.take(limit).map(|(_, key)| *key));
 
-        // Take the oldest jobs across all recipes. The record omits brief jobs, so those of one
+        // Take the oldest jobs across all recipes. The report omits brief jobs, so those of one
         // recipe must not displace the long-time holder of another.
         let by_recipe = self.by_recipe.lock();
         let mut oldest = BTreeSet::<u64>::new();
@@ -228,7 +228,7 @@ impl Reporter {
         draft.failures.clone_from(&failures);
         drop(failures);
 
-        // Finished jobs are listed only if the service has a record already, so that a session with
+        // Finished jobs are listed only if the service has a report already, so that a session with
         // only a brief job writes nothing.
         if self.publisher.lock().has_tried_to_write() {
             let mut finished = self.finished_at.lock();
@@ -238,7 +238,7 @@ impl Reporter {
     }
 
     /// Adds the recipes at which calls wait to `draft`. A claim there may be granted long after its
-    /// znode was created, and the record is rewritten only some time after the grant. Listing the
+    /// znode was created, and the report is rewritten only some time after the grant. Listing the
     /// recipe in advance tells a reader not to trust the znode's age (docs/design/operating.md,
     /// "The age of a claim").
     fn describe_waits(&self, service: &Inner, draft: &mut Draft, now: Duration) {
@@ -246,9 +246,9 @@ impl Reporter {
         // cluster for at least `AGE_PRECISION`, the precision of the ages that an operator sees.
         let paths = service.waits.paths_since(now.saturating_sub(job::AGE_PRECISION));
         let current = paths.iter().map(recipe_checksum).collect_set();
-        // A reader shows an unlisted claim at a contended recipe as new, unless the record is
+        // A reader shows an unlisted claim at a contended recipe as new, unless the report is
         // truncated. A call that is not polled never begins its job, so its claim is never listed,
-        // and would look new forever. Such a call therefore marks the record as truncated too.
+        // and would look new forever. Such a call therefore marks the report as truncated too.
         draft.is_truncated = current.len() > ENTRIES_MAX || service.waits.has_unpolled_call(now);
         // Earlier recipes stay, so that the next wait at one of them costs no write.
         let mut contended = self.contended.lock();
@@ -260,17 +260,17 @@ impl Reporter {
     }
 }
 
-/// Returns whether an event at `time` is so recent that the stored record may still lack it.
+/// Returns whether an event at `time` is so recent that the stored report may still lack it.
 fn awaits_publication(time: Duration, now: Duration) -> bool {
     now.saturating_sub(time) < PUBLICATION_TIME
 }
 
-/// The time within which an event reaches the stored record. It covers a write in flight, the pause
+/// The time within which an event reaches the stored report. It covers a write in flight, the pause
 /// after that write and the next check.
 const PUBLICATION_TIME: Duration = Duration::from_secs(5);
-/// The time for which the record shows a job that has failed or finished.
+/// The time for which the report shows a job that has failed or finished.
 const RETENTION: Duration = LastFailure::RETENTION;
-/// The most entries of each kind in a record, which bounds its size and the work of a check.
+/// The most entries of each kind in a report, which bounds its size and the work of a check.
 const ENTRIES_MAX: usize = 64;
-/// The time for which a call without a claim must have lasted to be worth a record.
+/// The time for which a call without a claim must have lasted to be worth a report.
 const WAIT_MIN: Duration = Duration::from_millis(200);

@@ -1,10 +1,10 @@
-//! Writes the record of a session to its znode, and restores the znode if it is deleted
-//! (docs/design/operating.md, "The record of a session").
+//! Writes the report of a session to its znode, and restores the znode if it is deleted
+//! (docs/design/operating.md, "The report of a session").
 //!
 //! The publisher has no task of its own. Each periodic check of the `Reporter` calls it, and the
 //! publisher then looks at the results of its earlier requests.
 //!
-//! The *record* tells `quorate jobs` which instance a session belongs to, and how its jobs are
+//! The *report* tells `quorate jobs` which instance a session belongs to, and how its jobs are
 //! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it. A
 //! `Draft` is its content before the times in it are turned into ages.
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The state of the record's znode, and the requests for it that are in flight.
+/// The state of the report's znode, and the requests for it that are in flight.
 #[derive(Default)]
 pub(super) struct Publisher {
     /// The session to which the other fields refer.
@@ -35,7 +35,7 @@ pub(super) struct Publisher {
     in_flight: Option<(Completion<Written>, Draft)>,
     /// The earliest time of the next write.
     next_write_at: Duration,
-    /// The read that finds out whether the record still exists.
+    /// The read that finds out whether the report still exists.
     lookup: Option<Completion<Option<Stat>>>,
     next_lookup_at: Duration,
     has_logged_refusal: bool,
@@ -65,7 +65,7 @@ impl Publisher {
         }
 
         let path = SessionRecord::path(session.id());
-        let data = draft.to_record(client, now).encode();
+        let data = draft.to_report(client, now).encode();
         let plan = if self.stored.is_some() {
             WritePlan::Txn(Op::Set { path, data, version: None }.into())
         } else {
@@ -80,13 +80,13 @@ impl Publisher {
         self.next_lookup_at = now.saturating_add(REPAIR_INTERVAL);
     }
 
-    /// Returns whether the service has ever tried to write a record.
+    /// Returns whether the service has ever tried to write a report.
     pub(super) fn has_tried_to_write(&self) -> bool {
         self.session.is_some()
     }
 
-    /// Forgets the stored record if another client has deleted or replaced it. This polls with
-    /// `exists`, because a watch reports nothing if an ACL forbids the instance to read its record.
+    /// Forgets the stored report if another client has deleted or replaced it. This polls with
+    /// `exists`, because a watch reports nothing if an ACL forbids the instance to read its report.
     fn check_existence(&mut self, service: &Inner, session: &Session) {
         if let Some(result) = self.lookup.as_mut().and_then(Completion::try_take) {
             self.lookup = None;
@@ -112,7 +112,7 @@ impl Publisher {
         };
         let written = self.in_flight.take().map(|(_, draft)| draft);
         match result {
-            // Readers ignore a record that another session owns.
+            // Readers ignore a report that another session owns.
             Ok(Written { outcome: Outcome::Set { stat }, .. })
                 if stat.owner != Some(session.id().lease()) =>
             {
@@ -151,6 +151,6 @@ fn is_refusal(error: &Error) -> bool {
     error.op().is_some() && !error.is_session_lost()
 }
 
-/// The interval at which a record that was refused is written again, and at which one that was
+/// The interval at which a report that was refused is written again, and at which one that was
 /// stored is looked up.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Limits the warnings about jobs that cannot run.
 //!
-//! A service may lock another path in each request. A warning for each would bury the few records
-//! that name the cause of an outage.
+//! A service may lock another path in each request. A warning for each would bury the few log
+//! records that name the cause of an outage.
 //!
 //! Only [`PATHS_MAX`] paths are therefore named in each [`INTERVAL`], and one further warning
 //! summarizes the rest.
@@ -28,7 +28,7 @@ struct Recent {
     least_warned: Option<(u32, Duration)>,
 }
 
-/// The record to log for a job.
+/// The warning to log for a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Warning {
     /// The warning that names the job.

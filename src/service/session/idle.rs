@@ -4,7 +4,7 @@
 //! While any session is open, every member syncs its log twice a second, for the entries that
 //! advance the cluster's clock for leases.
 //!
-//! The *record* of a session is the ephemeral znode in which the service describes its jobs to the
+//! The *report* of a session is the ephemeral znode in which the service describes its jobs to the
 //! operator. It is the only znode that an unused session may own.
 
 use std::{
@@ -36,7 +36,7 @@ impl Inner {
     }
 
     /// Returns whether the service needs its session: for a write, a job, a waiting call, its
-    /// shutdown, or the record of a recent failure.
+    /// shutdown, or the report of a recent failure.
     fn has_work(&self) -> bool {
         self.writes.len() > 0
             || self.fitness.has_job_calls()
@@ -134,7 +134,7 @@ async fn check(weak: &Weak<Inner>, client: &Client) -> Result<(), Error> {
 
     // A recipe may have left a znode that is meant to last as long as the session.
     let owned = client.owned(id.lease(), None, Consistency::Linearizable).await?;
-    // `resume` means that there is a further page, and so more than the record.
+    // `resume` means that there is a further page, and so more than the report.
     if owned.resume.is_some() || owned.paths.iter().any(|path| *path != SessionRecord::path(id)) {
         return Ok(());
     }

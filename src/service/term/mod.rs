@@ -55,8 +55,8 @@ use crate::{
     task::{Guarded, Subscription},
 };
 
-/// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is
-/// unrelated to Raft's terms.
+/// One period of holding a lock, leadership, semaphore permit or partition, or one scheduled run.
+/// This is unrelated to Raft's terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
 /// its job has ended or the service has shut down. A shutdown first gives jobs

@@ -25,7 +25,7 @@ fn an_unused_session_is_closed_and_the_next_call_opens_another() {
     testbed.wait(writer.put("/value", "1")).unwrap();
     drop(testbed.wait(writer.register("/workers", "")).unwrap());
     let followed = testbed.wait(ready.follow("/value")).unwrap();
-    // The job lasts 1.5 s, which is enough for the service to publish it in the session's record,
+    // The job lasts 1.5 s, which is enough for the service to publish it in the session's report,
     // an ephemeral znode for operators. That znode must not keep the session open.
     let mut job = Box::pin(leader.lead("/leader", |_| std::future::pending::<()>()));
     for _ in 0..15 {

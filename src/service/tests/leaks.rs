@@ -65,7 +65,7 @@ impl Harness {
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
-        // The first job adds the session's *record*, an ephemeral znode that describes its jobs to
+        // The first job adds the session's *report*, an ephemeral znode that describes its jobs to
         // operators. It stays until the session ends, so it must exist before the first count.
         let mut job = Box::pin(service.lead("/leader", |_| pending::<()>()));
         for _ in 0..30 {
@@ -246,7 +246,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         service.lead_with("/leader", "me", job).await.unwrap().unwrap();
     });
     // The task that watches a job for an operator's drain outlives the job, with its watches, until
-    // the session's record shows the job's end, which takes up to 5 s. Without this wait, the task
+    // the session's report shows the job's end, which takes up to 5 s. Without this wait, the task
     // would end during the next check, and change its counts.
     harness.world.run(Duration::from_secs(6));
     let at_rest = harness.counts();
@@ -257,7 +257,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         service.read_lock("/locks/rw").run(job).await.unwrap().unwrap_err();
     });
     harness.check("permits, and a waiter that gives up", async |service| {
-        // The job below takes both of the two permits, so this waiter times out.
+        // The job below takes both of the two semaphore permits, so this waiter times out.
         let waiter = service.semaphore("/limits/a", 2).timeout(3 * SHORT);
         let job = |_| waiter.run(async |_| ());
         service.permits("/limits/a", 2, 2).run(job).await.unwrap().unwrap_err();
@@ -285,7 +285,7 @@ fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
         service.partitions("/kept/partitions", 3, job).await.unwrap();
     });
     // Only values, and the definitions of recipes, remain. The one ephemeral is the session's
-    // record. `counts` is called only to let the releases finish.
+    // report. `counts` is called only to let the releases finish.
     harness.counts();
     assert_eq!(harness.world.wait(harness.world.client.status()).unwrap().ephemerals, 1);
     harness.world.wait(harness.service.txn(Op::DeleteTree { path: path("/kept") }.into())).unwrap();

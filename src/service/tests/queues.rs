@@ -154,7 +154,7 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
 }
 
 /// Without the right to read, the shared queue gets no event for the new contender's own znode, and
-/// stalls. The contender must then list the queue itself, which reveals the refusal.
+/// lags. The contender must then list the queue itself, which reveals the refusal.
 #[test]
 fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
     let mut world = RemoteClient::new();

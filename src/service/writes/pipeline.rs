@@ -12,7 +12,7 @@
 //!   or as the steps of its `WritePlan`.
 //! - A *refusal* is the failure of an attempt for another reason than the transaction itself, such
 //!   as overload or a lost session.
-//! - The *window* is the limit on the attempts in flight.
+//! - The *write window* is the limit on the attempts in flight.
 //! - A write is *resolved* once its caller has a result.
 //! - The host is *blocked* while it takes no input, because it waits for its disk or has no node.
 //!
@@ -67,9 +67,9 @@ pub(super) struct Pipeline {
     /// Whether sending is suspended until no attempt is in flight. That follows a refusal, and a
     /// step of a write that may need further steps.
     is_paused: bool,
-    /// The number of times that [`WINDOW`] is halved to get the current window. Each attempt behind
-    /// a refused one is wasted, so a refusal shrinks the window to one attempt, and each other
-    /// result doubles it again.
+    /// The number of times that [`WINDOW_WRITES`] is halved to get the current write window. Each
+    /// attempt behind a refused one is wasted, so a refusal shrinks the window to one attempt, and
+    /// each other result doubles it again.
     window_halvings: u32,
     /// The time before which nothing is sent, after a refusal.
     retry_at: Duration,
@@ -304,8 +304,8 @@ impl Pipeline {
             service.fitness.report_full_disk();
         }
         if is_refusal(&result) {
-            // Close the window to a single write.
-            self.window_halvings = WINDOW.ilog2();
+            // Close the write window to a single write.
+            self.window_halvings = WINDOW_WRITES.ilog2();
         } else {
             debug_assert!(
                 self.writes.keys().next().is_none_or(|&oldest| oldest >= position),
@@ -380,8 +380,8 @@ impl Pipeline {
         }
     }
 
-    /// Sends as many writes as the window allows. Returns `true` if it has stopped at a refusal,
-    /// and must be called again.
+    /// Sends as many writes as the write window allows. Returns `true` if it has stopped at a
+    /// refusal, and must be called again.
     fn send(
         &mut self,
         service: &Arc<Inner>,
@@ -430,7 +430,7 @@ impl Pipeline {
     /// Returns whether another attempt may be sent.
     fn has_room(&self) -> bool {
         !self.is_paused
-            && self.in_flight.len() < WINDOW >> self.window_halvings
+            && self.in_flight.len() < WINDOW_WRITES >> self.window_halvings
             && self.in_flight_bytes < WINDOW_BYTES
     }
 
@@ -538,5 +538,5 @@ fn unsent_error(error: Error) -> Error {
 
 /// The most attempts in flight, and their total size. Both are below the default limits on a
 /// session's requests in flight, so that the requests of its locks still find room.
-const WINDOW: usize = 1024;
+const WINDOW_WRITES: usize = 1024;
 const WINDOW_BYTES: usize = 8 << 20;

@@ -1,7 +1,7 @@
 //! Watches deliver every transaction once, whole and in order, and before any response that
 //! reflects it. A progress notification follows all events up to its zxid.
 //!
-//! A *stream* is the record of one registration of a watch, and a *mark* is a progress
+//! A *stream* is the log of one registration of a watch, and a *mark* is a progress
 //! notification. A watch that is registered again under the same name starts a new stream.
 
 use std::{

@@ -256,12 +256,12 @@ fn start(run: &mut Run, case: &FirstStart) -> Outcome {
     let world = &mut run.world;
     world.set_seeds(seeds);
     let all = Vec::from_iter(0..machines);
-    let record = if names == Names::Balancer {
+    let dns_record = if names == Names::Balancer {
         DnsRecord::Balancer(all)
     } else {
         DnsRecord::Machines(all, Duration::ZERO)
     };
-    world.cluster.names.shared.insert(FOUNDER_NAME.to_owned(), record);
+    world.cluster.names.shared.insert(FOUNDER_NAME.to_owned(), dns_record);
     for at in 0..machines {
         world.cluster.machines[at].settings_mut().founders = match names {
             Names::Separate(founders) => world.names(0..founders),
@@ -314,12 +314,12 @@ fn move_names(run: &mut Run, case: &Phased) -> Outcome {
     let old = run.bootstrap(founders)?;
     run.world.run_for(case.phase)?;
     for at in 0..founders {
-        let record = DnsRecord::Machines(vec![founders + at], Duration::ZERO);
+        let dns_record = DnsRecord::Machines(vec![founders + at], Duration::ZERO);
         run.world
             .cluster
             .names
             .shared
-            .insert(run.world.cluster.machines[at].settings().name.clone(), record);
+            .insert(run.world.cluster.machines[at].settings().name.clone(), dns_record);
     }
     run.start(founders..2 * founders);
     run.expect_only(LISTENED, old)?;
@@ -497,8 +497,8 @@ impl World {
     fn set_seeds(&mut self, seeds: Seeds) {
         let all = 0..self.cluster.machines.len();
         let delay = if seeds == Seeds::SlowName { LISTENED } else { Duration::ZERO };
-        let record = DnsRecord::Machines(all.clone().collect(), delay);
-        self.cluster.names.shared.insert(SEED_NAME.to_owned(), record);
+        let dns_record = DnsRecord::Machines(all.clone().collect(), delay);
+        self.cluster.names.shared.insert(SEED_NAME.to_owned(), dns_record);
         let seeds = match seeds {
             Seeds::None => BTreeSet::new(),
             Seeds::List => self.names(all),

@@ -3,7 +3,7 @@
 //! promised, and the former not much longer.
 //!
 //! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
-//! This file only records the deadlines, and `Records` checks them.
+//! This file only records the deadlines, and `Journal` checks them.
 //!
 //! `at` is the polled process. Its `node` and its `life` (start count) identify the clock on which
 //! a deadline was promised.
@@ -15,7 +15,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Records;
+use super::journal::Journal;
 
 /// The sessions that one member abandons.
 #[derive(Debug, Default)]
@@ -36,19 +36,19 @@ impl AbandonedSessions {
     }
 
     /// Abandons the sessions that are due, and records their promised deadlines.
-    pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+    pub(super) fn poll(&mut self, journal: &mut Journal, at: &mut Instance<'_>) {
         for (session, first) in std::mem::take(&mut self.renewing) {
             // The session has ended before its renewal, so no promise is left to check.
             if session.over().is_some() {
                 continue;
             }
             // The deadline (`until`) moves with the first renewal. Once the run is ending
-            // (`records.over`), the sessions are abandoned without waiting for that.
-            if session.until() == first && !records.over {
+            // (`journal.over`), the sessions are abandoned without waiting for that.
+            if session.until() == first && !journal.over {
                 self.renewing.push((session, first));
             } else {
                 // Another keep-alive may be in flight, so there is no upper bound to check.
-                abandon(session, records, at);
+                abandon(session, journal, at);
             }
         }
         let Some(mut opening) = self.opening.take() else {
@@ -61,9 +61,9 @@ impl AbandonedSessions {
                 self.renewing.push((session, first));
             }
             Some(Ok(session)) => {
-                // No keep-alive has been sent, so `Records` can also check that it expires in time.
-                records.newly_abandoned.push((session.id().lease(), session.ttl()));
-                abandon(session, records, at);
+                // No keep-alive has been sent, so `Journal` can also check that it expires in time.
+                journal.newly_abandoned.push((session.id().lease(), session.ttl()));
+                abandon(session, journal, at);
             }
             Some(Err(_)) => {}
         }
@@ -76,8 +76,8 @@ impl AbandonedSessions {
 }
 
 /// Records the deadline that the session was promised, and stops its keep-alives.
-fn abandon(session: Session, records: &mut Records, at: &Instance<'_>) {
-    records.abandoned.promised(session.id().lease(), at.node, at.life, session.until());
+fn abandon(session: Session, journal: &mut Journal, at: &Instance<'_>) {
+    journal.abandoned.promised(session.id().lease(), at.node, at.life, session.until());
     session.leave();
 }
 

@@ -8,7 +8,7 @@
 //! the data of its child. Each worker acts as one of the `READERS`, none of which may write, and
 //! also makes the owner's replacements, as the superuser.
 //!
-//! A worker is the main workload of one process. `records.leaks` is the checker: `allowed` tells it
+//! A worker is the main workload of one process. `journal.leaks` is the checker: `allowed` tells it
 //! the readers of a version, and `told` checks that a reader may see a version that was revealed to
 //! it. `rng.chance(n)` is true with a probability of `n` in a million.
 
@@ -28,7 +28,7 @@ use crate::{
     sim::{Rng, check::Leaks, rng::mix},
 };
 
-use super::records::Records;
+use super::journal::Journal;
 
 /// One reader on one member.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl AclReader {
         &mut self,
         client: &Client,
         session: Option<&Session>,
-        records: &mut Records,
+        journal: &mut Journal,
         rng: &mut Rng,
     ) {
         if client.is_remote() {
@@ -78,7 +78,7 @@ impl AclReader {
             // The owner replaces a version.
             0..3 if self.writes.len() < IN_FLIGHT_MAX => {
                 let owner = client.with_identities(Identities::superuser());
-                self.writes.push(owner.txn(self.replace(number, records, rng)));
+                self.writes.push(owner.txn(self.replace(number, journal, rng)));
             }
             // The reader tries to write: directly, inside a transaction, or by creating a child.
             3 if self.denied_writes.len() < IN_FLIGHT_MAX => {
@@ -135,21 +135,21 @@ impl AclReader {
 
     /// Returns the owner's transaction for the next version of a znode, usually based on the
     /// current one.
-    fn replace(&self, number: u64, records: &mut Records, rng: &mut Rng) -> Txn {
+    fn replace(&self, number: u64, journal: &mut Journal, rng: &mut Rng) -> Txn {
         let protected_path = protected_path(number);
         // One in ten guesses the version, and is usually refused.
         let version = if rng.chance(100_000) {
             rng.below(3)
         } else {
-            records.protected_versions.get(&number).copied().unwrap_or(0)
+            journal.protected_versions.get(&number).copied().unwrap_or(0)
         };
         let next = version + 1;
         // The transaction may take effect without a response, so record its readers first.
-        records.leaks.allowed(protected_path.as_str(), next, readers(number, next));
+        journal.leaks.allowed(protected_path.as_str(), next, readers(number, next));
         // No reader has seen a later version, so the znode may not exist yet. Some of these
         // transactions therefore create it.
         if version == 0 && rng.chance(300_000) {
-            records.leaks.allowed(protected_path.as_str(), 0, readers(number, 0));
+            journal.leaks.allowed(protected_path.as_str(), 0, readers(number, 0));
             return Txn::all([
                 Op::Create {
                     path: protected_path.clone().into(),
@@ -171,11 +171,11 @@ impl AclReader {
     }
 
     /// Collects and checks responses and events.
-    pub(super) fn poll(&mut self, records: &mut Records) -> Result<(), String> {
+    pub(super) fn poll(&mut self, journal: &mut Journal) -> Result<(), String> {
         self.writes.retain_mut(|write| match write.try_take() {
             None => true,
             Some(Ok(_)) => {
-                records.answered += 1;
+                journal.answered += 1;
                 false
             }
             Some(Err(_)) => false,
@@ -196,15 +196,15 @@ impl AclReader {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            records.answered += 1;
+            journal.answered += 1;
             if let (Ok(answer), Ok(())) = (answer, &told) {
-                told = self.read(protected_path, &answer.outcome, records);
+                told = self.read(protected_path, &answer.outcome, journal);
             }
             false
         });
         self.reads = reads;
         told?;
-        self.watch(records)
+        self.watch(journal)
     }
 
     /// Checks the versions that the response to a read reveals, and remembers the newest.
@@ -212,7 +212,7 @@ impl AclReader {
         &self,
         protected_path: &Path,
         told: &ReadOutcome,
-        records: &mut Records,
+        journal: &mut Journal,
     ) -> Result<(), String> {
         let mut versions = Vec::new();
         match told {
@@ -230,14 +230,14 @@ impl AclReader {
         }
         // The owner bases its next replacement on the newest version that a reader has seen.
         if let ReadOutcome::Node { .. } | ReadOutcome::Exists(Some(_)) = told {
-            let newest = records.protected_versions.entry(number_of(protected_path)).or_default();
+            let newest = journal.protected_versions.entry(number_of(protected_path)).or_default();
             *newest = versions.iter().copied().max().unwrap_or(0).max(*newest);
         }
-        check_disclosure(&mut records.leaks, self.name, protected_path, versions)
+        check_disclosure(&mut journal.leaks, self.name, protected_path, versions)
     }
 
     /// Checks the events of the watch. If it has ended, the next `submit` registers another.
-    fn watch(&mut self, records: &mut Records) -> Result<(), String> {
+    fn watch(&mut self, journal: &mut Journal) -> Result<(), String> {
         let Some((protected_path, watch)) = &mut self.watch else {
             return Ok(());
         };
@@ -253,7 +253,7 @@ impl AclReader {
             match watcher.poll_next(&mut context) {
                 Poll::Ready(Some(Ok(Changes { events, .. }))) => {
                     let versions = events.iter().flat_map(versions_of).collect();
-                    check_disclosure(&mut records.leaks, self.name, protected_path, versions)?;
+                    check_disclosure(&mut journal.leaks, self.name, protected_path, versions)?;
                 }
                 Poll::Ready(_) => break,
                 Poll::Pending => return Ok(()),

@@ -1,7 +1,7 @@
 //! A workload that contends for a lock or a leadership, and writes while it holds it.
 //!
 //! Each write is fenced: it may take effect only while its token is that of the holder. The
-//! contender also writes while it is suspended, and with the token of its previous hold. `Records`
+//! contender also writes while it is suspended, and with the token of its previous hold. `Journal`
 //! checks that no two contenders hold at once, and that the writes take effect in the order of
 //! their tokens.
 //!

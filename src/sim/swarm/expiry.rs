@@ -2,14 +2,14 @@
 //! containers. None may expire early, or remain for long after its deadline.
 //!
 //! Expiry is decided on the *replicated clock*, which is part of the state machine, and lags behind
-//! the simulator's virtual time. This file records what was promised, and `Records` checks it
+//! the simulator's virtual time. This file records what was promised, and `Journal` checks it
 //! against the tree.
 //!
-//! `records.clock` is the replicated clock, and `records.now` the virtual time. `at` is the polled
+//! `journal.clock` is the replicated clock, and `journal.now` the virtual time. `at` is the polled
 //! process, with a clock of its own in each `life` (start). `rng.chance(n)` is true with a
 //! probability of `n` in a million. A lease is *abandoned* if its keep-alives stop without a
-//! revocation. `records.leases.left` notes that, and keeps the promised deadline in force, whereas
-//! `records.leases.over` withdraws it.
+//! revocation. `journal.leases.left` notes that, and keeps the promised deadline in force, whereas
+//! `journal.leases.over` withdraws it.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::{limits::container_grace, records::Records};
+use super::{journal::Journal, limits::container_grace};
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ pub(super) struct Lifetime {
     pub(super) ttl: Duration,
     /// The transaction that created the znode, once known.
     pub(super) made: Zxid,
-    /// The latest time at which its TTL can end. `Records` sets this when it first sees a tree that
+    /// The latest time at which its TTL can end. `Journal` sets this when it first sees a tree that
     /// includes the write.
     pub(super) due: Option<Duration>,
     /// Whether the znode is rewritten just before it expires, which extends its lifetime.
@@ -64,15 +64,15 @@ impl ExpiryWorkload {
     pub(super) fn submit(
         &mut self,
         session: Option<&Session>,
-        records: &mut Records,
+        journal: &mut Journal,
         at: &mut Instance<'_>,
     ) {
         // A third of the requests, and all without a session, create a znode that expires by
         // itself. The others get a lease, or create a znode under it.
         match (at.rng.below(3), session, &self.lease) {
-            (0, ..) | (_, None, _) => self.make(records, at),
+            (0, ..) | (_, None, _) => self.make(journal, at),
             (_, Some(session), None) => {
-                self.granting.get_or_insert_with(|| session.grant_lease(records.ttl()));
+                self.granting.get_or_insert_with(|| session.grant_lease(journal.ttl()));
             }
             (_, _, Some(lease)) if self.writes.len() < IN_FLIGHT_MAX => {
                 let prefix = Path::sequential_prefix(&format!("{LEASED}/n-")).expect("valid");
@@ -82,11 +82,11 @@ impl ExpiryWorkload {
         }
         // Sometimes abandon the lease, or revoke it.
         match at.rng.below(10) {
-            0 => self.leave(records),
+            0 => self.leave(journal),
             1 => {
                 if let Some(lease) = self.lease.take() {
                     // The revocation may take effect at any time, so the lease's promises end now.
-                    records.leases.over(lease.id());
+                    journal.leases.over(lease.id());
                     self.writes.push(lease.revoke());
                 }
             }
@@ -95,7 +95,7 @@ impl ExpiryWorkload {
     }
 
     /// Creates a TTL znode, or a container whose last child is deleted immediately.
-    fn make(&mut self, records: &Records, at: &mut Instance<'_>) {
+    fn make(&mut self, journal: &Journal, at: &mut Instance<'_>) {
         if self.made.len() >= IN_FLIGHT_MAX {
             return;
         }
@@ -118,37 +118,37 @@ impl ExpiryWorkload {
             let above = create(&path, CreateMode::Container);
             let below = create(&child, CreateMode::Persistent);
             let gone = Op::Delete { path: child, version: None };
-            (container_grace(records.bounds), false, vec![above, below, gone])
+            (container_grace(journal.bounds), false, vec![above, below, gone])
         };
-        let until = records.clock + ttl;
-        let promised = promise(records, ttl);
+        let until = journal.clock + ttl;
+        let promised = promise(journal, ttl);
         let lifetime = Lifetime { path, until, promised, ttl, made: Zxid::ZERO, due: None, again };
         self.made.push((lifetime, at.client.txn(Txn::all(ops))));
     }
 
     /// Rewrites a TTL znode just before it expires.
-    fn write_again(&mut self, records: &mut Records, at: &Instance<'_>) {
+    fn write_again(&mut self, journal: &mut Journal, at: &Instance<'_>) {
         let ends =
-            |lifetime: &Lifetime| lifetime.again && lifetime.until < records.clock + REWRITE_MARGIN;
-        let Some(found) = records.lifetimes.iter().position(ends) else {
+            |lifetime: &Lifetime| lifetime.again && lifetime.until < journal.clock + REWRITE_MARGIN;
+        let Some(found) = journal.lifetimes.iter().position(ends) else {
             return;
         };
-        let ended = records.lifetimes.swap_remove(found);
+        let ended = journal.lifetimes.swap_remove(found);
         let write = at.client.set(&ended.path, "again", None);
-        let until = records.clock + ended.ttl;
-        let promised = promise(records, ended.ttl);
+        let until = journal.clock + ended.ttl;
+        let promised = promise(journal, ended.ttl);
         self.made.push((Lifetime { until, promised, due: None, again: false, ..ended }, write));
     }
 
     /// Collects responses, and records the promised deadlines.
-    pub(super) fn poll(&mut self, records: &mut Records, at: &Instance<'_>) {
-        self.write_again(records, at);
+    pub(super) fn poll(&mut self, journal: &mut Journal, at: &Instance<'_>) {
+        self.write_again(journal, at);
         self.writes.retain_mut(|write| write.try_take().is_none());
         self.made.retain_mut(|(lifetime, write)| match write.try_take() {
             None => true,
             Some(Ok(written)) => {
                 let made = written.zxid;
-                records.lifetimes.push(Lifetime { made, ..lifetime.clone() });
+                journal.lifetimes.push(Lifetime { made, ..lifetime.clone() });
                 false
             }
             Some(Err(_)) => false,
@@ -164,36 +164,36 @@ impl ExpiryWorkload {
         let until = lease.until();
         let session = lease.session();
         if lease.state() != LeaseState::Lost {
-            return records.leases.promised(id, at.node, at.life, until);
+            return journal.leases.promised(id, at.node, at.life, until);
         }
         // A lease may be lost early only if its session has ended, or if another process has asked
         // to attach the session (`is_latest` is then false).
-        if session.over().is_none() && records.is_latest(session.key()) && at.now < until {
-            records.broken("leases", format!("lease {id} expired before {until:?}"));
+        if session.over().is_none() && journal.is_latest(session.key()) && at.now < until {
+            journal.broken("leases", format!("lease {id} expired before {until:?}"));
         }
-        self.leave(records);
+        self.leave(journal);
     }
 
     /// Abandons the lease, so that it is no longer kept alive.
-    pub(super) fn leave(&mut self, records: &mut Records) {
+    pub(super) fn leave(&mut self, journal: &mut Journal) {
         self.granting = None;
         if let Some(lease) = self.lease.take() {
-            records.leases.left(lease.id(), records.now);
+            journal.leases.left(lease.id(), journal.now);
             self.left.push(lease.id());
         }
     }
 
     /// Handles a move of the session to another member. The abandoned leases live on with the
     /// session, so their promises still hold.
-    pub(super) fn part(&mut self, records: &mut Records) {
-        self.leave(records);
+    pub(super) fn part(&mut self, journal: &mut Journal) {
+        self.leave(journal);
         self.left.clear();
     }
 
     /// Handles the end of the session, which ends all its leases.
-    pub(super) fn end(&mut self, records: &mut Records) {
-        self.leave(records);
-        self.left.drain(..).for_each(|lease| records.leases.over(lease));
+    pub(super) fn end(&mut self, journal: &mut Journal) {
+        self.leave(journal);
+        self.left.drain(..).for_each(|lease| journal.leases.over(lease));
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -203,8 +203,8 @@ impl ExpiryWorkload {
 
 /// Returns the virtual time until which a TTL that is requested now must last. Like the guarantee
 /// of a lease, it allows 1% for the drift of the leader's clock.
-fn promise(records: &Records, ttl: Duration) -> Duration {
-    records.now + ttl * 99 / 100
+fn promise(journal: &Journal, ttl: Duration) -> Duration {
+    journal.now + ttl * 99 / 100
 }
 
 /// The parent of the leased znodes.

@@ -25,12 +25,12 @@ mod acl;
 mod contender;
 mod expiry;
 mod isolation;
+mod journal;
 mod limits;
 mod moving_client;
 mod obstacles;
 mod progress;
 mod queue;
-mod records;
 mod recovery;
 mod report;
 mod responsiveness;
@@ -62,9 +62,9 @@ use crate::{
 
 pub use super::builder::MachineKind;
 pub use isolation::run_offender;
+use journal::Journal;
 pub use obstacles::run_obstacles;
 use progress::{Bounds, Progress};
-use records::Records;
 use recovery::Recovery;
 pub use report::{Coverage, Report};
 #[cfg(feature = "tcp")]
@@ -170,13 +170,13 @@ impl Swarm {
         // which is counted as one round trip and two commits.
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
-        let records = Rc::new(RefCell::new(Records::new(pace, marks, bounds)));
+        let journal = Rc::new(RefCell::new(Journal::new(pace, marks, bounds)));
         let services = Workload::new(service_options(plan, pace, machines, is_remote, bounds));
         let progress = Rc::new(RefCell::new(Progress::new(bounds)));
         if !self.checks_progress {
             progress.borrow_mut().stop();
         }
-        let mut cluster = self.cluster(plan, world, &records, &services, &progress);
+        let mut cluster = self.cluster(plan, world, &journal, &services, &progress);
         // A mix of faults on all members rarely leaves a healthy quorum for the progress check. A
         // third of the runs therefore confine all faults to one minority, the `victims`.
         let may_confine =
@@ -202,7 +202,7 @@ impl Swarm {
             world,
             bounds,
             excluded: &excluded,
-            records: &records,
+            journal: &journal,
             services: &services,
             progress: &progress,
         };
@@ -212,13 +212,13 @@ impl Swarm {
             Err(found) if found.check == "progress" && cluster.needs_operator() => None,
             recovery => Some(recovery?),
         };
-        let records = records.borrow();
+        let journal = journal.borrow();
         let broken = |(check, why): (&str, String)| cluster.violation(check, why);
         if recovery.is_some() {
-            records.check_final_tree(&cluster, &phase.live(&cluster)).map_err(broken)?;
+            journal.check_final_tree(&cluster, &phase.live(&cluster)).map_err(broken)?;
         }
         // A history is undecided if its checker has reached no verdict.
-        let undecided = records.check_histories().map_err(broken)?;
+        let undecided = journal.check_histories().map_err(broken)?;
         // The argument lists the members that are known to have completed all their calls. The
         // check uses that list only in runs without faults, so it is empty here.
         let summary = services.check(&[]).map_err(|found| broken((found.check, found.message)))?;
@@ -238,7 +238,7 @@ impl Swarm {
             cut,
             recovery,
             progress: progress.borrow().coverage,
-            ..Report::new(&cluster, &records)
+            ..Report::new(&cluster, &journal)
         })
     }
 
@@ -280,7 +280,7 @@ impl Swarm {
         &self,
         plan: &Plan,
         world: World,
-        records: &Rc<RefCell<Records>>,
+        journal: &Rc<RefCell<Journal>>,
         services: &Workload,
         progress: &Rc<RefCell<Progress>>,
     ) -> Cluster {
@@ -297,9 +297,9 @@ impl Swarm {
         let options = services.options();
         // The time before the first fault, with a generous allowance for the latency of the
         // bootstrap.
-        let grace = FOUNDING + records.borrow().bounds.sum(0, 10, 10);
-        let worker_records = Rc::clone(records);
-        let checked_records = Rc::clone(records);
+        let grace = FOUNDING + journal.borrow().bounds.sum(0, 10, 10);
+        let worker_journal = Rc::clone(journal);
+        let checked_journal = Rc::clone(journal);
         let applications = services.clone();
         let observer = services.clone();
         let probes = Rc::clone(progress);
@@ -321,17 +321,17 @@ impl Swarm {
                 limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
             })
             .application(move |node| Workloads {
-                core: Worker::new(node, Rc::clone(&worker_records)),
+                core: Worker::new(node, Rc::clone(&worker_journal)),
                 service: applications.application(node),
                 probe: probes.borrow_mut().probe(node),
                 zookeeper: sockets
                     .clone()
-                    .map(|sockets| ZooKeeperClient::new(node, Rc::clone(&worker_records), sockets)),
+                    .map(|sockets| ZooKeeperClient::new(node, Rc::clone(&worker_journal), sockets)),
             })
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|found| (found.check, found.message))
             })
-            .invariants(move |cluster| checked_records.borrow_mut().observe(cluster))
+            .invariants(move |cluster| checked_journal.borrow_mut().observe(cluster))
             .invariants(move |cluster| checked_progress.borrow_mut().observe(cluster));
         let mut cluster = builder.build().expect("these limits are valid");
         cluster.zookeeper = streams;

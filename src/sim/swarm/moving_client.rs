@@ -1,14 +1,14 @@
 //! A client that moves between members, and carries the last zxid that it has seen. Its watch must
 //! resume without a gap, and its reads must not go back in time.
 //!
-//! There is one such client in a run. Its position is in the shared `Records`, and each worker has
+//! There is one such client in a run. Its position is in the shared `Journal`, and each worker has
 //! a `MovingClient`, which takes it over at random times. One stay on a member is a *visit*. The
 //! reads are not tied to a visit: any worker makes them, with the last acknowledged write as their
 //! minimum.
 //!
 //! A *worker* here is the main workload of one simulated process, and `at` is that process.
-//! `records.watches` checks the events of all watches: `armed` starts a stream at a zxid, and
-//! `told` adds a delivery. `records.broken` reports a violation of the named check.
+//! `journal.watches` checks the events of all watches: `armed` starts a stream at a zxid, and
+//! `told` adds a delivery. `journal.broken` reports a violation of the named check.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -24,7 +24,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Records;
+use super::journal::Journal;
 
 /// One member's state for the moving client.
 #[derive(Debug, Default)]
@@ -52,20 +52,20 @@ pub(super) struct ClientPosition {
 
 impl MovingClient {
     /// Starts a visit if one is due, and checks the events and responses that have arrived.
-    pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+    pub(super) fn poll(&mut self, journal: &mut Journal, at: &mut Instance<'_>) {
         let arrives = self.next_at.is_some_and(|next| at.now >= next);
         // The first poll only schedules the first visit.
         if arrives || self.next_at.is_none() {
             self.next_at = Some(at.now + at.rng.exponential(AWAY));
         }
         if arrives {
-            records.client_position.visits += 1;
-            self.visit = records.client_position.visits;
+            journal.client_position.visits += 1;
+            self.visit = journal.client_position.visits;
             let everything = Filter::Subtree(Path::root());
-            self.watch = Some(Err(at.client.watch(everything, records.client_position.told)));
+            self.watch = Some(Err(at.client.watch(everything, journal.client_position.told)));
         }
-        if self.visit == records.client_position.visits {
-            self.watch(records);
+        if self.visit == journal.client_position.visits {
+            self.watch(journal);
         } else {
             // The client now receives its events from another member.
             self.watch = None;
@@ -78,7 +78,7 @@ impl MovingClient {
                         "{} read at {}, before the requested {last_write}",
                         at.node, answer.zxid
                     );
-                    records.broken("reads after", why);
+                    journal.broken("reads after", why);
                 }
                 false
             }
@@ -90,9 +90,9 @@ impl MovingClient {
     }
 
     /// Reads a state at least as new as the last write that the client knows of.
-    pub(super) fn read(&mut self, records: &Records, at: &Instance<'_>) {
+    pub(super) fn read(&mut self, journal: &Journal, at: &Instance<'_>) {
         if self.reads.len() < IN_FLIGHT_MAX {
-            let last_write = records.client_position.last_write;
+            let last_write = journal.client_position.last_write;
             let read =
                 at.client.read(ReadOp::Exists(Path::root()), Consistency::AtLeast(last_write));
             self.reads.push((last_write, read));
@@ -101,7 +101,7 @@ impl MovingClient {
 
     /// Passes the deliveries to the checker. A watch that resumes continues the same stream there,
     /// so a gap between two visits is detected.
-    fn watch(&mut self, records: &mut Records) {
+    fn watch(&mut self, journal: &mut Journal) {
         let mut watcher = match self.watch.take() {
             Some(Ok(watcher)) => watcher,
             Some(Err(mut arming)) => match arming.try_take() {
@@ -111,17 +111,17 @@ impl MovingClient {
                 }
                 Some(Ok(watcher)) => {
                     // A watch that does not resume starts a new stream, at the zxid of its view.
-                    if records.client_position.told.is_none() {
+                    if journal.client_position.told.is_none() {
                         let now = watcher.view().zxid();
-                        records.client_position.told = Some(now);
-                        records.watches.armed(NAME, now);
+                        journal.client_position.told = Some(now);
+                        journal.watches.armed(NAME, now);
                     }
                     watcher
                 }
                 // The history is no longer retained, or this member has not reached that zxid in
                 // time.
                 Some(Err(_)) => {
-                    records.client_position.told = None;
+                    journal.client_position.told = None;
                     return;
                 }
             },
@@ -132,14 +132,14 @@ impl MovingClient {
             match watcher.poll_next(&mut context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(changes))) => {
-                    records.client_position.told = Some(changes.zxid);
-                    if let Err(why) = records.watches.told(NAME, &changes) {
-                        records.broken("watches", why);
+                    journal.client_position.told = Some(changes.zxid);
+                    if let Err(why) = journal.watches.told(NAME, &changes) {
+                        journal.broken("watches", why);
                     }
                 }
                 // The watch has failed or ended, so the next visit starts over.
                 Poll::Ready(_) => {
-                    records.client_position.told = None;
+                    journal.client_position.told = None;
                     return;
                 }
             }

@@ -1,7 +1,7 @@
 //! A workload that writes numbered items in one session, several at a time.
 //!
 //! Each item is a sequential child of `QUEUE`, and has the writer's name and its number as its
-//! data. At the end, `Records` checks that the items were created exactly once, and in the order of
+//! data. At the end, `Journal` checks that the items were created exactly once, and in the order of
 //! their numbers. A refused item is written again under the same number, so the numbers have no
 //! gaps. This file also checks that a local read in the session comes after the session's earlier
 //! writes.
@@ -17,8 +17,8 @@ use crate::{
 };
 
 use super::{
+    journal::{Journal, QUEUE},
     limits::SESSION_BYTES_MAX,
-    records::{QUEUE, Records},
 };
 
 /// The items of one session.
@@ -95,7 +95,7 @@ impl Queue {
     }
 
     /// Collects responses, and returns the writes that took effect.
-    pub(super) fn poll(&mut self, records: &mut Records) -> Vec<Written> {
+    pub(super) fn poll(&mut self, journal: &mut Journal) -> Vec<Written> {
         let mut made = Vec::new();
         while let Some((number, write)) = self.out.front_mut() {
             let number = *number;
@@ -103,14 +103,14 @@ impl Queue {
                 break;
             };
             self.out.pop_front();
-            records.answered += 1;
+            journal.answered += 1;
             match answer {
                 Ok(written) => {
-                    records.queued.acknowledged(&self.name, number);
+                    journal.queued.acknowledged(&self.name, number);
                     // A session *moves* when it is attached again. `moves` checks that no write of
                     // an earlier attachment follows one of a later attachment.
                     let zxid = written.stat().map_or(written.zxid, |stat| stat.czxid);
-                    records.moves.wrote(self.key.session, self.key.epoch, zxid);
+                    journal.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);
                 }
                 // This error means that the member has skipped the write with a snapshot that lacks
@@ -118,7 +118,7 @@ impl Queue {
                 // live attachment has not received.
                 Err(Error::Request(RequestError::Unknown(Unknown::SnapshotInstalled))) => {
                     let name = &self.name;
-                    records.broken(
+                    journal.broken(
                         "replies",
                         format!("the reply to write {number} of {name} is gone"),
                     );
@@ -126,13 +126,13 @@ impl Queue {
                 // The item may exist, and later items would have to be ordered after it.
                 Err(error) if error.outcome_unknown() => self.over = true,
                 Err(_) => {
-                    records.queued.refused(&self.name, number);
+                    journal.queued.refused(&self.name, number);
                     self.refused = self.refused.or(Some(number));
                 }
             }
         }
         if let Some((after, answer)) = self.look.take() {
-            self.looked(after, answer, records);
+            self.looked(after, answer, journal);
         }
         if self.out.is_empty() {
             if let Some(number) = self.refused.take() {
@@ -147,7 +147,7 @@ impl Queue {
 
     /// Checks that the read `look`, which was requested behind item `after`, is not answered before
     /// any item up to that one.
-    fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, records: &mut Records) {
+    fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, journal: &mut Journal) {
         // The oldest write without a response. The read must not be answered before it.
         let first = self.out.front().map_or(u64::MAX, |(number, _)| *number);
         match look.try_take() {
@@ -155,7 +155,7 @@ impl Queue {
             Some(Ok(_)) if first <= after => {
                 let name = &self.name;
                 let why = format!("{name} reads behind write {after}, before {first}");
-                records.broken("own writes", why);
+                journal.broken("own writes", why);
             }
             Some(_) => {}
         }

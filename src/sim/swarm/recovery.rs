@@ -16,9 +16,9 @@
 use std::{cell::RefCell, time::Duration};
 
 use super::{
+    journal::{Journal, watch_of},
     limits::small,
     progress::{Bounds, Progress},
-    records::{Records, watch_of},
     responsiveness,
     services::Workload,
     single_faults, slow_turns, stops,
@@ -41,7 +41,7 @@ pub(super) struct Recovery<'a> {
     pub(super) bounds: Bounds,
     /// The members that have failed permanently.
     pub(super) excluded: &'a [NodeId],
-    pub(super) records: &'a RefCell<Records>,
+    pub(super) journal: &'a RefCell<Journal>,
     pub(super) services: &'a Workload,
     /// The check that healthy clients make progress. It is stopped from the start if the run does
     /// not use it.
@@ -72,7 +72,7 @@ impl Recovery<'_> {
             if !self.progress.borrow().is_stopped() {
                 // The progress check makes its own calls, so the other workloads are slowed to a
                 // background load.
-                self.records.borrow_mut().pace *= 4;
+                self.journal.borrow_mut().pace *= 4;
                 single_faults::inject(
                     cluster,
                     &self.live(cluster),
@@ -93,11 +93,11 @@ impl Recovery<'_> {
         }
         // Distant members agree only once the background writes have stopped.
         cluster.set_load(0);
-        self.records.borrow_mut().close();
+        self.journal.borrow_mut().close();
         self.services.stop();
         self.progress.borrow_mut().stop();
         // This is the time within which the abandoned sessions (orphans) expire.
-        let orphans_max = self.records.borrow().orphans_max();
+        let orphans_max = self.journal.borrow().orphans_max();
         cluster.run_for(orphans_max)?;
         self.agree(cluster)?;
         self.settle(cluster)?;
@@ -199,10 +199,10 @@ impl Recovery<'_> {
     /// Returns the round trips in which a remote watch delivers its backlog, if it has a credit of
     /// only `CREDIT` events. That is the case in runs with `marks` (progress notifications).
     fn credit_trips(&self, cluster: &Cluster) -> u32 {
-        let records = self.records.borrow();
+        let journal = self.journal.borrow();
         let backlogs =
-            self.live(cluster).into_iter().map(|node| records.watches.backlog(&watch_of(node)));
-        let backlog = backlogs.max().filter(|_| records.marks).unwrap_or(0);
+            self.live(cluster).into_iter().map(|node| journal.watches.backlog(&watch_of(node)));
+        let backlog = backlogs.max().filter(|_| journal.marks).unwrap_or(0);
         u32::try_from(backlog).unwrap_or(u32::MAX) / CREDIT
     }
 
@@ -211,7 +211,7 @@ impl Recovery<'_> {
         let awaited = |cluster: &Cluster| {
             // A member whose removal was requested may stall.
             let live = self.live(cluster).into_iter().filter(|node| !cluster.is_leaving(*node));
-            let core = self.records.borrow().awaited(live.clone());
+            let core = self.journal.borrow().awaited(live.clone());
             core.or_else(|| live.into_iter().find_map(|node| self.services.unsettled(node)))
         };
         // The contenders of a lock are served one after another, for which this allows 100 round

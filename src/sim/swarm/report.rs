@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::records::Records;
+use super::journal::Journal;
 use crate::sim::{Cluster, DeedKind, FaultKind};
 
 /// The statistics of a swarm run.
@@ -84,20 +84,20 @@ pub struct Coverage {
 
 impl Report {
     /// Returns the statistics of the cluster and the core workload.
-    pub(super) fn new(cluster: &Cluster, records: &Records) -> Self {
+    pub(super) fn new(cluster: &Cluster, journal: &Journal) -> Self {
         Self {
             simulated: cluster.now(),
             turns: cluster.turns(),
-            answered: records.answered,
-            told: records.watches.known() as u64,
-            marks: records.watches.marks(),
-            acquired: records.acquired(),
+            answered: journal.answered,
+            told: journal.watches.known() as u64,
+            marks: journal.watches.marks(),
+            acquired: journal.acquired(),
             changes: cluster.changes(),
-            moves: records.moves.moves(),
-            exchanged: records.transactions.answered() as u64,
-            shown: records.leaks.seen(),
-            zookeeper_answers: records.zookeeper_answers,
-            zookeeper_locks: records.zookeeper_locks,
+            moves: journal.moves.moves(),
+            exchanged: journal.transactions.answered() as u64,
+            shown: journal.leaks.seen(),
+            zookeeper_answers: journal.zookeeper_answers,
+            zookeeper_locks: journal.zookeeper_locks,
             // `homes` has an entry for each member id that was ever used, and each machine starts
             // with one.
             healed: cluster.homes.len().saturating_sub(cluster.machines.len()) as u64,

@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::records::Records;
+use super::journal::Journal;
 use crate::{
     client::{Completion, Error, Scan, Session, Written},
     id::{LeaseId, Zxid},
@@ -55,11 +55,11 @@ struct Scanning {
 
 impl ScanWorkload {
     /// Starts a scan, unless one is in progress.
-    pub(super) fn submit(&mut self, records: &Records, at: &Instance<'_>) {
+    pub(super) fn submit(&mut self, journal: &Journal, at: &Instance<'_>) {
         self.scan.get_or_insert_with(|| {
             let list = List::of(path("")).end(LEASED).recursive().with_data().with_stat();
             Scanning {
-                version_min: records.versions.latest(),
+                version_min: journal.versions.latest(),
                 first_page: at.client.scan(list.limit(PAGE), Consistency::Linearizable),
                 scan: None,
                 found: Vec::new(),
@@ -76,13 +76,13 @@ impl ScanWorkload {
     pub(super) fn poll(
         &mut self,
         session: Option<&Session>,
-        records: &mut Records,
+        journal: &mut Journal,
         at: &Instance<'_>,
     ) -> Result<(), String> {
         if let Some(write) = &mut self.write {
             let Some(result) = write.try_take() else { return Ok(()) };
             self.write = None;
-            record_write(result, &mut records.versions)?;
+            record_write(result, &mut journal.versions)?;
         }
         let Some(scanning) = &mut self.scan else { return Ok(()) };
         let Some(scan) = &mut scanning.scan else {
@@ -92,7 +92,7 @@ impl ScanWorkload {
                 Some(Ok(scan)) => {
                     scanning.scan = Some(scan);
                     let txn =
-                        advance(records.versions.latest(), session.map(|own| own.id().lease()));
+                        advance(journal.versions.latest(), session.map(|own| own.id().lease()));
                     self.write = Some(match session {
                         Some(session) => session.txn(txn),
                         None => at.client.txn(txn),
@@ -109,7 +109,7 @@ impl ScanWorkload {
                 Poll::Ready(Some(Ok(child))) => scanning.found.push(child),
                 // A scan may fail under faults. Only a complete one is checked.
                 Poll::Ready(Some(Err(_))) => break Ok(()),
-                Poll::Ready(None) => break scanning.check(zxid, &mut records.versions),
+                Poll::Ready(None) => break scanning.check(zxid, &mut journal.versions),
             }
         };
         self.scan = None;

@@ -19,7 +19,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::{expiry::Lifetime, records::Records};
+use super::{expiry::Lifetime, journal::Journal};
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Subtrees {
         }
     }
 
-    pub(super) fn poll(&mut self, records: &mut Records, client: &Client) {
+    pub(super) fn poll(&mut self, journal: &mut Journal, client: &Client) {
         if let Some(answer) = self.bounding.as_mut().and_then(Completion::try_take) {
             self.bounding = None;
             self.bounded = answer.is_ok();
@@ -101,7 +101,7 @@ impl Subtrees {
                 (Step::Remade, client.txn(planted(&subtree.path, CreateMode::Persistent)))
             }
             // The child is persistent, so it must stay whatever happens to the session.
-            Step::Remade => return records.lifetimes.push(stays(&subtree.path, written.zxid)),
+            Step::Remade => return journal.lifetimes.push(stays(&subtree.path, written.zxid)),
         };
         self.subtree = Some(subtree);
     }

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-use super::records::Records;
+use super::journal::Journal;
 
 /// The transactions in flight.
 #[derive(Debug, Default)]
@@ -34,15 +34,15 @@ impl TxnWorkload {
         &mut self,
         client: &Client,
         session: Option<&Session>,
-        records: &mut Records,
+        journal: &mut Journal,
         rng: &mut Rng,
     ) {
         if self.out.len() >= IN_FLIGHT_MAX {
             return;
         }
-        let transaction = draw(records, rng);
+        let transaction = draw(journal, rng);
         let txn = submitted(&transaction);
-        let entry = records.transactions.begin(transaction);
+        let entry = journal.transactions.begin(transaction);
         let write = match session {
             Some(session) => session.txn(txn),
             None => client.txn(txn),
@@ -55,21 +55,21 @@ impl TxnWorkload {
     }
 
     /// Collects responses, and returns the transactions that took effect.
-    pub(super) fn poll(&mut self, records: &mut Records) -> Vec<Written> {
+    pub(super) fn poll(&mut self, journal: &mut Journal) -> Vec<Written> {
         let mut made = Vec::new();
         self.out.retain_mut(|(entry, write)| {
             let Some(answer) = write.try_take() else {
                 return true;
             };
-            records.answered += 1;
+            journal.answered += 1;
             // A transaction ends with a result, or with `None` if its outcome is unknown. One that
             // was not accepted has had no effect, and leaves the history.
             match &answer {
-                Ok(written) => records.transactions.end(*entry, done(&written.outcome)),
-                Err(error) if error.outcome_unknown() => records.transactions.end(*entry, None),
+                Ok(written) => journal.transactions.end(*entry, done(&written.outcome)),
+                Err(error) if error.outcome_unknown() => journal.transactions.end(*entry, None),
                 Err(error) => match refused(error) {
-                    Some(told) => records.transactions.end(*entry, Some(told)),
-                    None => records.transactions.refused(*entry),
+                    Some(told) => journal.transactions.end(*entry, Some(told)),
+                    None => journal.transactions.refused(*entry),
                 },
             }
             made.extend(answer);
@@ -81,13 +81,13 @@ impl TxnWorkload {
 
 /// Generates a transaction, usually over two znodes. Versions are guessed below 4, and are often
 /// right because deletions keep them low.
-fn draw(records: &mut Records, rng: &mut Rng) -> Transaction {
+fn draw(journal: &mut Journal, rng: &mut Rng) -> Transaction {
     let one = rng.below(NODES) as usize;
     let other = rng.below(NODES) as usize;
     let version = |rng: &mut Rng| rng.below(4);
     let mut value = || {
-        records.next_value += 1;
-        records.next_value
+        journal.next_value += 1;
+        journal.next_value
     };
     let set = |value| Operation::Set { value, expected: None };
     match rng.below(10) {

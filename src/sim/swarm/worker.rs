@@ -2,7 +2,7 @@
 //!
 //! A `Worker` is the core workload of one process, whichever kind of client that has. (It is
 //! unrelated to `ClientKind::Worker`.) It holds a session, drives the smaller workloads of the
-//! neighboring modules, and records what it is told in the shared `Records`.
+//! neighboring modules, and records what it is told in the shared `Journal`.
 //!
 //! A *register* is one of the znodes `/register-N`, which all workers read and write, and whose
 //! history must be linearizable. The worker's watch covers the whole tree, and resumes after a
@@ -13,8 +13,8 @@
 //! (`views`).
 //!
 //! `at` is the process that is being polled, and its `life` is the number of its starts.
-//! `rng.chance` takes parts per million. In runs with `Records::marks`, the watch requests progress
-//! notifications and has little credit. `Records::over` is set when the run is ending.
+//! `rng.chance` takes parts per million. In runs with `Journal::marks`, the watch requests progress
+//! notifications and has little credit. `Journal::over` is set when the run is ending.
 
 mod session;
 
@@ -47,9 +47,9 @@ use super::{
     acl::AclReader,
     contender::{Contender, Resource},
     expiry::{ExpiryWorkload, LEASED},
+    journal::{Journal, QUEUE, watch_of},
     moving_client::MovingClient,
     queue::Queue,
-    records::{QUEUE, Records, watch_of},
     scans::ScanWorkload,
     subtrees::{QUOTA_ROOT, Subtrees},
     transactions::TxnWorkload,
@@ -61,7 +61,7 @@ pub(super) struct Worker {
     node: NodeId,
     /// The name of the worker's watch.
     name: String,
-    records: Rc<RefCell<Records>>,
+    journal: Rc<RefCell<Journal>>,
     /// The pending creations of the parent znodes.
     setup: Vec<Completion<Written>>,
     /// Whether the parent znodes exist.
@@ -114,11 +114,11 @@ enum Watching {
 }
 
 impl Worker {
-    pub(super) fn new(node: NodeId, records: Rc<RefCell<Records>>) -> Self {
+    pub(super) fn new(node: NodeId, journal: Rc<RefCell<Journal>>) -> Self {
         Self {
             node,
             name: watch_of(node),
-            records,
+            journal,
             setup: Vec::new(),
             ready: false,
             next_at: Duration::ZERO,
@@ -173,7 +173,7 @@ impl Worker {
             for resource in RESOURCES {
                 let name = format!("{}.{}", at.node, at.life);
                 let contender = Rc::new(RefCell::new(Contender::new(name, resource)));
-                self.records.borrow_mut().add_contender(resource.path, &contender);
+                self.journal.borrow_mut().add_contender(resource.path, &contender);
                 self.contenders.push((resource, contender));
             }
         }
@@ -181,13 +181,13 @@ impl Worker {
 
     /// Registers the watch whenever there is none, and passes its deliveries to the checker.
     fn watch(&mut self, at: &mut Instance<'_>) {
-        let mut records = self.records.borrow_mut();
+        let mut journal = self.journal.borrow_mut();
         let mut context = Context::from_waker(Waker::noop());
         self.watch = match std::mem::replace(&mut self.watch, Watching::Not) {
             Watching::Not => {
-                let from = records.resume.get(&self.node).copied();
+                let from = journal.resume.get(&self.node).copied();
                 let filter = Filter::Subtree(Path::root());
-                let watch = if records.marks {
+                let watch = if journal.marks {
                     let progress_ticks = NonZeroU32::new(MARK_TICKS);
                     Watch { progress_ticks, ..Watch::of(filter, CREDIT) }
                 } else {
@@ -200,12 +200,12 @@ impl Worker {
                 None => Watching::Arming(arming, from),
                 Some(Ok(watcher)) => {
                     let now = watcher.view().zxid();
-                    records.watches.armed(&self.name, from.unwrap_or(now));
+                    journal.watches.armed(&self.name, from.unwrap_or(now));
                     Watching::On(Box::new(watcher), now)
                 }
                 Some(Err(_)) => {
                     // The zxid to resume from is no longer retained, or not reached yet.
-                    records.resume.remove(&self.node);
+                    journal.resume.remove(&self.node);
                     Watching::Not
                 }
             },
@@ -213,22 +213,22 @@ impl Worker {
                 match watcher.poll_next(&mut context) {
                     Poll::Pending => break Watching::On(watcher, current),
                     Poll::Ready(Some(Ok(changes))) => {
-                        records.resume.insert(self.node, changes.zxid);
-                        if let Err(why) = records.watches.told(&self.name, &changes) {
-                            records.broken("watches", why);
+                        journal.resume.insert(self.node, changes.zxid);
+                        if let Err(why) = journal.watches.told(&self.name, &changes) {
+                            journal.broken("watches", why);
                         }
                         if self.views.len() < IN_FLIGHT_MAX && at.rng.chance(50_000) {
                             self.views.push((changes.zxid, at.client.view()));
                         }
                         // This request reaches the member after any credit that was just returned.
-                        if records.marks && at.rng.chance(200_000) {
+                        if journal.marks && at.rng.chance(200_000) {
                             watcher.ask_progress();
                         }
                     }
                     // The watch has ended, as when its position has left the history. The next one
                     // starts from the present.
                     Poll::Ready(_) => {
-                        records.resume.remove(&self.node);
+                        journal.resume.remove(&self.node);
                         break Watching::Not;
                     }
                 }
@@ -237,49 +237,49 @@ impl Worker {
     }
 
     /// Checks that the watch delivered a write before this member's response to it.
-    fn shown(&self, records: &mut Records, written: &Written) {
+    fn shown(&self, journal: &mut Journal, written: &Written) {
         let zxid = match &written.outcome {
             Outcome::Set { stat } => stat.mzxid,
             Outcome::Created { stat, .. } => stat.czxid,
             _ => return,
         };
-        records.watches.acknowledged(zxid);
+        journal.watches.acknowledged(zxid);
         // The client that moves between members must see this write in its later reads.
-        records.client_position.last_write = records.client_position.last_write.max(zxid);
+        journal.client_position.last_write = journal.client_position.last_write.max(zxid);
         let caught_up = match &self.watch {
             // A watch with little credit may run out of it, and then delivers after the response.
-            _ if records.marks => false,
+            _ if journal.marks => false,
             // A watch that still replays the history may lag behind the responses.
             Watching::On(_, current) => {
-                records.resume.get(&self.node).is_some_and(|resume| resume > current)
+                journal.resume.get(&self.node).is_some_and(|resume| resume > current)
             }
             _ => false,
         };
         if caught_up {
-            if let Err(why) = records.watches.shown(&self.name, zxid) {
-                records.broken("events first", why);
+            if let Err(why) = journal.watches.shown(&self.name, zxid) {
+                journal.broken("events first", why);
             }
         }
     }
 
     /// Collects the responses that have arrived, and records or checks each.
     fn take_answers(&mut self) {
-        let records = Rc::clone(&self.records);
-        let records = &mut *records.borrow_mut();
+        let journal = Rc::clone(&self.journal);
+        let journal = &mut *journal.borrow_mut();
         let mut written = Vec::new();
         self.writes.retain_mut(|(entry, register, write)| {
             let Some(answer) = write.try_take() else {
                 return true;
             };
-            records.answered += 1;
+            journal.answered += 1;
             match seen(answer.as_ref().map(|written| match &written.outcome {
                 Outcome::Set { stat } => Seen::Set(stat.version),
                 _ => Seen::Done,
             })) {
-                Some(seen) => records.linear.end(*entry, seen),
-                None => records.linear.refused(*entry),
+                Some(seen) => journal.linear.end(*entry, seen),
+                None => journal.linear.refused(*entry),
             }
-            records.fresh = *register;
+            journal.fresh = *register;
             written.extend(answer);
             false
         });
@@ -287,13 +287,13 @@ impl Worker {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            records.answered += 1;
+            journal.answered += 1;
             let number = |data: &[u8]| String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX);
             let found = |(data, stat): &(Bytes, Stat)| Seen::Found(number(data), stat.version);
             match seen(answer.as_ref().map(found)) {
                 // A read without a result constrains nothing, so the history leaves it out.
-                Some(Seen::Unknown) | None => records.linear.refused(*entry),
-                Some(seen) => records.linear.end(*entry, seen),
+                Some(Seen::Unknown) | None => journal.linear.refused(*entry),
+                Some(seen) => journal.linear.end(*entry, seen),
             }
             false
         });
@@ -301,13 +301,13 @@ impl Worker {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            records.answered += 1;
+            journal.answered += 1;
             if let Ok(answer) = answer {
                 if answer.zxid < self.local_zxid {
                     let then = self.local_zxid;
                     let now = answer.zxid;
                     let why = format!("reads at {} go back: {then}, {now}", self.node);
-                    records.broken("local reads", why);
+                    journal.broken("local reads", why);
                 }
                 self.local_zxid = self.local_zxid.max(answer.zxid);
             }
@@ -319,26 +319,26 @@ impl Worker {
             };
             if let Some(view) = answer.ok().filter(|view| view.zxid() < *told) {
                 let why = format!("{told} was delivered, but the view is at {}", view.zxid());
-                records.broken("views", why);
+                journal.broken("views", why);
             }
             false
         });
         if let Some(queue) = &mut self.queue {
-            written.extend(queue.poll(records));
+            written.extend(queue.poll(journal));
         }
-        written.extend(self.txn_workload.poll(records));
-        if let Err(why) = self.acl_reader.poll(records) {
-            records.broken("rights", why);
+        written.extend(self.txn_workload.poll(journal));
+        if let Err(why) = self.acl_reader.poll(journal) {
+            journal.broken("rights", why);
         }
         for written in written {
-            self.shown(records, &written);
+            self.shown(journal, &written);
         }
     }
 
     /// Makes a random request. The ranges of `what` are the shares of the workloads, in percent.
     fn submit(&mut self, at: &mut Instance<'_>) {
-        let mut records = self.records.borrow_mut();
-        if records.over {
+        let mut journal = self.journal.borrow_mut();
+        if journal.over {
             return;
         }
         let register = at.rng.below(REGISTERS);
@@ -349,25 +349,25 @@ impl Worker {
             _ => None,
         };
         match what {
-            0 => self.scans.submit(&records, at),
+            0 => self.scans.submit(&journal, at),
             1..30 if self.reads.len() < IN_FLIGHT_MAX => {
                 // Half of the reads go to `fresh`, the register whose write was answered last,
                 // because a stale read is most likely to miss that write.
-                let register = if at.rng.chance(500_000) { records.fresh } else { register };
+                let register = if at.rng.chance(500_000) { journal.fresh } else { register };
                 let path: Path = format!("/register-{register}").parse().expect("valid");
-                let entry = records.linear.begin(register, Operation::Read);
+                let entry = journal.linear.begin(register, Operation::Read);
                 self.reads.push((entry, at.client.get(&path, Consistency::Linearizable)));
             }
-            30..34 => self.moving_client.read(&records, at),
+            30..34 => self.moving_client.read(&journal, at),
             34..40 if self.local.len() < IN_FLIGHT_MAX => {
                 self.local.push(at.client.read(ReadOp::Exists(path), Consistency::Local));
             }
             40..57 => {
                 if let Some((queue, session)) = self.queue.as_mut().zip(session) {
                     match what {
-                        40 => queue.push_large(session, &mut records.queued),
+                        40 => queue.push_large(session, &mut journal.queued),
                         // The 0 is the item's padding, in bytes.
-                        _ => queue.push(session, 0, &mut records.queued),
+                        _ => queue.push(session, 0, &mut journal.queued),
                     }
                 }
             }
@@ -375,13 +375,13 @@ impl Worker {
             59 => self.subtrees.submit(session, at),
             60..68 => {
                 let session = session.filter(|_| at.rng.chance(500_000));
-                self.txn_workload.submit(at.client, session, &mut records, at.rng);
+                self.txn_workload.submit(at.client, session, &mut journal, at.rng);
             }
-            68..71 => self.expiry.submit(session, &mut records, at),
-            71..78 => self.acl_reader.submit(at.client, session, &mut records, at.rng),
+            68..71 => self.expiry.submit(session, &mut journal, at),
+            71..78 => self.acl_reader.submit(at.client, session, &mut journal, at.rng),
             78..100 if self.writes.len() < IN_FLIGHT_MAX => {
-                records.next_value += 1;
-                let value = records.next_value;
+                journal.next_value += 1;
+                let value = journal.next_value;
                 // A version below 4 is often right, because deletions keep the versions low.
                 let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
                 let operation = match at.rng.below(100) {
@@ -389,7 +389,7 @@ impl Worker {
                     15..20 => Operation::Delete { expected },
                     _ => Operation::Set { value, expected },
                 };
-                let entry = records.linear.begin(register, operation);
+                let entry = journal.linear.begin(register, operation);
                 // With or without a session.
                 let session = session.filter(|_| at.rng.chance(500_000));
                 let data = value.to_string();
@@ -412,10 +412,10 @@ impl Worker {
 impl Application for Worker {
     fn poll(&mut self, at: &mut Instance<'_>) {
         self.work(at);
-        let mut records = self.records.borrow_mut();
-        if records.over {
+        let mut journal = self.journal.borrow_mut();
+        if journal.over {
             // This tells the end of the run which request the worker still waits for.
-            records.open.insert(self.node, self.awaited());
+            journal.open.insert(self.node, self.awaited());
         }
     }
 }
@@ -451,11 +451,11 @@ impl Worker {
         self.watch(at);
         self.watch_in_session();
         {
-            let mut records = self.records.borrow_mut();
-            self.moving_client.poll(&mut records, at);
-            self.abandoned.poll(&mut records, at);
-            self.expiry.poll(&mut records, at);
-            self.subtrees.poll(&mut records, at.client);
+            let mut journal = self.journal.borrow_mut();
+            self.moving_client.poll(&mut journal, at);
+            self.abandoned.poll(&mut journal, at);
+            self.expiry.poll(&mut journal, at);
+            self.subtrees.poll(&mut journal, at.client);
         }
         self.take_answers();
         self.keep_session(at);
@@ -466,11 +466,11 @@ impl Worker {
             SessionState::Open(session, _) => Some(session),
             _ => None,
         };
-        let scanned = self.scans.poll(session, &mut self.records.borrow_mut(), at);
+        let scanned = self.scans.poll(session, &mut self.journal.borrow_mut(), at);
         if let Err(why) = scanned {
-            self.records.borrow_mut().broken("scans", why);
+            self.journal.borrow_mut().broken("scans", why);
         }
-        let over = self.records.borrow().over;
+        let over = self.journal.borrow().over;
         for (resource, contender) in &self.contenders {
             let mut contender = contender.borrow_mut();
             // At the end of the run, a contender gets no session, and so makes no new attempt.
@@ -478,15 +478,15 @@ impl Worker {
             // `contested` has the holders compared after this step. They cannot change in a step in
             // which no contender may hold its lock.
             if contender.may_hold() {
-                self.records.borrow_mut().contested = true;
+                self.journal.borrow_mut().contested = true;
             }
             for (zxid, token) in done {
-                self.records.borrow_mut().wrote(resource.path, zxid, token);
+                self.journal.borrow_mut().wrote(resource.path, zxid, token);
             }
         }
         if at.now >= self.next_at {
             self.submit(at);
-            let pace = self.records.borrow().pace;
+            let pace = self.journal.borrow().pace;
             self.next_at = at.now + at.rng.exponential(pace);
         }
     }

@@ -64,7 +64,7 @@ fn a_snapshot_window_crosses_a_saturated_link_without_loss() {
         let link = Link { delay: Duration::ZERO, pause: Duration::from_millis(5) };
         sender.transport.connect(node(2), relay(&receiver, link)).expect("a valid address");
         until("connected", || sender.peer(2).connected);
-        // These 10 MiB exceed a *snapshot window*, the at most 8 MiB of a snapshot that are in
+        // These 10 MiB exceed a *chunk window*, the at most 8 MiB of a snapshot that are in
         // flight. They take over 3 s at 16 KiB per 5 ms.
         for number in 0..160 {
             sender.send(2, vec![number; 64 << 10]);

@@ -317,7 +317,7 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     let at = last_batch(&bytes);
     // The second sector of the last batch was never written.
     file.write_at(&[0; 512], at as u64 + 512).expect("torn");
-    // A torn batch was never synced, so the watermark, the record of the last synced batch in the
+    // A torn batch was never synced, so the watermark, the note of the last synced batch in the
     // lock file, would not include it.
     fs.remove(&path.join("LOCK")).expect("it is there");
     let (wal, restored) = open_in(Arc::clone(&fs), &path).expect("a torn tail");

@@ -298,8 +298,8 @@ fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     wal.persist(&write).expect_err("it is too large");
     assert!(wal.skip_snapshot());
     wal.persist(&write).expect("the record has room");
-    // If the write also installs the snapshot, the record may declare the snapshot's state to be
-    // correct, and must not be written without it.
+    // If the write also installs the snapshot, the local record may declare the snapshot's state to
+    // be correct, and must not be written without it.
     write.snapshot.extend(install);
     wal.persist(&write).expect_err("it is too large");
     assert!(!wal.skip_snapshot());

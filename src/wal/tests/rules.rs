@@ -9,7 +9,7 @@
 //! With `open_small`, a segment holds 15 small writes, or *batches*. `entries(indexes, term)` is a
 //! write of entries, and `HardState::new` takes the term, the vote and the commit index.
 //! `staged(index, term, data)` writes a snapshot, and `installed` also makes it the current one,
-//! with the entries `Kept` or `Reset` (discarded). `local` is the member's own record, which is
+//! with the entries `Kept` or `Reset` (discarded). `local` is the member's local record, which is
 //! opaque to the log. `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and
 //! `arm` replaces its faults, whose number selects the operation that is hit, counted from 1.
 

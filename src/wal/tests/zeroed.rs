@@ -1,6 +1,6 @@
 //! Acknowledged batches at the end of the log that are replaced by zeros, on a real disk.
 //!
-//! Zeros look like a batch that was never written. Only the *watermark*, the record of the last
+//! Zeros look like a batch that was never written. Only the *watermark*, the note of the last
 //! synced batch in the file `LOCK`, tells them apart, and `MemoryFs` does not keep it. An
 //! *ambiguous truncation* (`tail_cut`) removes a damaged last batch that may have been
 //! acknowledged.

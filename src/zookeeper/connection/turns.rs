@@ -28,19 +28,19 @@ pub(super) enum ListingAllowance {
 impl Connection {
     /// Makes each listing wait for [`start_listing`](Self::start_listing).
     pub(crate) fn with_listings_in_turn(self) -> Self {
-        let listing_permit = if Mutant::TurnsUnbounded.active() {
+        let listing_allowance = if Mutant::TurnsUnbounded.active() {
             ListingAllowance::Any
         } else {
             ListingAllowance::None
         };
-        Self { listing_permit, ..self }
+        Self { listing_allowance, ..self }
     }
 
     /// Returns whether the next request is a listing that only waits for its turn: its packet is
     /// complete (`complete_bytes`), and no limit of the connection holds it back
     /// (`takes_requests`).
     pub(crate) fn awaits_listing(&self) -> bool {
-        self.listing_permit == ListingAllowance::None
+        self.listing_allowance == ListingAllowance::None
             && self.complete_bytes > 0
             && self.phase == Phase::Serving
             && self.takes_requests()
@@ -50,10 +50,10 @@ impl Connection {
     /// Submits the listing that waits for its turn, and the requests up to the next listing.
     pub(crate) fn start_listing(&mut self, watches: &mut Watches, now: Duration) {
         self.now = now;
-        self.listing_permit = ListingAllowance::One;
+        self.listing_allowance = ListingAllowance::One;
         self.advance(watches, now);
         // The turn ends here, whether or not `advance` has used it.
-        self.listing_permit = ListingAllowance::None;
+        self.listing_allowance = ListingAllowance::None;
     }
 
     /// Makes further writes wait until [`release_writes`](Self::release_writes). Returns the

@@ -185,7 +185,7 @@ fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).expect("after 1970").as_secs()
 }
 
-/// The flag that each record must have (docs/design/schedules.md, "The record of outcomes").
+/// The flag that each record must have (docs/design/schedules.md, "The list of outcomes").
 const FLAGS: [(&str, u8); 4] =
     [("/dropped", 8), ("/backdated", 16), ("/rolled-back", 32), ("/untried", 64)];
 /// The position of the byte with the flags in the data of `quorate-outcomes`.

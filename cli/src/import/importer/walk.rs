@@ -15,16 +15,16 @@ use super::{
     progress::{REPORT_INTERVAL, say},
 };
 
-/// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
-/// the children to visit next, and may be called again for a znode after a lost connection.
-/// If a znode cannot be visited, `give_up` gets its path and the last error, and its descendants
-/// are skipped.
+/// Visits every znode from `root` down, at most `concurrency` at a time. `visit` returns the names
+/// of the children to visit next, and may be called again for a znode after a lost connection. If a
+/// znode cannot be visited, `give_up` gets its path and the last error, and its descendants are
+/// skipped.
 ///
 /// At most one list of children is held per level and per visit in flight, so the tree may be
 /// larger than memory as long as each list fits.
 pub(crate) fn walk(
     verb: &str,
-    (root, window): (&str, usize),
+    (root, concurrency): (&str, usize),
     visit: impl Fn(&str) -> Result<Vec<String>, Error> + Sync,
     give_up: impl Fn(&str, Error) + Sync,
 ) {
@@ -33,7 +33,7 @@ pub(crate) fn walk(
     // the server's limit on packets and thereby close the connection.
     let exclusion = RwLock::new(());
     thread::scope(|scope| {
-        for _ in 0..window {
+        for _ in 0..concurrency {
             scope.spawn(|| {
                 while let Some(path) = walk.next() {
                     let children =

@@ -286,7 +286,7 @@ impl Lead {
 struct Failures {
     count: u32,
     /// The service of the last term, if that has failed. It is kept for the next term, because its
-    /// session's record, the ephemeral znode that describes it for `quorate jobs`, may be the only
+    /// session's report, the ephemeral znode that describes it for `quorate jobs`, may be the only
     /// trace of the failure: an ACL or a quota can keep the failure from getting its own znode.
     service: Option<Service>,
 }

@@ -129,10 +129,10 @@ pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The highest value that `Limits::subtree_nodes_max` allows. ZooKeeper's protocol cannot delete a
 /// subtree, so for its clients this only limits the size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
-/// The ratio of a session's window, the bytes of its unacknowledged replies, to the packet size.
-/// The results of one transaction may fill half of the window, and so the size of 16 packets. That
-/// suffices for a packet full of deletions: each takes 19 bytes, and its result counts as 192, or
-/// about ten times as much.
+/// The ratio of a session's reply window, the bytes of its unacknowledged replies, to the packet
+/// size. The results of one transaction may fill half of the window, and so the size of 16 packets.
+/// That suffices for a packet full of deletions: each takes 19 bytes, and its result counts as 192,
+/// or about ten times as much.
 const WINDOW_PER_PACKET: usize = 32;
 /// The timeout of each step of the first update. Without a quorum, the server must still start.
 const FIRST_UPDATE_STEP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
-//! The instances with their claims, and the clients with their load. A *record* is the znode in
+//! The instances with their claims, and the clients with their load. A *report* is the znode in
 //! which a session publishes the name of its instance.
 //!
-//! A *survey* is one reading of all jobs and records. The number passed to `format::text` is the
+//! A *survey* is one reading of all jobs and reports. The number passed to `format::text` is the
 //! length at which a text is cut, for readability only.
 
 use std::collections::BTreeMap;
@@ -55,12 +55,12 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
             // The commands are offered once the filter has selected a single instance.
             @if let [(session, _)] = rows {
                 ul.commands {
-                    @if let Some(record) = instances.record(*session) {
+                    @if let Some(report) = instances.report(*session) {
                         li {
                             span { "Move its work away" }
                             // After `--`, a name that starts with a hyphen is not taken for an
                             // option.
-                            (command(&["drain", "--", &record.name]))
+                            (command(&["drain", "--", &report.name]))
                         }
                     }
                     li {
@@ -83,7 +83,7 @@ pub(in crate::ui) fn render(survey: &Survey, latest: &Latest, query: &Query) -> 
 /// Returns the jobs of each session that has published its name, holds a job or waits for a job.
 fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
     let mut sessions: BTreeMap<SessionId, Work<'_>> =
-        survey.instances.records().map(|(session, _)| (session, Work::default())).collect();
+        survey.instances.reports().map(|(session, _)| (session, Work::default())).collect();
     for job in &survey.jobs {
         for (session, claims) in job.holders_by_session() {
             let Some(session) = session else { continue };
@@ -103,7 +103,7 @@ fn work(survey: &Survey) -> BTreeMap<SessionId, Work<'_>> {
 }
 
 fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
-    let record = survey.instances.record(session);
+    let report = survey.instances.report(session);
     // A marker is the znode that `quorate drain` creates for an instance.
     let is_drained = |name: &str| survey.markers.iter().any(|marker| marker.name == name);
     html! {
@@ -113,7 +113,7 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
                     (survey.instances.label(Some(session)))
                 }
                 @if work.is_stalled { " " span.badge.bad { "stalled" } }
-                @if record.is_some_and(|record| is_drained(&record.name)) {
+                @if report.is_some_and(|report| is_drained(&report.name)) {
                     " " span.badge.notice { "drained" }
                 }
             }
@@ -131,8 +131,8 @@ fn row(session: SessionId, work: &Work<'_>, survey: &Survey) -> Markup {
                 }
             }
             td { (work.waits) }
-            td { (record.map(|record| format::duration(record.ttl)).unwrap_or_default()) }
-            td { (record.map(|record| format::text(&record.version, 20)).unwrap_or_default()) }
+            td { (report.map(|report| format::duration(report.ttl)).unwrap_or_default()) }
+            td { (report.map(|report| format::text(&report.version, 20)).unwrap_or_default()) }
             td.path { (session) }
         }
     }

@@ -67,8 +67,8 @@ fn matches(job: &Job, survey: &Survey, filter: &str) -> bool {
             claim.session.is_some_and(|session| survey.instances.matches(session, filter))
                 || survey
                     .instances
-                    .record_of(claim)
-                    .is_some_and(|record| record.name.contains(filter))
+                    .report_of(claim)
+                    .is_some_and(|report| report.name.contains(filter))
         })
 }
 

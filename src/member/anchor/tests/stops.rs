@@ -507,14 +507,15 @@ fn a_last_voter_without_disk_space_closes_in_time_unless_a_successor_has_the_tre
         [Successor::Missing, Successor::Waiting, Successor::Joined, Successor::CaughtUp];
     for successor in successors {
         for (is_full, shortage) in [(true, None), (false, Some(shortage))] {
-            // A stalled leader commits nothing, which restarts the wait for a successor.
-            for is_stalled in [false, true] {
-                let case = format!("{successor:?}, full: {is_full}, stalled: {is_stalled}");
+            // A leader whose commit is overdue commits nothing, which restarts the wait for a
+            // successor.
+            for is_commit_overdue in [false, true] {
+                let case = format!("{successor:?}, full: {is_full}, stalled: {is_commit_overdue}");
                 let mut voter = Instance::voter_with_leader(Some(1));
                 voter.member().is_last_voter = true;
                 voter.member().successor = successor;
                 voter.member().status.disk.is_full = is_full;
-                voter.member().status.is_stalled = is_stalled;
+                voter.member().status.is_commit_overdue = is_commit_overdue;
                 voter.protocol.set_space_shortage(shortage);
                 voter.protocol.leave(Patience::DEFAULT, voter.now);
                 voter.run(19);

@@ -55,7 +55,7 @@ fn only_a_leader_that_commits_under_the_new_rules_replaces_a_missing_or_spent_of
         for (change, may_offer) in [
             (unchanged, true),
             (|status| status.leader = NodeId::new(2), false),
-            (|status| status.is_stalled = true, false),
+            (|status| status.is_commit_overdue = true, false),
             (|status| status.release = Release::V0_7, false),
         ] {
             let mut voter = Instance::with_offer(Some(1), offer);
@@ -116,9 +116,10 @@ fn a_leader_demotes_a_partner_that_keeps_up_beside_an_unused_win() {
         status.members.insert(partner, MemberEntry::new(true, None));
         status.synced.extend(is_synced.then_some(partner));
         assert_eq!(leader.protocol.partner_beside_unused_win(&status), demotes.then_some(partner));
-        for in_trouble in
-            [Status { is_stalled: true, ..status.clone() }, Status { tie: Some(ID), ..status }]
-        {
+        for in_trouble in [
+            Status { is_commit_overdue: true, ..status.clone() },
+            Status { tie: Some(ID), ..status },
+        ] {
             assert_eq!(leader.protocol.partner_beside_unused_win(&in_trouble), None);
         }
     }

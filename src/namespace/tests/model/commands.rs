@@ -85,7 +85,7 @@ impl Random {
             len if self.one_in(50) => SessionId::new(1 + self.below(len * 9)).unwrap(),
             len => ids[self.below(len) as usize],
         };
-        // The model calls its record of a session a `Lease`.
+        // The model calls its state of a session a `Lease`.
         let lease = model.sessions.get(&session);
         let mut epoch = lease.map_or(1, |it| it.epoch);
         if self.one_in(20) {

@@ -1,8 +1,9 @@
 //! The model's sessions: opening, attaching, sequence numbers, closing and expiry.
 //!
-//! A `Lease` is the model's record of a session, and `granted` holds the additional leases. A
-//! session's *window* is its cached replies, which answer retries until the client acknowledges
-//! them. Every deadline counts from `base_us`, which is the clock plus a margin of one tick.
+//! A `Lease` is the model's state of a session, and `granted` holds the additional leases. A
+//! session's *reply window* is its cached replies, which answer retries until the client
+//! acknowledges them. Every deadline counts from `base_us`, which is the clock plus a margin of one
+//! tick.
 //!
 //! The model is a naive second implementation of the state machine. The `opener` of a session is
 //! the node and the boot that have opened it. `commit` ends a transaction with these changes, and
@@ -38,7 +39,7 @@ impl Model {
     /// a refusal, or the cached reply to a retry.
     ///
     /// `keeps` is the acknowledged number and the transaction of a command whose reply will be
-    /// cached. It is `None` for a close, which needs no room in the window.
+    /// cached. It is `None` for a close, which needs no room in the reply window.
     #[expect(clippy::result_large_err, reason = "a reply is what there is to tell")]
     pub(super) fn admit(
         &mut self,
@@ -69,9 +70,9 @@ impl Model {
         let Some((_, txn)) = keeps else {
             return Ok(());
         };
-        // The window must have room for the largest reply that the transaction can have. That is a
-        // fixed 192 bytes, plus the largest of these: half of the window if there are results of
-        // reads or of several operations, the size of the paths, and 4,096 bytes.
+        // The reply window must have room for the largest reply that the transaction can have. That
+        // is a fixed 192 bytes, plus the largest of these: half of the window if there are results
+        // of reads or of several operations, the size of the paths, and 4,096 bytes.
         let results = match txn.may_have_large_result() {
             true => self.parameters.window_bytes_max / 2,
             false => 0,

@@ -111,8 +111,8 @@ impl Model {
         Ok(Outcome::Txn { held, results })
     }
 
-    /// Fails if the results of reads or of several operations exceed half of a session's window of
-    /// cached replies. The window has separate room for the result of a single write.
+    /// Fails if the results of reads or of several operations exceed half of a session's reply
+    /// window of cached replies. The window has separate room for the result of a single write.
     fn check_results(&self, txn: &Txn, outcome: Outcome) -> Result<Outcome, OpError> {
         let (value, max) = (outcome_bytes(&outcome), self.parameters.window_bytes_max / 2);
         if txn.may_have_large_result() && value > max {

@@ -5,7 +5,7 @@
 //! when it is asked, *contacts* this one by itself, or *claims* to hold a name. Any report other
 //! than `Empty` is an *objection*. A *seed* is a further address at which to look for a cluster.
 //!
-//! The check gives a *permit* once each founder's name has recently led to a different empty
+//! The check gives an *approval* once each founder's name has recently led to a different empty
 //! process, and nothing has objected for the listening period. `found_at_once` skips the listening,
 //! but not the wait after an objection. The *holder* of a name is the process that has last
 //! answered at it or claimed it, and a name that alternates between holders is *shared*.
@@ -141,7 +141,7 @@ fn two_founders_are_two_processes_and_one_of_them_is_this_one() {
         for (founder, process) in ["a", "b"].into_iter().zip(processes) {
             check.answered(&name(founder), ProcessId(process), ReportedState::Empty, seconds(0));
         }
-        check.decide(seconds(0)).map(|permit| permit.founder)
+        check.decide(seconds(0)).map(|approval| approval.founder)
     };
     assert_eq!(answer([2, 1]), Ok(name("b")));
     assert_eq!(answer([1, 1]), Err(BootstrapWait::SameProcess(name("a"), name("b"))));
@@ -160,7 +160,7 @@ fn never_found_outranks_found_at_once_but_not_a_restore() {
 }
 
 #[test]
-fn a_permit_without_its_evidence_is_detected() {
+fn an_approval_without_its_evidence_is_detected() {
     const NOW: Duration = Duration::ZERO;
     let valid = || {
         let mut check = check(CheckOptions { found_at_once: true, ..OPTIONS });
@@ -170,7 +170,7 @@ fn a_permit_without_its_evidence_is_detected() {
     // Each corruption comes with a text that the reported violation must contain.
     assert_detected::<BootstrapCheck>(
         valid,
-        |check| check.check_permit(NOW),
+        |check| check.check_approval(NOW),
         &[
             ("HasMet", |check| check.contacted(&name("c"), ReportedState::Data, NOW)),
             ("OnlyJoins", |check| check.contacted(&name("c"), ReportedState::OnlyJoins, NOW)),

@@ -5,8 +5,8 @@
 //! `Hello`. A peer *agrees* if it has listed the same stores. It has *confirmed* if its `Hello`
 //! also says that it has seen this founder agree. A founder for which all others have confirmed
 //! completes the bootstrap, irrevocably. Until then it is not committed to anything. It confirms
-//! and completes only while the bootstrap check, which looks for an existing cluster, gives it a
-//! *permit*.
+//! and completes only while the bootstrap check, which looks for an existing cluster, gives it an
+//! *approval*.
 //!
 //! Setting `has_blocking_change` makes the node wait until the change is durable.
 //!
@@ -107,13 +107,13 @@ impl StoreIdentity {
         Ok(())
     }
 
-    /// Returns `true` if this member has a permit, and `founder` has reported the same stores.
+    /// Returns `true` if this member has an approval, and `founder` has reported the same stores.
     /// This is `false` while a change of the pins waits to be written.
     pub(crate) fn agrees(&self, founder: NodeId) -> bool {
-        self.is_permitted && !self.has_blocking_change && self.agreeing.contains(&founder)
+        self.is_approved && !self.has_blocking_change && self.agreeing.contains(&founder)
     }
 
-    /// Forgets the confirmation of a founder that may have lost its permit since.
+    /// Forgets the confirmation of a founder that may have lost its approval since.
     pub(crate) fn withdraw_confirmation(&mut self, founder: NodeId) {
         self.confirmed.remove(&founder);
     }
@@ -137,7 +137,7 @@ impl StoreIdentity {
     /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn try_complete_bootstrap(&mut self) {
         let Some(founders) = &self.founders else { return };
-        if self.is_past_bootstrap() || !self.is_permitted {
+        if self.is_past_bootstrap() || !self.is_approved {
             return;
         }
 
@@ -162,10 +162,10 @@ impl StoreIdentity {
         }
     }
 
-    /// Sets the result of the bootstrap check. Without a permit, a founder can still adopt a
+    /// Sets the result of the bootstrap check. Without an approval, a founder can still adopt a
     /// bootstrap that the others have completed with its store.
-    pub(crate) fn set_permitted(&mut self, is_permitted: bool) {
-        self.is_permitted = is_permitted;
+    pub(crate) fn set_approved(&mut self, is_approved: bool) {
+        self.is_approved = is_approved;
         self.try_complete_bootstrap();
     }
 

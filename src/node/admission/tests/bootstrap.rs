@@ -2,17 +2,17 @@
 //!
 //! A member *pins* the store and the boot of a peer by writing them to its *local record*, which
 //! `persist` makes durable. Founders bootstrap once each has durably pinned all stores, and has
-//! confirmed that to the others (`agrees`). A founder agrees only with a *permit*, which it gets
+//! confirmed that to the others (`agrees`). A founder agrees only with an *approval*, which it gets
 //! after listening for an existing cluster for 3 s, or 5 s if it is the only founder.
 //! `Waiting::Calls` means that it is merely listening. A founder that has *met* a cluster, that is,
 //! a process with data, *only joins* from then on. A *survivor* is a member of the cluster that a
 //! restore replaces. The *owner* of a node is the `Member` that runs it.
 //!
 //! The `Fixture` is member 1. `Fixture::founder()` is an empty founder of the members 1 to 3, and
-//! `restorer()` a sole founder with a backup of `OTHER_LINEAGE`. `open(config, record)` starts a
-//! boot from that local record. `numbered` makes it a server that *heals*, for which ids that are
-//! equal modulo 100 are one server. `dial(n)` gives it an address for member `n`, and `LONG`
-//! outlasts any listening.
+//! `restorer()` a sole founder with a backup of `OTHER_LINEAGE`. `open(config, local_record)`
+//! starts a boot from that local record. `numbered` makes it a server that *heals*, for which ids
+//! that are equal modulo 100 are one server. `dial(n)` gives it an address for member `n`, and
+//! `LONG` outlasts any listening.
 //!
 //! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
 //! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
@@ -64,11 +64,11 @@ fn founders_listen_before_they_bootstrap() {
     let mut fixture = Fixture::founder();
     fixture.run_with_agreement(Duration::from_secs(2));
     assert!(!fixture.admission.takes_part_in_raft());
-    assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::Calls));
+    assert_eq!(fixture.admission.waits_for_approval(), Some(Waiting::Calls));
 
     fixture.run_with_agreement(LONG);
     assert!(fixture.admission.takes_part_in_raft());
-    let reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    let reopened = Fixture::open(founding(&[1, 2, 3]), fixture.local_record);
     assert!(reopened.admission.takes_part_in_raft());
 }
 
@@ -76,9 +76,9 @@ fn founders_listen_before_they_bootstrap() {
 fn a_founder_that_restarts_before_the_bootstrap_still_records_when_it_became_a_member() {
     let mut first_boot = Fixture::founder();
     first_boot.run_with_agreement(Duration::from_secs(2));
-    assert!(!first_boot.admission.takes_part_in_raft() && first_boot.record.is_some());
+    assert!(!first_boot.admission.takes_part_in_raft() && first_boot.local_record.is_some());
 
-    let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.record);
+    let mut second_boot = Fixture::open(founding(&[1, 2, 3]), first_boot.local_record);
     // A store keeps the first time that is set. If the first boot had recorded one, although its
     // bootstrap was incomplete, this call would have no effect.
     second_boot.admission.identity.set_member_since_ms(9_000);
@@ -111,7 +111,7 @@ fn a_bootstrap_needs_durable_pins_and_every_confirmation() {
 }
 
 #[test]
-fn a_founder_without_a_permit_still_adopts_a_completed_bootstrap() {
+fn a_founder_without_an_approval_still_adopts_a_completed_bootstrap() {
     let mut fixture = Fixture::open(founding(&[1, 2, 3]).never_found(true), None);
     fixture.run_with_agreement(LONG);
     assert!(!fixture.admission.takes_part_in_raft());
@@ -129,9 +129,9 @@ fn the_data_of_a_cluster_forbids_a_bootstrap_even_after_a_restart() {
     assert_eq!(verdict, Ok(Verdict::Consumed));
     fixture.run_with_agreement(LONG);
     assert!(!fixture.admission.takes_part_in_raft());
-    assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
+    assert_eq!(fixture.admission.waits_for_approval(), Some(Waiting::LivingCluster(id(8))));
 
-    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.local_record);
     reopened.run_with_agreement(LONG);
     assert!(!reopened.admission.takes_part_in_raft());
 }
@@ -144,7 +144,7 @@ fn an_unverified_contact_only_delays_the_bootstrap() {
     // data.
     assert!(fixture.receive(&frame(8, boot(8, 1), traffic())).0.is_err());
     fixture.run_with_agreement(Duration::from_secs(2));
-    assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
+    assert_eq!(fixture.admission.waits_for_approval(), Some(Waiting::LivingCluster(id(8))));
 
     fixture.run_with_agreement(LONG);
     assert!(fixture.admission.takes_part_in_raft());
@@ -262,7 +262,7 @@ fn a_probe_delays_a_bootstrap_unless_its_sender_could_join_the_new_cluster() {
     ] {
         let mut fixture = Fixture::open(founding(&[1]), None);
         fixture.receive_all(&[probing(8, probe)]);
-        assert_eq!(fixture.admission.waits_for_permit(), Some(wait), "{name}");
+        assert_eq!(fixture.admission.waits_for_approval(), Some(wait), "{name}");
     }
 }
 
@@ -275,7 +275,7 @@ fn a_frame_for_another_id_of_the_server_delays_a_bootstrap_but_not_a_restore() {
         let mut fixture = numbered(fixture);
         // Only an existing cluster could know 201, another id of server 1.
         fixture.receive_all(&[Frame { to: id(201), ..plain(2, 2, 1) }]);
-        assert_eq!(fixture.admission.waits_for_permit(), Some(wait));
+        assert_eq!(fixture.admission.waits_for_approval(), Some(wait));
         fixture.pass(LONG);
         assert!(fixture.admission.takes_part_in_raft());
     }
@@ -292,7 +292,7 @@ fn only_a_cluster_with_a_leader_delays_a_restore() {
     ] {
         let mut fixture = Fixture::restorer();
         fixture.receive_all(&[probing(8, probe)]);
-        assert_eq!(fixture.admission.waits_for_permit(), Some(wait), "{name}");
+        assert_eq!(fixture.admission.waits_for_approval(), Some(wait), "{name}");
     }
 }
 
@@ -351,7 +351,7 @@ fn a_founder_that_is_rejected_as_wiped_never_bootstraps() {
     assert_eq!(describe(&fixture.receive_all(&[frame(2, boot(2, 1), wiped)])), "end as Wiped");
     fixture.persist();
 
-    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.local_record);
     reopened.run_with_agreement(LONG);
     assert!(!reopened.admission.takes_part_in_raft());
 }
@@ -394,7 +394,7 @@ fn a_member_with_data_does_not_record_that_it_has_met_a_cluster() {
     for frame in [probing(8, probe(OTHER_LINEAGE)), greeting(8, 8, 1, member_hello(9))] {
         let mut fixture = Fixture::sole_voter();
         fixture.receive_all(&[frame]);
-        assert!(!fixture.admission.has_record());
+        assert!(!fixture.admission.has_local_record());
     }
 }
 
@@ -444,7 +444,7 @@ fn a_bootstrap_is_logged_once_and_as_a_warning_if_a_member_was_silent() {
         fixture.persist();
         assert_eq!(log.levels_of(BOOTSTRAP_MESSAGE), [level]);
 
-        Fixture::open(config(), fixture.record).tick();
+        Fixture::open(config(), fixture.local_record).tick();
         assert_eq!(log.levels_of(BOOTSTRAP_MESSAGE), [level]);
     }
 }
@@ -460,7 +460,7 @@ fn an_objection_is_logged_once() {
 
 #[cfg(feature = "tcp")]
 #[test]
-fn a_bootstrap_that_the_owner_has_permitted_is_left_for_the_owner_to_log() {
+fn a_bootstrap_that_the_owner_has_approved_is_left_for_the_owner_to_log() {
     let log = LogCapture::default();
     let config = founding(&[1]).checked_by_owner(true).logger(log.logger());
     let mut fixture = Fixture::open(config, None);

@@ -168,7 +168,7 @@ fn an_ignored_caller_forbids_a_bootstrap_if_it_knows_the_server_and_otherwise_de
     for (body, is_forbidden) in [(Body::Hello(member_hello(9)), true), (traffic(), false)] {
         let mut fixture = numbered(Fixture::open(founding(&[1]), None));
         fixture.receive_all(&[frame(8, boot(8, 1), body)]);
-        assert_eq!(fixture.admission.waits_for_permit(), Some(Waiting::LivingCluster(id(8))));
+        assert_eq!(fixture.admission.waits_for_approval(), Some(Waiting::LivingCluster(id(8))));
         fixture.pass(LONG);
         assert_eq!(fixture.admission.takes_part_in_raft(), !is_forbidden);
     }

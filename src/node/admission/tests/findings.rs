@@ -67,7 +67,7 @@ fn a_finding_can_forbid_or_delay_a_bootstrap() {
     ] {
         let mut fixture = numbered(Fixture::open(founding(&[1]), None));
         fixture.find(findings);
-        let is_delayed = fixture.admission.waits_for_permit() != Some(Waiting::Calls);
+        let is_delayed = fixture.admission.waits_for_approval() != Some(Waiting::Calls);
         fixture.pass(LONG);
         assert_eq!([is_delayed, !fixture.admission.takes_part_in_raft()], expected, "{name}");
     }
@@ -78,7 +78,7 @@ fn a_founder_that_answers_probes_but_does_not_greet_is_named_as_missing() {
     let mut fixture = Fixture::open(founding(&[1, 2]), None);
     fixture.find(answer(2, 2, empty_probe()));
     // The bootstrap check gives no reason of its own, so that `waiting` names the missing founder.
-    assert_eq!(fixture.admission.waits_for_permit(), None);
+    assert_eq!(fixture.admission.waits_for_approval(), None);
     assert_eq!(fixture.admission.waiting(), Some(Waiting::Founders(vec![id(2)])));
 }
 

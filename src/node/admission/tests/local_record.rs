@@ -5,10 +5,10 @@
 //! does nothing else. A store is *recovering* while it may lack entries that were cut from the tail
 //! of its log. A *promise* is a term, a vote and an index that a peer has shown to be on its disk.
 //!
-//! The `Fixture` is member 1. `open(config, record)` starts a boot from that record, and `persist`
-//! writes all changes to `fixture.record`. `follower()` follows member 2, whose second boot it has
-//! pinned, beside the voter 3 and the learner 4. `leaderless()` is the same without a leader.
-//! `restorer()` is a sole founder with a backup.
+//! The `Fixture` is member 1. `open(config, local_record)` starts a boot from that local record,
+//! and `persist` writes all changes to `fixture.local_record`. `follower()` follows member 2, whose
+//! second boot it has pinned, beside the voter 3 and the learner 4. `leaderless()` is the same
+//! without a leader. `restorer()` is a sole founder with a backup.
 //!
 //! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
 //! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
@@ -21,29 +21,29 @@ use super::*;
 use crate::{node::Restored, proto};
 
 /// Returns the identity of a joiner in the boot with that `counter`.
-fn reopen(counter: u64, record: Option<Bytes>) -> StoreIdentity {
+fn reopen(counter: u64, local_record: Option<Bytes>) -> StoreIdentity {
     // A joiner has neither a backup nor founders. `CHECKSUM` is that of the initial state.
     let mut identity = StoreIdentity::new(id(1), boot(1, counter), CHECKSUM, None, None);
-    if let Some(record) = record {
-        identity.restore(record).expect("the record is usable");
+    if let Some(local_record) = local_record {
+        identity.restore(local_record).expect("the record is usable");
     }
     identity
 }
 
 #[test]
 fn a_record_of_another_version_is_refused() {
-    let record = Fixture::joiner().record.expect("a record was written");
-    let mut record = proto::LocalRecord::decode(record).expect("the record is valid");
-    record.version += 1;
-    let result = reopen(2, None).restore(record.encode_to_vec().into());
-    assert_eq!(result, Err(LocalRecordError::Malformed { version: record.version }));
+    let local_record = Fixture::joiner().local_record.expect("a record was written");
+    let mut local_record = proto::LocalRecord::decode(local_record).expect("the record is valid");
+    local_record.version += 1;
+    let result = reopen(2, None).restore(local_record.encode_to_vec().into());
+    assert_eq!(result, Err(LocalRecordError::Malformed { version: local_record.version }));
 }
 
 #[test]
 fn a_store_remembers_its_backup_through_a_boot_without_it() {
     let restored = Fixture::restorer();
-    let without_backup = Fixture::open(founding(&[1]), restored.record);
-    let with_backup = Fixture::open(restoring(), without_backup.record);
+    let without_backup = Fixture::open(founding(&[1]), restored.local_record);
+    let with_backup = Fixture::open(restoring(), without_backup.local_record);
     assert!(with_backup.admission.identity.is_of_backup());
 }
 
@@ -51,7 +51,7 @@ fn a_store_remembers_its_backup_through_a_boot_without_it() {
 fn a_store_that_has_abandoned_its_restore_joins_like_an_empty_one() {
     let own = boot(1, 2);
     let mut restored = Restored::new(own.store, own.boot);
-    restored.local = Fixture::restorer().record;
+    restored.local = Fixture::restorer().local_record;
     restored.abandon_bootstrap();
     // An empty server refuses the frame of a cluster that has not answered its probes, and probes
     // the sender. One that still counted as restoring a backup would accept the frame. The case has
@@ -69,17 +69,17 @@ fn a_joiner_records_the_time_at_which_it_first_becomes_a_member() {
     empty.persist();
     assert_eq!(empty.admission.member_since_ms(), 0);
 
-    let mut record = empty.record;
+    let mut local_record = empty.local_record;
     let mut times = Vec::new();
     // The fixture's wall clock follows the tick, so the second boot sees a later time.
     for start_tick in [100, 200] {
-        let mut member = Fixture::open(joining(), record);
+        let mut member = Fixture::open(joining(), local_record);
         member.node.membership = Membership::founding(&ids(&[1, 2]));
         member.node.tick = start_tick;
         member.tick();
         member.persist();
         times.push(member.admission.member_since_ms());
-        record = member.record;
+        local_record = member.local_record;
     }
     assert_ne!(times[0], 0);
     assert_eq!(times[0], times[1]);
@@ -96,7 +96,7 @@ fn a_founder_rejects_a_replaced_store_even_after_a_restart() {
     fixture.receive_all(&[hello_of(9)]);
     fixture.persist();
 
-    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.record);
+    let mut reopened = Fixture::open(founding(&[1, 2, 3]), fixture.local_record);
     assert_eq!(describe(&reopened.receive_all(&[hello_of(2)])), "reject 2 as Wiped");
 }
 
@@ -107,24 +107,24 @@ fn the_start_and_the_end_of_a_recovery_are_durable_before_the_node_continues() {
         fixture.admission.set_recovering(is_recovering);
         assert!(fixture.admission.needs_barrier());
         fixture.persist();
-        assert_eq!(reopen(2, fixture.record.clone()).is_recovering(), is_recovering);
+        assert_eq!(reopen(2, fixture.local_record.clone()).is_recovering(), is_recovering);
     }
 }
 
 /// Returns whether a member stops when a peer rejects it for a boot that the member has forgotten,
-/// because the record of that boot was lost with the tail of its log. The store had `boots_before`
-/// boots before that one, and has since recovered and restarted.
+/// because the local record of that boot was lost with the tail of its log. The store had
+/// `boots_before` boots before that one, and has since recovered and restarted.
 fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
-    let mut record = None;
+    let mut local_record = None;
     for counter in 1..=boots_before {
-        record = reopen(counter, record).take_record();
+        local_record = reopen(counter, local_record).take_local_record();
     }
     let lost = boots_before + 1;
-    let mut recovering = reopen(lost + 1, record);
+    let mut recovering = reopen(lost + 1, local_record);
     recovering.set_tail_cut();
     recovering.set_recovering(false);
 
-    let mut restarted = reopen(lost + 2, recovering.take_record());
+    let mut restarted = reopen(lost + 2, recovering.take_local_record());
     // The store has opened with term 1, no vote and last index 1.
     restarted.set_start(1, 0, 1);
     let known = Some(pin(1, boot(1, lost)));
@@ -133,7 +133,7 @@ fn stops_for_boot_in_cut_tail(boots_before: u64) -> bool {
 
 #[test]
 fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
-    // The record lists only the 16 latest boots.
+    // The local record lists only the 16 latest boots.
     for boots_before in [1, 20] {
         assert!(!stops_for_boot_in_cut_tail(boots_before), "after {boots_before} boots");
     }
@@ -141,20 +141,20 @@ fn a_boot_whose_record_was_in_a_cut_tail_is_not_taken_for_that_of_a_copy() {
 
 #[test]
 fn a_pin_counts_as_durable_only_when_the_record_that_contains_it_is() {
-    // Only the first record, with the learner's pin, becomes durable. The new boot of member 2 is
-    // in a second record, which either is being written or has not been taken yet.
+    // Only the first local record, with the learner's pin, becomes durable. The new boot of member
+    // 2 is in a second local record, which either is being written or has not been taken yet.
     for is_taken_early in [true, false] {
         let mut fixture = Fixture::follower();
         // Member 2 is not the leader, so the pin of its restart needs no barrier.
         fixture.node.leader = Some(id(3));
         fixture.receive_all(&[plain(4, 4, 1)]);
-        fixture.admission.take_record().expect("the learner is pinned");
+        fixture.admission.take_local_record().expect("the learner is pinned");
 
         fixture.receive_all(&[greeting(2, 2, 3, answer_after(boot(2, 2)))]);
         if is_taken_early {
-            fixture.admission.take_record().expect("the new boot is pinned");
+            fixture.admission.take_local_record().expect("the new boot is pinned");
         }
-        fixture.admission.record_persisted();
+        fixture.admission.local_record_persisted();
         assert!(!fixture.admission.has_pinned(id(2), boot(2, 3)), "{is_taken_early}");
         assert!(fixture.admission.is_unrecorded(id(2)), "{is_taken_early}");
     }
@@ -208,6 +208,6 @@ fn a_removed_member_leaves_nothing_behind() {
     assert!(!state.contains(&REMOVED_ID.to_string()), "{state}");
 
     fixture.persist();
-    let reopened = reopen(2, fixture.record);
+    let reopened = reopen(2, fixture.local_record);
     assert_eq!(reopened.pinned_members().collect::<BTreeSet<_>>(), ids(&[1, 2]));
 }

@@ -144,8 +144,8 @@ fn restoring() -> ConfigBuilder {
 struct Fixture {
     admission: Admission,
     node: NodeState,
-    /// The last record that was persisted.
-    record: Option<Bytes>,
+    /// The last local record that was persisted.
+    local_record: Option<Bytes>,
 }
 
 /// The values that a node would provide in the `Context`.
@@ -185,18 +185,18 @@ impl NodeState {
 }
 
 impl Fixture {
-    /// Starts the first boot of a store, or the second one if there is a `record`.
-    fn open(config: ConfigBuilder, record: Option<Bytes>) -> Self {
+    /// Starts the first boot of a store, or the second one if there is a `local_record`.
+    fn open(config: ConfigBuilder, local_record: Option<Bytes>) -> Self {
         let config = config.build().expect("the configuration is valid");
-        let own = boot(1, if record.is_some() { 2 } else { 1 });
+        let own = boot(1, if local_record.is_some() { 2 } else { 1 });
         let backup = config.backup.as_ref().map(|backup| backup.crc);
         let mut identity =
             StoreIdentity::new(id(1), own, CHECKSUM, backup, config.founders.clone());
-        if let Some(record) = record {
-            identity.restore(record).expect("the record is usable");
+        if let Some(local_record) = local_record {
+            identity.restore(local_record).expect("the record is usable");
         }
         // A sole founder that need not listen for an existing cluster bootstraps as it opens.
-        identity.found_alone_if_permitted(&config);
+        identity.found_alone_if_approved(&config);
 
         let admission = Admission::new(&config, identity);
         let node = NodeState {
@@ -210,7 +210,7 @@ impl Fixture {
             leader: None,
             tick: 0,
         };
-        let mut fixture = Self { admission, node, record: None };
+        let mut fixture = Self { admission, node, local_record: None };
         fixture.persist();
         fixture
     }
@@ -328,9 +328,9 @@ impl Fixture {
     }
 
     fn persist(&mut self) {
-        while let Some(record) = self.admission.take_record() {
-            self.record = Some(record);
-            self.admission.record_persisted();
+        while let Some(local_record) = self.admission.take_local_record() {
+            self.local_record = Some(local_record);
+            self.admission.local_record_persisted();
         }
     }
 }

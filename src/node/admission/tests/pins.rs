@@ -127,7 +127,7 @@ fn a_member_stops_for_a_lost_promise_only_if_an_earlier_boot_made_it_and_no_tail
     // The fixture reopens the store of member 1, and so is its second boot. `known` is the boot of
     // member 1 that the rejecting peer has pinned.
     for (known, is_recovering, stops) in [(1, false, true), (2, false, false), (1, true, false)] {
-        let mut fixture = Fixture::open(joining(), Fixture::joiner().record);
+        let mut fixture = Fixture::open(joining(), Fixture::joiner().local_record);
         fixture.admission.set_recovering(is_recovering);
         // The store has opened in term 4, before the promised term, with no vote and no entries.
         fixture.admission.set_start(4, 0, 0);

@@ -126,7 +126,7 @@ fn only_a_removal_marks_the_store_of_a_numbered_sole_voter_as_a_second_cluster()
         fixture.persist();
         // This is the next boot of the same store, as the only founder and without a backup.
         let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, Some(ids(&[1])));
-        let error = identity.restore(fixture.record.expect("a record was written")).err();
+        let error = identity.restore(fixture.local_record.expect("a record was written")).err();
         assert_eq!(error, is_marked.then_some(LocalRecordError::SecondCluster), "{name}");
     }
 }

@@ -406,8 +406,8 @@ fn a_rollback_makes_the_store_unusable() {
     fixture.persist();
 
     let mut identity = StoreIdentity::new(id(1), boot(1, 2), CHECKSUM, None, None);
-    let record = fixture.record.expect("a record was written");
-    assert_eq!(identity.restore(record), Err(LocalRecordError::RolledBack));
+    let local_record = fixture.local_record.expect("a record was written");
+    assert_eq!(identity.restore(local_record), Err(LocalRecordError::RolledBack));
 }
 
 /// A *barrier* is a write during which the node does nothing else. Without one, the new boot

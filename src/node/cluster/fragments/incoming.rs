@@ -2,13 +2,13 @@
 //! (docs/design/frames.md, "Fragments").
 //!
 //! A sender normally sends all pieces of a frame in a *burst*. After heavy losses, it only
-//! *announces* the frame with its last piece, and waits for requests. A frame is *stalled* if it
+//! *announces* the frame with its last piece, and waits for requests. A frame is *pulled* if it
 //! was announced, or if its pieces have stopped arriving.
 //!
 //! A *round* is a set of pieces that have been requested from one sender together. It ends when its
-//! last piece arrives, or when it times out. The number of pieces per round, the *window*, doubles
-//! with each full round until the transport's queue first overflows, and grows by one from then on.
-//! Each overflow halves the window.
+//! last piece arrives, or when it times out. The number of pieces per round, the *piece window*,
+//! doubles with each full round until the transport's queue first overflows, and grows by one from
+//! then on. Each overflow halves the window.
 //!
 //! A `Split` identifies a frame by its id and its sizes. Times are in *link ticks*: the node's tick
 //! or 50 ms, whichever is longer. `RETAINED_TICKS` is the time for which both sides keep an unused
@@ -61,7 +61,7 @@ pub(super) struct Incomplete {
     /// The tick at which the last new piece arrived.
     progress_tick: u64,
     /// Whether the missing pieces will not arrive unless they are requested.
-    is_stalled: bool,
+    is_pulled: bool,
 }
 
 /// The tick of each sender's last message, while frames are incomplete.
@@ -73,7 +73,7 @@ struct Arrivals(BTreeMap<NodeId, u64>);
 struct Pull {
     /// The number of pieces per round.
     window: usize,
-    /// Whether a round has overflowed the transport's queue. Until then the window doubles.
+    /// Whether a round has overflowed the transport's queue. Until then the piece window doubles.
     has_overflowed: bool,
     /// The ticks that the first piece of the last round took to arrive.
     round_trip_ticks: u64,
@@ -135,7 +135,7 @@ impl IncomingFrames {
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()
             && split.pieces() as usize > WINDOW_FIRST;
-        frame.is_stalled |= is_announced;
+        frame.is_pulled |= is_announced;
         let is_complete = frame.pieces.len() == split.pieces() as usize;
         let whole = if is_complete { self.complete(key) } else { None };
 
@@ -166,7 +166,7 @@ impl IncomingFrames {
         if let Some(round) = ended_round {
             self.check_previous_round(from, round.clone());
             // The missing pieces of the ended round are not requested again yet, because they may
-            // only have been overtaken. Only the window limits the number of pieces.
+            // only have been overtaken. Only the piece window limits the number of pieces.
             self.request(from, &round, usize::MAX, out);
         } else if is_announced && !self.has_round(from) {
             // A sender of release 0.3 can give any frame an odd id, so this may be a reordered
@@ -199,7 +199,7 @@ impl IncomingFrames {
         Some(first..=ids.next_back().unwrap_or(first))
     }
 
-    /// Ends overdue rounds, discards hopeless frames, and requests the pieces of stalled ones.
+    /// Ends overdue rounds, discards hopeless frames, and requests the pieces of pulled ones.
     pub(super) fn tick(&mut self, out: &mut Vec<Message>) {
         self.tick += 1;
         let tick = self.tick;
@@ -208,7 +208,7 @@ impl IncomingFrames {
         self.arrivals.0.retain(|_, arrival| tick - *arrival <= RETAINED_TICKS);
 
         let mut abandoned = self.time_out_rounds();
-        let mut stalled_senders = BTreeSet::new();
+        let mut pulled_senders = BTreeSet::new();
         for (&key, frame) in &mut self.frames {
             let (from, split) = key;
             let idle_ticks = tick - frame.progress_tick;
@@ -216,18 +216,18 @@ impl IncomingFrames {
             let overtaken_ticks = (split.piece_bytes() / BYTES_PER_TICK) as u64;
             let extra_ticks = self.arrivals.extra_ticks(key, frame.progress_tick);
             // More than one tick must pass, so that the wait includes at least one whole tick.
-            frame.is_stalled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
+            frame.is_pulled |= idle_ticks > 1 + overtaken_ticks.max(extra_ticks);
             if idle_ticks > RETAINED_TICKS {
                 abandoned.push(key);
-            } else if frame.is_stalled {
-                stalled_senders.insert(from);
+            } else if frame.is_pulled {
+                pulled_senders.insert(from);
             }
         }
 
         for key in abandoned {
             self.remove(key);
         }
-        for from in stalled_senders {
+        for from in pulled_senders {
             if !self.has_round(from) {
                 self.request(from, &BTreeSet::new(), usize::MAX, out);
             }
@@ -247,8 +247,8 @@ impl IncomingFrames {
         abandoned
     }
 
-    /// Shrinks the window if the transport's queue drops older messages instead of the newest. The
-    /// last piece of each round then still arrives, so no timeout shows the overflow.
+    /// Shrinks the piece window if the transport's queue drops older messages instead of the
+    /// newest. The last piece of each round then still arrives, so no timeout shows the overflow.
     ///
     /// The pieces of the round before `ended` have had a round trip to arrive, so those that are
     /// still missing are lost.
@@ -262,8 +262,8 @@ impl IncomingFrames {
             }
         }
 
-        // A single lossy round may only have lost a request, so the window shrinks after two in a
-        // row.
+        // A single lossy round may only have lost a request, so the piece window shrinks after two
+        // in a row.
         let is_lossy = lost > 0 && 2 * lost >= previous.len();
         if is_lossy && pull.was_lossy {
             pull.overflow();
@@ -271,7 +271,7 @@ impl IncomingFrames {
         pull.was_lossy = is_lossy;
     }
 
-    /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest stalled frames,
+    /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest pulled frames,
     /// other than those in `skipped`. After an unanswered round, it takes the newest.
     fn request(
         &mut self,
@@ -283,16 +283,15 @@ impl IncomingFrames {
         let pull = self.pulls.entry(from).or_insert_with(|| Pull::new(self.tick));
         debug_assert!(pull.round.is_empty(), "the previous round has not ended");
         let mut room = pull.window.min(pieces_max);
-        let stalled =
-            self.frames.iter_mut().filter(|(key, frame)| key.0 == from && frame.is_stalled);
-        let mut stalled: Vec<_> = stalled.collect();
+        let pulled = self.frames.iter_mut().filter(|(key, frame)| key.0 == from && frame.is_pulled);
+        let mut pulled: Vec<_> = pulled.collect();
         if pull.timeouts > 0 {
             // The sender may have forgotten the oldest frames, which late copies of their pieces
             // keep alive here.
-            stalled.reverse();
+            pulled.reverse();
         }
 
-        for (&(_, split), frame) in stalled {
+        for (&(_, split), frame) in pulled {
             if room == 0 {
                 break;
             }
@@ -399,7 +398,7 @@ impl Pull {
         if self.round.last() != Some(&piece) {
             return None;
         }
-        // Only a full round shows that the link can take the window.
+        // Only a full round shows that the link can take the piece window.
         if self.round.len() >= self.window {
             let growth = if self.has_overflowed { 1 } else { self.window };
             self.window = WINDOW_MAX.min(self.window + growth);
@@ -407,7 +406,7 @@ impl Pull {
         Some(mem::take(&mut self.round))
     }
 
-    /// Halves the window, because the transport's queue has dropped pieces.
+    /// Halves the piece window, because the transport's queue has dropped pieces.
     fn overflow(&mut self) {
         self.has_overflowed = true;
         self.window = self.window.div_ceil(2);

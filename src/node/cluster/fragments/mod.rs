@@ -91,8 +91,8 @@ impl Fragments {
         self.outgoing.congested()
     }
 
-    /// Discards old frames, and requests the pieces of those that have stalled. Call it once per
-    /// link tick.
+    /// Discards old frames, and requests the pieces of those that are no longer arriving. Call it
+    /// once per link tick.
     pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
         self.outgoing.tick();
         self.incoming.tick(out);

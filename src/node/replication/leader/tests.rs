@@ -70,7 +70,8 @@ fn renewals_do_not_wait_for_a_slow_member_and_the_commands_of_clients_do() {
     let mut leadership = Leadership::default();
     let id = NodeId::new(1).unwrap();
     let config = Config::founding(ClusterId::named("test"), id, [id, slow]).build().unwrap();
-    // Entry 1 has 1 MiB, and `slow` has acknowledged only up to index 0, so its window is full.
+    // Entry 1 has 1 MiB, and `slow` has acknowledged only up to index 0, so its proposal window is
+    // full.
     leadership.pace.proposed(1, 1 << 20, now.mono, &config);
     leadership.pace.update([(slow, 0)].into_iter(), now.mono, QueueTime::default());
     leadership.push(Bytes::from_static(b"a write"));
@@ -93,8 +94,8 @@ fn a_follower_that_forwards_is_awaited_except_by_the_leaders_own_commands() {
     // request in the last 30 s.
     let later = Now { mono: Duration::from_secs(60), wall_ms: 0 };
     leadership.forwarded(id(2), later.mono);
-    // Entry 1 has 1 MiB, and the follower has acknowledged only up to index 0, so its window is
-    // full.
+    // Entry 1 has 1 MiB, and the follower has acknowledged only up to index 0, so its proposal
+    // window is full.
     leadership.pace.proposed(1, 1 << 20, later.mono, &config());
     leadership.pace.update([(id(2), 0)].into_iter(), later.mono, QueueTime::default());
 
@@ -111,7 +112,7 @@ fn writes_that_have_waited_for_a_request_timeout_in_all_are_logged() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let slow = if leader == id(1) { id(2) } else { id(1) };
-    // `slow` never gets the large write, which exceeds its window of 128 KiB.
+    // `slow` never gets the large write, which exceeds its proposal window of 128 KiB.
     cluster.lose = Box::new(move |frame| frame.to == slow);
     let large = Op::Set { path: crate::Path::root(), data: vec![0; 200_000].into(), version: None };
     cluster.write(leader, large.into()).unwrap();

@@ -1,5 +1,5 @@
-//! Tests of `ProposalPace`, which delays the commands of clients for a follower whose window is
-//! full.
+//! Tests of `ProposalPace`, which delays the commands of clients for a follower whose proposal
+//! window is full.
 //!
 //! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` (128 KiB) of
 //! unacknowledged entries. A follower is *awaited* if commands wait for it, and *close* if it lacks
@@ -97,10 +97,10 @@ struct Loaded {
 
 impl Loaded {
     /// Runs `ticks`, after each of which `SLOW` lacks `slow_lag` entries and `OTHER` lacks
-    /// `other_lag`. A window has room for two of these entries plus those that were recently
-    /// acknowledged, and is full from a lag of 10 on. From 20 on, a follower lacks an entry that is
-    /// about a second old, and is not close. Returns the number of ticks at which the backlog has
-    /// waited.
+    /// `other_lag`. A proposal window has room for two of these entries plus those that were
+    /// recently acknowledged, and is full from a lag of 10 on. From 20 on, a follower lacks an
+    /// entry that is about a second old, and is not close. Returns the number of ticks at which the
+    /// backlog has waited.
     fn run(&mut self, ticks: u32, slow_lag: u64, other_lag: u64) -> u32 {
         let config = config();
         let mut voters = BTreeSet::from([LEADER]);
@@ -158,7 +158,8 @@ fn a_follower_holds_up_a_backlog_for_a_fifth_of_the_timeout_until_it_has_kept_up
 fn a_follower_that_is_probed_again_gets_no_new_time() {
     let mut leader = Loaded::steady();
     assert_eq!(leader.lag(50, 12, 0), 40);
-    // The leader forgets the window of a follower while raft probes it, but keeps its holdup.
+    // The leader forgets the proposal window of a follower while raft probes it, but keeps its
+    // holdup.
     leader.pace.retain(|id| id != SLOW);
     assert_eq!(leader.run(20, 12, 0), 0);
 }
@@ -199,7 +200,7 @@ fn the_window_grows_by_the_bytes_that_the_follower_has_acknowledged() {
         pace.proposed(index, WINDOW_BYTES_MIN, MS, &config());
         acknowledge_ahead(&mut pace, index, MS);
     }
-    // The two acknowledged entries have tripled the window.
+    // The two acknowledged entries have tripled the proposal window.
     pace.proposed(13, 3 * WINDOW_BYTES_MIN - 1, MS, &config());
     assert_eq!(pace.waits_for(MS), None);
     pace.proposed(14, 1, MS, &config());
@@ -247,7 +248,8 @@ fn a_follower_that_has_caught_up_is_awaited_from_the_next_entry_on() {
 
     let mut pace = ProposalPace::default();
     acknowledge(&mut pace, 10, MS);
-    // The follower was current, so a single entry that fills its window delays the next one.
+    // The follower was current, so a single entry that fills its proposal window delays the next
+    // one.
     pace.proposed(11, WINDOW_BYTES_MIN, MS, &config());
     assert_eq!(pace.waits_for(MS), Some(SLOW));
 }

@@ -7,11 +7,11 @@
 //! (docs/design/requests.md, "Frames of commands").
 //!
 //! Unsent commands wait in a fair queue, in which each *flow* (a session, or the sessionless
-//! commands of one sender) gets an equal share. The *window* limits the commands in flight. There
-//! is a *backlog* if more is in flight than the window of an idle member admits, so that a late
-//! answer may just be queued. A command is *answered* when this member applies it. A flow that must
-//! wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as a
-//! list, and a *read round* is a request for the leader's commit index.
+//! commands of one sender) gets an equal share. The *command window* limits the commands in flight.
+//! There is a *backlog* if more is in flight than the window of an idle member admits, so that a
+//! late answer may just be queued. A command is *answered* when this member applies it. A flow that
+//! must wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as
+//! a list, and a *read round* is a request for the leader's commit index.
 //!
 //! `FlowAdmission` is here the fair queue's decision about one command, and unrelated to the
 //! admission of peers: the command is taken, it is discarded, its flow is parked, or all flows
@@ -64,7 +64,7 @@ pub(super) enum CommandKey {
     Plain { ticket: u64 },
 }
 
-/// A record of sending a sessionless command to a leader.
+/// One sending of a sessionless command to a leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     /// The leader's term. The command can appear only in an entry of this term.
@@ -83,7 +83,7 @@ pub(super) struct Sent {
 /// The retry state of an unanswered command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandAttempt {
-    /// The tick at which the window admitted the command.
+    /// The tick at which the command window admitted the command.
     pub(super) first_tick: u64,
     /// The tick at which the retry timer started.
     pub(super) tick: u64,
@@ -146,8 +146,8 @@ impl PendingCommands {
     }
 
     /// Queues a command that has no sequence number. A request to attach a session bypasses the
-    /// fair queue and the window, because a session that has moved is not renewed until it is
-    /// attached.
+    /// fair queue and the command window, because a session that has moved is not renewed until it
+    /// is attached.
     pub(super) fn queue_plain(&mut self, ticket: u64) {
         let plain = &self.plain[&ticket];
         // In the flow of a session, only a request to attach has no sequence number.
@@ -195,8 +195,8 @@ impl PendingCommands {
         if queue.is_resending_from_oldest() {
             return;
         }
-        // The copies wait for the window again, at the front of their flow. Otherwise the window
-        // would admit new commands, which would report the gap too.
+        // The copies wait for the command window again, at the front of their flow. Otherwise the
+        // window would admit new commands, which would report the gap too.
         for seq in queue.mark_lost(&mut self.window).rev() {
             self.outbox.push_front(Flow::Session(session), CommandKey::Session { session, seq });
         }
@@ -235,7 +235,8 @@ impl PendingCommands {
     }
 
     /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
-    /// stay queued while the window is full, or the leader has no room. Keep-alives never wait.
+    /// stay queued while the command window is full, or the leader has no room. Keep-alives never
+    /// wait.
     pub(crate) fn take_outbox(&mut self, term: u64, has_room: bool, reads: &mut Reads) -> Outbox {
         let keep_alives = mem::take(&mut self.keep_alives.outbox).into_values().collect();
         let mut outbox = Outbox { keep_alives, ..Outbox::default() };
@@ -300,9 +301,9 @@ impl PendingCommands {
         self.window_admission(plain.load(), Duration::ZERO)
     }
 
-    /// Decides whether the window has room for a command. Its *work* is the estimated time to apply
-    /// it, beyond the time for its bytes. Too much work holds back only the command's own flow,
-    /// because commands without work may still pass. Too many bytes hold back all flows.
+    /// Decides whether the command window has room for a command. Its *work* is the estimated time
+    /// to apply it, beyond the time for its bytes. Too much work holds back only the command's own
+    /// flow, because commands without work may still pass. Too many bytes hold back all flows.
     fn window_admission(&self, load: CommandLoad, read_time: Duration) -> FlowAdmission {
         if !self.window.admits_work(load.work, read_time) {
             FlowAdmission::Park
@@ -323,7 +324,8 @@ impl PendingCommands {
         outbox.commands.push(plain.command.clone());
     }
 
-    /// Takes the copies of session commands in flight, which the window has already admitted.
+    /// Takes the copies of session commands in flight, which the command window has already
+    /// admitted.
     fn take_session_resends(&mut self, commands: &mut Vec<Bytes>) {
         // A resend of all commands of a session includes its newest one.
         for session in mem::take(&mut self.resend_newest).difference(&self.resend) {
@@ -509,7 +511,7 @@ impl ResendTiming {
 /// About the time to read the largest page.
 const PAGE_TIME_MAX: Duration = Duration::from_millis(4);
 /// The multiple of [`ResendTiming::first_ticks`] that is added to a timeout while there is a
-/// backlog, which the window lets queue for seconds.
+/// backlog, which the command window lets queue for seconds.
 const BACKLOG_TIMEOUTS: u64 = 5;
 /// The maximum number of times that the retry interval doubles. The limit keeps retries frequent
 /// enough to succeed before the request times out.

@@ -1,5 +1,5 @@
-//! The window that bounds the commands which a member has sent to the leader and has not yet seen
-//! in the log (docs/design/flow-control.md, "Windows").
+//! The command window that bounds the commands which a member has sent to the leader and has not
+//! yet seen in the log (docs/design/flow-control.md, "Windows").
 //!
 //! The window limits both their bytes and their *work*, which is the estimated time to apply them.
 //!
@@ -31,7 +31,7 @@ pub(super) struct CommandWindow {
     released_work: Duration,
     /// Whether work was released since the last call of `take_has_released_work`.
     has_released_work: bool,
-    /// The bytes of the recently answered commands, which determine the size of the window.
+    /// The bytes of the recently answered commands, which determine the size of the command window.
     throughput: Throughput,
     /// The time for which the commands in flight may delay a keep-alive that is sent after them.
     /// Short TTLs lower it.
@@ -42,7 +42,7 @@ pub(super) struct CommandWindow {
     now: Duration,
 }
 
-/// The room that a command takes in the window.
+/// The room that a command takes in the command window.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct CommandLoad {
     pub(super) bytes: u64,
@@ -79,14 +79,15 @@ impl CommandWindow {
         self.queue_time = queue_time;
     }
 
-    /// Returns whether a command of `bytes` may be sent. A window that is not full admits a command
-    /// of any size.
+    /// Returns whether a command of `bytes` may be sent. A command window that is not full admits a
+    /// command of any size.
     pub(super) fn admits(&self, bytes: u64) -> bool {
         if self.in_flight() < self.throughput.window() {
             return true;
         }
-        // If all commands in flight were lost, no answer would ever open the window. They may also
-        // just be slow, so further commands follow no faster than the slowest link carries them.
+        // If all commands in flight were lost, no answer would ever open the command window. They
+        // may also just be slow, so further commands follow no faster than the slowest link carries
+        // them.
         self.idle_time() >= IDLE_TIMEOUT + LinkSpeed::SLOWEST.time(bytes)
     }
 
@@ -94,8 +95,8 @@ impl CommandWindow {
     /// that this member must read before it applies the command, because the command's session has
     /// requested those lists earlier.
     ///
-    /// A window that is not full admits any amount of `work`, because waiting would not reduce it.
-    /// `read_time` must fit, because it shrinks as the pages are read.
+    /// A command window that is not full admits any amount of `work`, because waiting would not
+    /// reduce it. `read_time` must fit, because it shrinks as the pages are read.
     pub(super) fn admits_work(&self, work: Duration, read_time: Duration) -> bool {
         if work.is_zero() && read_time.is_zero() {
             return true;
@@ -106,7 +107,7 @@ impl CommandWindow {
         if read_time >= work_max {
             return false;
         }
-        // As in `admits`, the timeout opens a window whose commands were all lost.
+        // As in `admits`, the timeout opens a command window whose commands were all lost.
         in_flight + read_time < work_max || self.idle_time() >= IDLE_TIMEOUT + work
     }
 
@@ -116,8 +117,8 @@ impl CommandWindow {
         mem::take(&mut self.has_released_work)
     }
 
-    /// Returns whether more is in flight than the smallest window admits. The slowest link needs
-    /// over a second for that much, so an unanswered command is more likely queued than lost.
+    /// Returns whether more is in flight than the smallest command window admits. The slowest link
+    /// needs over a second for that much, so an unanswered command is more likely queued than lost.
     pub(super) fn has_backlog(&self) -> bool {
         self.in_flight() > WINDOW_BYTES_MIN
     }
@@ -144,15 +145,16 @@ impl CommandWindow {
         self.active_at = self.now;
     }
 
-    /// Records that the commands up to `position` will have no effect, and halves the window.
+    /// Records that the commands up to `position` will have no effect, and halves the command
+    /// window.
     pub(super) fn lose(&mut self, position: SendPosition) {
         self.release(position);
         self.throughput.halve();
     }
 
-    /// Releases a command that was applied, and counts it towards the size of the window.
+    /// Releases a command that was applied, and counts it towards the size of the command window.
     pub(super) fn answer(&mut self, position: SendPosition) {
-        // The round trip determines for how long answered bytes count towards the window.
+        // The round trip determines for how long answered bytes count towards the command window.
         self.throughput.observe(self.now.saturating_sub(position.sent_at), self.in_flight());
         self.throughput.record(self.now, position.bytes);
         self.release(position);
@@ -194,8 +196,8 @@ impl CommandWindow {
     }
 }
 
-/// Returns the time that a narrow link takes for the part of `bytes` that exceeds the window of an
-/// idle member.
+/// Returns the time that a narrow link takes for the part of `bytes` that exceeds the command
+/// window of an idle member.
 pub(super) fn excess_time(bytes: usize) -> Duration {
     LinkSpeed::SLOWEST.time((bytes as u64).saturating_sub(WINDOW_BYTES_MIN))
 }

@@ -5,10 +5,10 @@
 //! messages that are sent. 1 is the watch of the fixture, 9 is usually a keep-alive, and 0 stands
 //! for no request. The response to a keep-alive is its *confirmation*, or *renewal*.
 //!
-//! The client's *window* is the total of bytes that it allows the member to send. Queued events are
-//! limited to 32 MiB, from which the largest transaction is *exempt*. The member stops reading at
-//! 1,024 unanswered requests. A *claim* is the znode by which a session holds a lock, and a *check*
-//! is the request to track one.
+//! The client's *receive window* is the total of bytes that it allows the member to send. Queued
+//! events are limited to 32 MiB, from which the largest transaction is *exempt*. The member stops
+//! reading at 1,024 unanswered requests. A *claim* is the znode by which a session holds a lock,
+//! and a *check* is the request to track one.
 //!
 //! A *value* is the data in the response to a read. Large values wait in a queue of their own, so
 //! that events and the responses of other *flows* (sessions) can pass them. A client may take the
@@ -29,8 +29,8 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
-/// Returns the backlog of a current client, with the watch 1 and an unlimited window. A default
-/// backlog stands for an old client, which takes no parts and sends no window.
+/// Returns the backlog of a current client, with the watch 1 and an unlimited receive window. A
+/// default backlog stands for an old client, which takes no parts and sends no window.
 fn backlog() -> ConnectionBacklog {
     let mut backlog = ConnectionBacklog::default();
     let watch = Watch::of(Filter::Node(Path::root()), 1);
@@ -142,7 +142,7 @@ fn data_waits_for_the_window_and_confirmations_do_not() {
     for zxid in 1..=3 {
         backlog.push(deletion(zxid, 1, 1_000));
     }
-    // A message may be sent as long as it begins within the window.
+    // A message may be sent as long as it begins within the receive window.
     assert_eq!(sent(&mut backlog), [1, 1]);
     assert!(!backlog.has_sendable());
     backlog.push(renewal(9));
@@ -167,8 +167,8 @@ fn the_window_does_not_hold_while_its_next_end_cannot_be_read() {
     for number in 2..2_000 {
         answer(&mut backlog, number, 0, 1);
     }
-    // The member has stopped reading, so it could not learn that the window has moved. It must send
-    // the responses all the same.
+    // The member has stopped reading, so it could not learn that the receive window has moved. It
+    // must send the responses all the same.
     assert!(!backlog.takes_more());
     sent(&mut backlog);
     assert!(backlog.takes_more());
@@ -403,7 +403,7 @@ fn edits_go_on_while_the_client_moves_its_window_and_cancels_its_old_followers()
     let mut backlog = backlog();
     let data = Bytes::from("\n".to_owned() + &"x".repeat(MIB));
     // Together, these values exceed both limits of a connection: 4 MiB for the earlier values that
-    // edits refer to, and 16 MiB for the data that edits stand for until the window moves.
+    // edits refer to, and 16 MiB for the data that edits stand for until the receive window moves.
     for number in 2..22 {
         follow(&mut backlog, number, true, &data);
         assert!(is_edited(&mut backlog, number, &data), "follower {number}");

@@ -50,7 +50,7 @@ impl Planner<'_> {
     /// Revises the plan when it is outdated. Returns if the group's znodes were deleted.
     ///
     /// The oldest member does so at once. Each of the others waits longer, and so acts only if all
-    /// older ones have stalled.
+    /// older ones have stopped working.
     pub(super) async fn run(self) -> Result<(), Error> {
         // The first change of each is its initial value. While a `wait` exists, the service warns
         // if the cluster keeps the planner waiting for too long.

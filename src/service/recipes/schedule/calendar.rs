@@ -132,13 +132,13 @@ impl Schedule {
     }
 
     /// Records each run before it starts, so that an interrupted run is not repeated. If the
-    /// instance that leads the schedule fails after the record and before the start, that time is
+    /// instance that leads the schedule fails after recording it and before the start, that time is
     /// not run at all. Both cases are reported as a [loss](Self::on_loss).
     ///
     /// A restore, a rescue or a new cluster with an [empty
-    /// tree](crate::manual::schedules#a-lost-tree) may lack records. The first instance that leads
-    /// the schedule afterwards skips all overdue times, and reports their outcome as unknown. Later
-    /// times run as usual.
+    /// tree](crate::manual::schedules#a-lost-tree) may lack the progress of its schedules. The
+    /// first instance that leads the schedule afterwards skips all overdue times, and reports their
+    /// outcome as unknown. Later times run as usual.
     pub fn at_most_once(self) -> Self {
         Self { is_at_most_once: true, ..self }
     }

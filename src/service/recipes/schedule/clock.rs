@@ -8,8 +8,7 @@
 //! in milliseconds. It stays the same while a clock runs normally.
 //!
 //! The *witnesses* are the other candidates that the leader asks for their time. A clock *steps* if
-//! its offset changes by more than clocks normally differ. The *record* is the stored progress of
-//! the schedule.
+//! its offset changes by more than clocks normally differ.
 
 use super::{as_millis, unix_ms};
 use crate::service::Service;
@@ -21,10 +20,10 @@ pub(super) struct ScheduleClock {
     verdict: Verdict,
     /// The offset of this machine's clock when it was last compared or read.
     machine_offset: i128,
-    /// Whether this call of `Service::schedule` was the first to lead the schedule, whose record
-    /// thus began on this clock. If the clock proves wrong, such a record may share its error and
+    /// Whether this call of `Service::schedule` was the first to lead the schedule, whose progress
+    /// thus began on this clock. If the clock proves wrong, such progress may share its error and
     /// need a correction.
-    pub(super) has_begun_record: bool,
+    pub(super) has_begun_progress: bool,
 }
 
 /// The offsets of the clocks that a leader has asked.
@@ -55,15 +54,15 @@ pub(super) struct ClockStep {
     /// Whether the earlier time is proven wrong: no second machine had confirmed it, and others
     /// have now outvoted this machine.
     pub(super) is_refutation: bool,
-    /// Whether the record began on the clock that has moved, and so may share its error.
-    pub(super) has_begun_record: bool,
+    /// Whether the progress began on the clock that has moved, and so may share its error.
+    pub(super) has_begun_progress: bool,
 }
 
 impl ScheduleClock {
     pub(super) fn new(service: &Service) -> Self {
         let own = own_offset(service);
         let verdict = Verdict { offset: own, is_confirmed: false };
-        Self { service: service.clone(), verdict, machine_offset: own, has_begun_record: false }
+        Self { service: service.clone(), verdict, machine_offset: own, has_begun_progress: false }
     }
 
     /// Runs by `verdict` from now on, which was reached from `readings`. Returns the change.
@@ -75,7 +74,7 @@ impl ScheduleClock {
         let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
         self.machine_offset = readings.own;
-        ClockStep { ms, is_refutation, has_begun_record: self.has_begun_record }
+        ClockStep { ms, is_refutation, has_begun_progress: self.has_begun_progress }
     }
 
     /// Returns the time in milliseconds since the Unix epoch. It ignores a step of this machine's
@@ -124,9 +123,9 @@ impl Readings {
         if winners.all(|other| agree(other, first)) { Some((first, most)) } else { None }
     }
 
-    /// Chooses a time. `record` is the offset that a clock would have if it showed the time of the
-    /// last run now.
-    pub(super) fn verdict(&self, record: i128) -> Verdict {
+    /// Chooses a time. `progress` is the offset that a clock would have if it showed the time of
+    /// the last run now.
+    pub(super) fn verdict(&self, progress: i128) -> Verdict {
         if let Some((offset, _)) = self.majority() {
             return Verdict { offset, is_confirmed: true };
         }
@@ -134,7 +133,7 @@ impl Readings {
         // only delays runs. A clock that shows a time before the last run is probably wrong, and is
         // not considered.
         let offsets = self.witnesses.iter().copied().chain(self.cluster).chain([self.own]);
-        let earliest = offsets.filter(|offset| *offset >= record - TOLERANCE_MS).min();
+        let earliest = offsets.filter(|offset| *offset >= progress - TOLERANCE_MS).min();
         let offset = match earliest {
             // This machine's clock is preferred to one that agrees with it, because `now` can then
             // follow its adjustments, while another clock is known from one reading only.

@@ -7,9 +7,9 @@
 //! which nothing remains to be run, and `notes` lists the next due times. Times in a `u64` are in
 //! milliseconds since the Unix epoch.
 //!
-//! The *leader* is the instance that has won the schedule's `election`, and its *record* is the
-//! stored progress of the schedule. The znode `rerun` requests a run of a given time. `outcomes`
-//! has the results of recent due times, and `runs` lists the recent attempts.
+//! The *leader* is the instance that has won the schedule's `election`. The znode `rerun` requests
+//! a run of a given time. `outcomes` has the results of recent due times, and `runs` lists the
+//! recent attempts.
 
 use std::{str, time::SystemTime};
 
@@ -18,7 +18,7 @@ use futures_util::future::try_join4;
 
 use super::{
     ScheduleEntry, TIME_MAX, candidates, is_outdated, millis_rounded_up, pauses::SchedulePauses,
-    put, record::listed_times, schedule_entries, system_time, upcoming_times,
+    progress::listed_times, put, schedule_entries, system_time, upcoming_times,
 };
 use crate::{
     client::Error,
@@ -287,7 +287,7 @@ async fn set_paused(service: &Service, path: &Path, is_paused: bool) -> Result<(
 fn check_past(due: SystemTime, now: SystemTime) -> Result<u64, Error> {
     let due_ms = unix_ms_rounded_up(due);
     let now_ms = unix_ms_rounded_up(now);
-    // The record uses 0 for "no time", so the epoch itself cannot be requested.
+    // The progress uses 0 for "no time", so the epoch itself cannot be requested.
     if (1..=now_ms).contains(&due_ms) {
         return Ok(due_ms);
     }

@@ -11,7 +11,7 @@ use std::{future::pending, time::Duration};
 
 use slog::warn;
 
-use super::{Scheduler, record::ScheduleProgress};
+use super::{Scheduler, progress::ScheduleProgress};
 use crate::request::Consistency;
 
 impl Scheduler {

@@ -1,16 +1,16 @@
-//! The recent outcomes of a schedule, and their stored form (docs/design/schedules.md, "The record
-//! of outcomes").
+//! The recent outcomes of a schedule, and their stored form (docs/design/schedules.md, "The list of
+//! outcomes").
 //!
 //! Each due time gets one outcome, and an *entry* has that of a range of times. A *loss* is an
 //! outcome other than `Done`, which a leader must report. The *open run* is a run that was recorded
 //! before its start, and has no outcome yet. A *requested* run is an extra one that an operator has
 //! asked for.
 //!
-//! The schedule's *record* (`record.rs`) is its stored progress: the last due time that it has
+//! The schedule's *progress* (`progress.rs`) consists of the last due time that it has
 //! passed, a bounded list of the next ones, and these outcomes. The znode of the outcomes also has
-//! some flags of the record, because the record's other znodes must keep the format of release 0.5.
-//! Most flags are about a *change* of the due times (`record/changes.rs`). A change replaces the
-//! *old* times with *new* ones, and is in progress until the overdue old times have run.
+//! some flags of the progress, because the progress's other znodes must keep the format of release
+//! 0.5. Most flags are about a *change* of the due times (`progress/changes.rs`). A change replaces
+//! the *old* times with *new* ones, and is in progress until the overdue old times have run.
 //!
 //! A time is *at-least-once* if it is recorded only after its run, and so may get several attempts.
 //! The `runs` that some functions take are the schedule's separate list of recent attempts.
@@ -43,7 +43,7 @@ pub(super) struct Outcomes {
     /// The time of the latest restore. If an earlier due time is skipped, its outcome is `Unknown`,
     /// because the restore may have lost its run.
     pub(super) restored_at: u64,
-    /// Whether more old times may have been overdue at a change than the record's list holds.
+    /// Whether more old times may have been overdue at a change than the progress's list holds.
     pub(super) has_unlisted_times: bool,
     /// Whether the change in progress loses a run. For example, a daily time that is moved from
     /// 10:00 to 8:00 at 9:00 comes too late for the new time of that day, and cancels the old one.
@@ -191,7 +191,7 @@ impl Outcomes {
     }
 
     /// Removes the outcomes of the times after `time`, which are due again. Requested runs have
-    /// taken place whatever the record says, so they stay.
+    /// taken place whatever the progress says, so they stay.
     pub(super) fn set_back(&mut self, time: u64) {
         self.entries.retain(|entry| entry.is_requested || entry.first <= time);
         for entry in &mut self.entries {

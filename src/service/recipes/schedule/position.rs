@@ -2,8 +2,7 @@
 //! (docs/design/schedules.md, "A lost tree").
 //!
 //! The *anchor* is storage outside the cluster. If all members are lost, it lets an instance
-//! *found* the next cluster, with an empty tree. In the rest of this file, the *record* is the
-//! schedule's `ScheduleProgress` of its progress, and not the value in the anchor.
+//! *found* the next cluster, with an empty tree.
 //!
 //! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
 //! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
@@ -26,7 +25,7 @@ pub(super) use self::coding::Writer;
 pub(crate) use self::survey::Survey;
 use super::{
     Scheduler, attempts::AttemptCount, control::encode_request, outcomes::OpenRun,
-    pauses::SchedulePauses, record::ScheduleProgress,
+    pauses::SchedulePauses, progress::ScheduleProgress,
 };
 use crate::{
     client::Error,
@@ -40,7 +39,7 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SchedulePosition {
     /// The progress of the schedule, and its latest outcomes.
-    pub(super) record: ScheduleProgress,
+    pub(super) progress: ScheduleProgress,
     /// The attempts that count against the failure policy.
     attempts: AttemptCount,
     /// The time from which the delay before the next attempt counts, if there is such a delay.
@@ -51,7 +50,7 @@ pub(super) struct SchedulePosition {
 /// The commands of an operator that the schedule has yet to carry out.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Commands {
-    /// The pauses whose due times the record has not skipped yet. The last one may have no end.
+    /// The pauses whose due times the progress has not skipped yet. The last one may have no end.
     pauses: SchedulePauses,
     /// The time at which an operator has asked for a run now, which is also the due time of that
     /// run.
@@ -72,7 +71,7 @@ impl SchedulePosition {
     pub(super) fn decode(data: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(data)?;
         Some(Self {
-            record: ScheduleProgress::read_position(&mut reader)?,
+            progress: ScheduleProgress::read_position(&mut reader)?,
             attempts: reader.count()?,
             attempted_at: reader.optional_time()?,
             commands: Commands {
@@ -85,8 +84,8 @@ impl SchedulePosition {
 
     #[cfg(feature = "tcp")]
     pub(super) fn encode(&self) -> Bytes {
-        let mut writer = Writer::new(self.record.last());
-        self.record.write_position(&mut writer);
+        let mut writer = Writer::new(self.progress.last());
+        self.progress.write_position(&mut writer);
         writer.count(self.attempts);
         writer.optional_time(self.attempted_at);
         self.commands.pauses.write_position(&mut writer);
@@ -99,7 +98,7 @@ impl SchedulePosition {
     fn give_up_requests(&mut self) {
         let requested = [self.commands.request.take(), self.commands.rerun.take()];
         for due in requested.into_iter().flatten() {
-            let outcomes = &mut self.record.outcomes;
+            let outcomes = &mut self.progress.outcomes;
             // A requested run gets its entry by being opened and closed.
             outcomes.open = Some(OpenRun { due, is_requested: true, since: due });
             outcomes.close(ScheduleOutcome::Unknown);
@@ -151,7 +150,7 @@ impl Scheduler {
         let mut znodes = Vec::new();
         if !pauses.is_empty() {
             // The znode `paused` pauses the schedule if it is empty, and resumes it if it has
-            // `RESUME`. A resumed schedule keeps that znode until the record has skipped the due
+            // `RESUME`. A resumed schedule keeps that znode until the progress has skipped the due
             // times of its pauses.
             let command = if pauses.is_open() { Bytes::new() } else { Bytes::from_static(RESUME) };
             znodes.push((self.paths.paused.clone(), command));

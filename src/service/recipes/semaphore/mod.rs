@@ -107,7 +107,7 @@ impl Writer {
         let path = parse_path(path);
         Operation::new(&client, async move {
             let service = self.service()?;
-            // No permit is acquired here, so any valid count will do.
+            // No semaphore permit is acquired here, so any valid count will do.
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
             let stored = service.read(definition.path.clone()).await?;
@@ -125,7 +125,7 @@ impl Writer {
 struct Semaphore {
     layout: Layout,
     znodes: Znodes,
-    /// The number of permits to acquire.
+    /// The number of semaphore permits to acquire.
     count: u32,
     /// The data of the semaphore's znode at the last arrival, or the data that the caller's limit
     /// implies. The next arrival assumes it, and so needs no read.
@@ -138,7 +138,7 @@ struct Znodes {
     definition: Definition,
     /// The parent of the places.
     mutex: Path,
-    /// The parent of the permits.
+    /// The parent of the semaphore permits.
     permits: Path,
 }
 
@@ -201,10 +201,10 @@ impl Semaphore {
         Ok(limit)
     }
 
-    /// Acquires the permits, at once if they are free, and otherwise by way of a place.
+    /// Acquires the semaphore permits, at once if they are free, and otherwise by way of a place.
     async fn acquire_permits(&self, attempt: &ClaimAttempt) -> Result<RecipeClaim, Error> {
         // A call with a timeout first waits for the deletion of the znodes of this service's ended
-        // calls, which could otherwise make it give up although permits are free.
+        // calls, which could otherwise make it give up although semaphore permits are free.
         attempt.await_releases(self.path()).await;
         // A call whose timeout may be over before one write completes can fail here if it would
         // have to wait, and then creates no place that would hold up others.
@@ -224,13 +224,14 @@ impl Semaphore {
         Ok(permits)
     }
 
-    /// Submits a transaction that creates permits or a place, and returns the claim on them.
+    /// Submits a transaction that creates semaphore permits or a place, and returns the claim on
+    /// them.
     async fn submit_claim(&self, attempt: &ClaimAttempt, txn: Txn) -> Result<RecipeClaim, Error> {
         let mut claiming = Tracked::new(attempt.inner(), self.path(), attempt.claim(txn));
         let (_, claim) = (&mut *claiming).await?;
         let claim = claim.ok_or(Error::PlaceLost)?;
         // A job checks only one znode of its claim. `require_all` makes the loss of any other
-        // permit end the claim too, so that the job does not run on with too few.
+        // semaphore permit end the claim too, so that the job does not run on with too few.
         claim.require_all();
         Ok(claim)
     }
@@ -255,7 +256,7 @@ impl Semaphore {
         };
 
         let places = places.iter().filter_map(|child| Key::new(Part::Mutex, &child.name));
-        // The demand of a place is the number of permits that it waits for.
+        // The demand of a place is the number of semaphore permits that it waits for.
         let requested: u64 = places.map(|place| place.demand()).sum();
         let held = permits_stat.await?.map_or(0, |stat| stat.children);
         let limit = self.sufficient_limit(&stored)?;
@@ -347,7 +348,7 @@ impl Semaphore {
         Ok(attempt.create(self.znodes.mutex.join(&name)?, CreateMode::EphemeralSequential))
     }
 
-    /// Returns whether `claim` is on permits, and not on a place.
+    /// Returns whether `claim` is on semaphore permits, and not on a place.
     fn has_permits(&self, claim: &RecipeClaim) -> bool {
         claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str())
     }
@@ -359,7 +360,8 @@ impl Semaphore {
         let create_place = self.create_place(attempt)?;
         let permits_branch = checks.clone().into_iter().chain(self.create_permits(attempt)?);
         let place_branch = checks.into_iter().chain([create_place]);
-        // A caller must not pass a waiter, so it takes permits at once only if there is none.
+        // A caller must not pass a waiter, so it takes semaphore permits at once only if there is
+        // none.
         let has_no_waiters = has_fewer_children(&self.znodes.mutex, 1);
         Ok(Txn::all(permits_branch)
             .guard(has_no_waiters)
@@ -367,7 +369,7 @@ impl Semaphore {
             .or_else(place_branch))
     }
 
-    /// Waits until the limit covers `place`, and then replaces that with the permits.
+    /// Waits until the limit covers `place`, and then replaces that with the semaphore permits.
     async fn exchange(
         &self,
         attempt: &ClaimAttempt,
@@ -387,7 +389,8 @@ impl Semaphore {
             }
 
             // The waiter has decided from the service's local copy of the znodes (`monitor.rs`).
-            // The guards count the permits again, so a wrong copy cannot exceed the limit.
+            // The guards count the semaphore permits again, so a wrong copy cannot exceed the
+            // limit.
             let txn = Txn::all(self.create_permits(attempt)?)
                 .then(Op::Delete { path: place.path().clone(), version: None })
                 .guard(place.fence())
@@ -402,10 +405,10 @@ impl Semaphore {
                 None => return Err(error),
                 // The first guard is the fence of the place.
                 Some(0) => return Err(Error::PlaceLost),
-                // The copy was wrong about the limit or the permits.
+                // The copy was wrong about the limit or the semaphore permits.
                 Some(_) => waiter.request_listing(),
             }
-            // The cluster may have deleted the empty parent of the permits.
+            // The cluster may have deleted the empty parent of the semaphore permits.
             self.znodes.definition.ensure(attempt.inner()).await?;
             // Give the monitor time to correct its copy.
             client.sleep(RETRY_DELAY).await;
@@ -444,8 +447,8 @@ impl Semaphore {
         }
     }
 
-    /// Returns the operations that create the permits, with the names that Curator or kazoo
-    /// expects.
+    /// Returns the operations that create the semaphore permits, with the names that Curator or
+    /// kazoo expects.
     fn create_permits(&self, attempt: &ClaimAttempt) -> Result<Vec<Op>, Error> {
         let mut creations = Vec::with_capacity(self.count as usize);
         for _ in 0..self.count {
@@ -465,7 +468,7 @@ impl Semaphore {
         Guard { path: self.path().clone(), check }
     }
 
-    /// Returns the guard that this call's permits fit under the limit in `stored`.
+    /// Returns the guard that this call's semaphore permits fit under the limit in `stored`.
     fn has_room(&self, stored: &[u8]) -> Result<Guard, Error> {
         let others_max = capacity(self.sufficient_limit(stored)?) - u64::from(self.count);
         Ok(has_fewer_children(&self.znodes.permits, others_max + 1))
@@ -489,7 +492,8 @@ impl Recipe for Semaphore {
     }
 }
 
-/// Returns the number of permits that may be held, which is `limit` unless a mutant is active.
+/// Returns the number of semaphore permits that may be held, which is `limit` unless a mutant is
+/// active.
 fn capacity(limit: u32) -> u64 {
     if Mutant::ExtraPermit.active() { u64::from(limit) + 1 } else { u64::from(limit) }
 }
@@ -503,5 +507,5 @@ fn exists(path: &Path) -> Guard {
     Guard { path: path.clone(), check: Check::Exists(true) }
 }
 
-/// The most permits of one call. Each is a znode.
+/// The most semaphore permits of one call. Each is a znode.
 const COUNT_MAX: u32 = 1024;

@@ -91,7 +91,8 @@ struct Milestone {
     /// The zxid at which the limit was read. A later change of the limit also ends the wait.
     stored_zxid: Zxid,
     /// The milestone is also reached at this count of deleted places. If the owner of `place` is
-    /// dead, that znode stays until its session expires, while later waiters take their permits.
+    /// dead, that znode stays until its session expires, while later waiters take their semaphore
+    /// permits.
     deletions: u64,
 }
 
@@ -107,7 +108,7 @@ pub(super) struct Waiter {
 /// The situation of a waiter, with the data of the semaphore's znode, which has the limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Coverage {
-    /// The limit is enough for the permits, the earlier places and the waiter's place.
+    /// The limit is enough for the semaphore permits, the earlier places and the waiter's place.
     Covered(Bytes),
     /// The waiter must wait for a release.
     Uncovered(Bytes),
@@ -358,12 +359,13 @@ impl Task {
     async fn load(&self, cursor: &mut Cursor) -> Result<QueueCopy, Error> {
         let Znodes { definition, permits, .. } = &self.znodes;
         let at_least = cursor.zxid;
-        // One entry is enough to find out whether the permits have a persistent znode among them.
+        // One entry is enough to find out whether the semaphore permits have a persistent znode
+        // among them.
         let persistent = List::of(permits.clone()).only(Children::Persistent).limit(1);
         let persistent = self.client.list(persistent, Consistency::AtLeast(at_least));
 
-        // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
-        // limit is read last, so that no waiter sees one that is older than its place.
+        // In this order, a place that becomes a semaphore permit meanwhile is counted twice, not
+        // missed. The limit is read last, so that no waiter sees one that is older than its place.
         let mut keys = Vec::new();
         let deletions = self.list(Part::Mutex, &mut cursor.places, at_least, &mut keys).await?;
         let listed_at = cursor.places.listed_at();
@@ -376,8 +378,8 @@ impl Task {
             _ => Bytes::new(),
         };
 
-        // A persistent znode would take a permit for ever, so `foreign` reports it as a conflict.
-        // If this listing alone has failed, the next load looks again.
+        // A persistent znode would take a semaphore permit for ever, so `foreign` reports it as a
+        // conflict. If this listing alone has failed, the next load looks again.
         if let Some(child) = persistent.await.ok().and_then(|mut page| page.children.pop()) {
             return Err(foreign(&permits.join(&child.name)?, &definition.data()));
         }
@@ -497,7 +499,7 @@ impl QueueCopy {
                 return !may_change_limit;
             }
             // A gap in the sequence numbers shows that an ACL may have hidden a creation. A hidden
-            // place could be ahead of a waiter, whereas a hidden permit is harmless.
+            // place could be ahead of a waiter, whereas a hidden semaphore permit is harmless.
             (CopyChange::JoinedAfterGap, _) if part == Part::Mutex => return false,
             (CopyChange::Joined | CopyChange::JoinedAfterGap, Some(key)) => {
                 if part == Part::Mutex {
@@ -571,7 +573,7 @@ mod tests {
         }
     }
 
-    /// Returns the place with this sequence number, which waits for one permit.
+    /// Returns the place with this sequence number, which waits for one semaphore permit.
     fn place(number: u32) -> Key {
         let name = format!("{}{number:010}", place_prefix(Layout::Curator, "ab", 1));
         Key::new(Part::Mutex, &name).unwrap()
@@ -607,7 +609,7 @@ mod tests {
     #[track_caller]
     fn assert_woken(waiter: &Waiter, step: impl FnOnce(&Task), expected: Coverage) {
         let testbed = sole_member();
-        // The limit and the number of permits are both 1.
+        // The limit and the number of semaphore permits are both 1.
         let znodes = Semaphore::new(Layout::Curator, "/s".parse().unwrap(), 1, 1).unwrap().znodes;
         let task =
             Task { client: testbed.client(1), znodes, state: Arc::clone(&waiter.monitor.state) };

@@ -32,7 +32,7 @@ pub(super) struct Queue {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Key {
     pub(super) part: Part,
-    /// The sequence number of a place. The order of the permits does not matter.
+    /// The sequence number of a place. The order of the semaphore permits does not matter.
     pub(super) number: Option<i128>,
     pub(super) name: String,
 }
@@ -139,7 +139,7 @@ impl Key {
         Some(Self { part, number, name: name.to_owned() })
     }
 
-    /// Returns the number of permits that the znode holds or waits for.
+    /// Returns the number of semaphore permits that the znode holds or waits for.
     ///
     /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those clients
     /// assume that nobody takes a permit while they are first in the mutex, so no limit covers it,
@@ -154,8 +154,9 @@ impl Key {
     }
 }
 
-/// Returns the name, without its sequence number, of a place that waits for `count` permits.
-/// Curator or kazoo takes a znode with such a name for an ordinary contender for the mutex.
+/// Returns the name, without its sequence number, of a place that waits for `count` semaphore
+/// permits. Curator or kazoo takes a znode with such a name for an ordinary contender for the
+/// mutex.
 pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
     match layout {
         Layout::Curator => format!("_c_{id}{COUNT_MARK}{count}-lock-"),
@@ -164,18 +165,20 @@ pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
 }
 
 /// The least distance of a milestone, in places. With a small limit, a waiter would otherwise start
-/// to follow the queue only just before its turn, and leave permits idle while it lists the queue.
+/// to follow the queue only just before its turn, and leave semaphore permits idle while it lists
+/// the queue.
 const NEAR_PLACES: u64 = 16;
-/// The demand of a place that states no number of permits. It exceeds every limit.
+/// The demand of a place that states no number of semaphore permits. It exceeds every limit.
 const FOREIGN_DEMAND: u64 = 1 << 33;
-/// The text before the number of permits in a place's name.
+/// The text before the number of semaphore permits in a place's name.
 const COUNT_MARK: &str = "-permits-";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the place with the sequence number `number`, which waits for `count` permits.
+    /// Returns the place with the sequence number `number`, which waits for `count` semaphore
+    /// permits.
     fn place(layout: Layout, count: u32, number: u32) -> Key {
         let name = format!("{}{number:010}", place_prefix(layout, "ab", count));
         Key::new(Part::Mutex, &name).unwrap()
@@ -217,8 +220,8 @@ mod tests {
             queue.insert(key.clone());
         }
         assert_eq!(settled(&mut queue), places);
-        // One permit and the first place use up the limit. Inserting the same permit again changes
-        // nothing.
+        // One semaphore permit and the first place use up the limit. Inserting the same permit
+        // again changes nothing.
         for _ in 0..2 {
             queue.insert(Key::new(Part::Permits, "0123").unwrap());
             assert_eq!(settled(&mut queue), []);
@@ -255,7 +258,7 @@ mod tests {
             queue.insert(key.clone());
         }
         settled(&mut queue);
-        // Place 39 is the fortieth, so releasing the 40 permits covers it.
+        // Place 39 is the fortieth, so releasing the 40 semaphore permits covers it.
         assert_eq!(queue.milestone(&places[39]), None);
         assert_eq!(queue.milestone(&places[40]), Some((&places[0], 1)));
     }

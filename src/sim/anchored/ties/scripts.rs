@@ -336,7 +336,7 @@ impl Deployment {
         let mut write = None;
         self.wait_until("the leader cannot commit", |world| {
             world.poll_write(leader, LARGE_WRITE_BYTES, &mut write);
-            world.status(leader).is_some_and(|status| status.is_stalled)
+            world.status(leader).is_some_and(|status| status.is_commit_overdue)
         })?;
         let mut record = self.anchor().record().ok_or("there is no record")?;
         record.offer = None;

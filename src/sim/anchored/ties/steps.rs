@@ -5,9 +5,10 @@
 //! leaves a tie that cannot be broken, which must be as short as the design says. The simulator is
 //! deterministic, so the change is then played again up to each step, once for each loss.
 //!
-//! A *window* is a time in which one voter depends on the other, and so is *exposed*. The *victim*
-//! is the pod that is lost, and the *survivor* the other one. Outside its windows, the survivor
-//! must go on in the same cluster. Within one, the cluster must only be safe, and recover later.
+//! A *window of exposure* is a time in which one voter depends on the other, and so is *exposed*.
+//! The *victim* is the pod that is lost, and the *survivor* the other one. Outside its windows, the
+//! survivor must go on in the same cluster. Within one, the cluster must only be safe, and recover
+//! later.
 //!
 //! A *pod* is one simulated instance, and a *step* of the simulator takes 50 ms. The record holds
 //! an *offer*, which the leader *confirms* with the other voter. A voter that loses the other
@@ -87,8 +88,8 @@ pub(super) fn run(combination: usize, recovers: bool) -> Result<(), String> {
     try_each_step(change, Loss::ALL[combination % Loss::ALL.len()], recovers)
 }
 
-/// Plays `change` without a loss, checks the length of its windows, and then tries `loss` on each
-/// pod at each step that differs from the previous one.
+/// Plays `change` without a loss, checks the length of its windows of exposure, and then tries
+/// `loss` on each pod at each step that differs from the previous one.
 fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), String> {
     let mut world = change.begin(recovers)?;
     let mut moments = Vec::new();
@@ -101,7 +102,7 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
     for survivor in [0, 1] {
         let survives = |moment: &Moment| moment.pods[survivor].is_none_or(|view| view.survives);
         let exposed = STEP * moments.iter().filter(|moment| !survives(moment)).count() as u32;
-        if exposed > change.window(survivor, &moments) {
+        if exposed > change.exposure_max(survivor, &moments) {
             failures.push(format!("{change:?} exposes pod {survivor} for {exposed:?}"));
         }
 
@@ -111,9 +112,9 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
             if !is_new || moment.pods[survivor].is_none() || moment.pods[victim].is_none() {
                 continue;
             }
-            let is_in_window = !moments[step..].iter().take(steps_until_effect(loss)).all(survives);
+            let is_exposed = !moments[step..].iter().take(steps_until_effect(loss)).all(survives);
             let case = Case { change, recovers, step, victim, loss };
-            if let Err(why) = case.run(is_in_window) {
+            if let Err(why) = case.run(is_exposed) {
                 failures.push(format!("{case:?} at {moment:?}: {why}"));
             }
         }
@@ -121,7 +122,8 @@ fn try_each_step(change: Change, loss: Loss, recovers: bool) -> Result<(), Strin
     ensure(failures.is_empty(), &failures.join("\n"))
 }
 
-/// Returns the steps for which the victim's messages can still lead the survivor into a window.
+/// Returns the steps for which the victim's messages can still lead the survivor into a window of
+/// exposure.
 fn steps_until_effect(loss: Loss) -> usize {
     match loss {
         Loss::Killed | Loss::Crashed | Loss::Frozen | Loss::CutOff => STEPS_IN_FLIGHT,
@@ -133,9 +135,9 @@ fn steps_until_effect(loss: Loss) -> usize {
 }
 
 impl Case {
-    /// Plays the change up to its step, and then the loss. Unless that `is_in_window`, the survivor
+    /// Plays the change up to its step, and then the loss. Unless that `is_exposed`, the survivor
     /// must keep committing.
-    fn run(self, is_in_window: bool) -> Result<(), String> {
+    fn run(self, is_exposed: bool) -> Result<(), String> {
         let mut world = self.change.begin(self.recovers)?;
         for _ in 0..self.step {
             world.run_for(STEP)?;
@@ -148,7 +150,7 @@ impl Case {
         // offer.
         let is_disk_fault = matches!(self.loss, Loss::FullDisk | Loss::HungDisk);
         let may_compete = self.change == Change::Claim && is_disk_fault;
-        if is_in_window || may_compete {
+        if is_exposed || may_compete {
             world.run_for(LOSS_TIME)?;
         } else {
             // A full disk shows only once large writes have used up the space that the log has
@@ -164,7 +166,7 @@ impl Case {
 
         world.end_losses();
         let is_leaving = world.is_stopping(survivor);
-        if !is_in_window && !is_leaving {
+        if !is_exposed && !is_leaving {
             // `play` with an empty script only checks that the cluster becomes healthy again.
             return world
                 .play(("afterwards", |_| Ok(())))
@@ -221,7 +223,7 @@ impl Change {
     }
 
     /// Returns the longest time for which `survivor` may depend on the other pod.
-    fn window(self, survivor: usize, moments: &[Moment]) -> Duration {
+    fn exposure_max(self, survivor: usize, moments: &[Moment]) -> Duration {
         let is_leaving = moments
             .iter()
             .any(|moment| moment.pods[survivor].is_some_and(|view| view.has_begun_to_leave));

@@ -56,7 +56,7 @@ pub(super) struct Observed {
     pub(super) led_at: BTreeMap<usize, Duration>,
     /// The due time of the last scheduled run on each machine, on the world's clock.
     pub(super) ran_for: BTreeMap<usize, Duration>,
-    /// The last time at which each machine had got both the lock and a permit.
+    /// The last time at which each machine had got both the lock and a semaphore permit.
     pub(super) worked_at: BTreeMap<usize, Duration>,
     /// The machine and the token of the running job of each partition.
     pub(super) owners: BTreeMap<u32, (usize, Zxid)>,
@@ -253,7 +253,7 @@ impl Caller {
         pending().await
     }
 
-    /// Takes a lock and then a permit, again and again.
+    /// Takes a lock and then a semaphore permit, again and again.
     async fn work(self) -> Result<(), Error> {
         let locks = [self.service.lock("/jobs/lock"), self.service.semaphore("/jobs/permits", 2)];
         loop {

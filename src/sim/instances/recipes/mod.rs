@@ -173,8 +173,8 @@ impl World {
         if !healthy.iter().any(|at| is_recent(observed.ran_for.get(at), limit)) {
             return Some("the schedule is late".into());
         }
-        // After its rest, a worker acquires and releases both the lock and a permit, which takes
-        // four calls. At each of the two, it may also wait for a call of every machine.
+        // After its rest, a worker acquires and releases both the lock and a semaphore permit,
+        // which takes four calls. At each of the two, it may also wait for a call of every machine.
         let limit = PAUSE * 4 + call * (4 + 2 * self.size as u32);
         if let Some(at) = healthy.iter().find(|at| !is_recent(observed.worked_at.get(at), limit)) {
             return Some(format!("machine {at} waits for the lock or a permit"));

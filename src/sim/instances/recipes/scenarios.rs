@@ -5,9 +5,9 @@
 //! if the cluster has none.
 //!
 //! Machines are given by their positions (`at`). *All the work* is done if a leader writes, the
-//! schedule is on time, every machine gets a lock and a permit, and the partitions run in even
-//! shares. An instance that has crashed is on *probation* when it rejoins the partitions: it gets
-//! no share for two TTLs, or for four after a repeated crash.
+//! schedule is on time, every machine gets a lock and a semaphore permit, and the partitions run in
+//! even shares. An instance that has crashed is on *probation* when it rejoins the partitions: it
+//! gets no share for two TTLs, or for four after a repeated crash.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -281,7 +281,7 @@ impl Run {
     }
 }
 
-/// Holds a lock or a permit for the time `JOB`.
+/// Holds a lock or a semaphore permit for the time `JOB`.
 async fn hold(lock: Lock, caller: Caller) -> Result<(), Error> {
     lock.run(|_| caller.service.sleep(JOB)).await?
 }
@@ -298,7 +298,7 @@ const SCENARIOS: [(&str, Scenario); 6] = [
 const BURST: usize = 96;
 /// The permits of a burst's semaphore.
 const LIMIT: u32 = 24;
-/// The time for which each call of a burst holds its lock or permit.
+/// The time for which each call of a burst holds its lock or semaphore permit.
 const JOB: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

@@ -268,13 +268,13 @@ impl Run {
             Event::JobsFail => self.shared.fail_jobs(),
         }
         // Only the work after this event counts as steady.
-        self.observer.restart_window(self.cluster.now());
+        self.observer.restart_measurement(self.cluster.now());
         Ok(())
     }
 
     fn await_steady_work(&mut self) -> Result<(), Violation> {
         self.observer.note(self.cluster.now(), "no temporary obstacle is left".to_owned());
-        self.observer.restart_window(self.cluster.now());
+        self.observer.restart_measurement(self.cluster.now());
         self.run_until("the jobs do not resume", |run| run.observer.is_steady())
     }
 

@@ -105,7 +105,7 @@ impl Observer {
     }
 
     /// Disregards the work until `now` in [`is_steady`](Self::is_steady).
-    pub(super) fn restart_window(&mut self, now: Duration) {
+    pub(super) fn restart_measurement(&mut self, now: Duration) {
         self.now = now;
         self.steady_since = now;
     }

@@ -3,13 +3,14 @@
 //! The due times are the multiples of the interval. Any other time is that of a requested run. All
 //! are in milliseconds since the Unix epoch.
 //!
-//! The *record* is the schedule's state in the tree: the znode `last`, with the latest time that it
-//! has passed, and the znode with the outcomes. The ledger sees each version of it, and the reports
-//! of the jobs. Each time that the record passes must get one outcome, which matches what the job
-//! has done and never changes. A *loss* is any outcome but `Done`, and must reach `on_loss`.
+//! The *progress* is the schedule's state in the tree: the znode `last`, with the latest time that
+//! it has passed, and the znode with the outcomes. The ledger sees each version of it, and the
+//! reports of the jobs. Each time that the progress passes must get one outcome, which matches what
+//! the job has done and never changes. A *loss* is any outcome but `Done`, and must reach
+//! `on_loss`.
 //!
 //! An at-least-once schedule passes a time after its run, and an at-most-once schedule before it.
-//! The record is *set back* when `last` decreases, which makes the later times due again.
+//! The progress is *set back* when `last` decreases, which makes the later times due again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,7 @@ pub(super) struct Ledger {
     has_been_paused: bool,
     /// The times whose job has ever started.
     started: BTreeSet<u64>,
-    /// The started times that the record must know of. It may forget a start when a wrong clock
+    /// The started times that the progress must know of. It may forget a start when a wrong clock
     /// sets it back.
     known_starts: BTreeSet<u64>,
     /// The times whose job has returned without an error.
@@ -58,7 +59,7 @@ pub(super) struct Position {
     open: Option<u64>,
     /// The requests that were stored, and their outcomes.
     requests: BTreeMap<u64, Option<ScheduleOutcome>>,
-    /// The losses that must be reported, even if the record is set back.
+    /// The losses that must be reported, even if the progress is set back.
     losses: BTreeSet<Fact>,
 }
 
@@ -103,13 +104,13 @@ impl Ledger {
         self.has_been_paused = true;
     }
 
-    /// Checks a new version of the record.
+    /// Checks a new version of the progress.
     pub(super) fn observe(&mut self, view: &View) -> Result<(), String> {
         let Ok((last, _)) = view.read(&self.paths.last) else { return Ok(()) };
         let last = u64::from_be_bytes(last[..].try_into().expect("only leaders write it"));
         let outcomes = view.read(&self.paths.outcomes).map(|(data, _)| data).unwrap_or_default();
         let entries = schedule_entries(&outcomes, &[]);
-        self.check_record(last, &entries).map_err(|why| {
+        self.check_progress(last, &entries).map_err(|why| {
             let entries: Vec<String> = entries.iter().map(ToString::to_string).collect();
             format!("{:?}: {why}; the record is at {last}, with {entries:#?}", self.kind)
         })
@@ -168,8 +169,8 @@ impl Ledger {
 
     /// Checks that each newly passed time has one true outcome, and that no earlier outcome has
     /// changed.
-    fn check_record(&mut self, last: u64, entries: &[ScheduleEntry]) -> Result<(), String> {
-        // The first version of the record has passed no time.
+    fn check_progress(&mut self, last: u64, entries: &[ScheduleEntry]) -> Result<(), String> {
+        // The first version of the progress has passed no time.
         let previous = self.position.last.replace(last).unwrap_or(last);
         if last < previous {
             self.set_back(last)?;
@@ -197,7 +198,7 @@ impl Ledger {
             }
         }
         // Each stored outcome must equal the one that is known. Only that of a requested run can be
-        // new here, because the record does not pass such a time.
+        // new here, because the progress does not pass such a time.
         for (due, outcome) in stored {
             let known = if due % INTERVAL_MS == 0 {
                 self.position.outcomes.get(&due).copied()
@@ -251,7 +252,7 @@ impl Ledger {
             ScheduleOutcome::Missed => !has_started && (max_delay.is_some() || has_clock_jumps),
             ScheduleOutcome::Paused => self.has_been_paused && !(has_started && records_starts),
             // The result of a run can be lost if the run is not repeated after a crash, or if the
-            // record has gone back.
+            // progress has gone back.
             ScheduleOutcome::Unknown => runs_once || has_restores || has_clock_jumps,
         };
         if is_true { Ok(()) } else { Err(format!("the outcome {outcome:?} of {due} is false")) }

@@ -7,8 +7,8 @@
 //! Three `Member`s each run an at-least-once and an at-most-once schedule, which are due every
 //! second. A run causes `EVENTS` random events, and then waits until all due times are accounted
 //! for. A `Ledger` for each schedule compares what the jobs have done with each version of the
-//! schedule's *record*, the znodes that hold its position and its outcomes. A *loss* is any outcome
-//! but `Done`.
+//! schedule's *progress*, the znodes that hold its position and its outcomes. A *loss* is any
+//! outcome but `Done`.
 //!
 //! `rng.chance` takes parts per million. `crash(node, None, time)` ends a process without a loss of
 //! power, and restarts it after `time`.
@@ -89,7 +89,7 @@ struct Run {
     history: Vec<String>,
 }
 
-/// Passes the reports of the applications, and each version of the records, to the ledgers.
+/// Passes the reports of the applications, and each version of the progress, to the ledgers.
 struct Observer {
     shared: Arc<Shared>,
     /// In the order of [`Kind::ALL`].
@@ -408,7 +408,7 @@ const INTERVAL_MS: u64 = 1_000;
 /// The number of events in a run.
 const EVENTS: usize = 12;
 /// The limit for settling, and for the members to become ready. It is enough to catch up with the
-/// longest backlog, or to wait for a record that a clock's jump has left ahead of the true time. Up
+/// longest backlog, or to wait for progress that a clock's jump has left ahead of the true time. Up
 /// to a minute, a leader takes such a lead for a normal difference of clocks.
 const SETTLE_MAX: Duration = Duration::from_secs(240);
 /// The name under which a violation is reported.

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use super::{
     Failure, REGISTRY,
     history::{History, Version},
-    log::{Call, CallId, Expect, Log, ProcessId, Request, ServiceRecord, is_not_empty},
+    log::{Call, CallId, Expect, Log, ProcessId, Request, ServiceLog, is_not_empty},
 };
 use crate::{
     id::Zxid,
@@ -93,7 +93,7 @@ fn locate_puts(log: &Log) -> Result<Positions, Failure> {
 /// Checks that the writes of one service took effect in call order, and that its reads saw them.
 fn check_order(
     log: &Log,
-    service: &ServiceRecord,
+    service: &ServiceLog,
     is_settled: bool,
     positions: &mut Positions,
 ) -> Result<(), Failure> {
@@ -114,11 +114,11 @@ fn check_order(
         let is_certain = log.options.is_reliable
             && call.expect == Expect::Success
             && (is_settled || last_acknowledged.is_some_and(|last| index < last));
-        let range = window(history, call, written);
+        let range = possible_versions(history, call, written);
         // `None` if no position in the range fits the result.
         let position = match (&call.request, call.result()) {
             (Request::Get(path), Some(Ok(value))) => {
-                let range = window(history, call, completed);
+                let range = possible_versions(history, call, completed);
                 let newest = history.versions()[*range.start()].value(path);
                 if history.find(range, |version| version.value(path) == value.as_ref()).is_none() {
                     let message = format!("{call} returned {value:?} instead of {newest:?}");
@@ -175,7 +175,7 @@ fn check_order(
 
 /// Returns the positions from the call until its caller read the result, or until now if there is
 /// none. Positions before `earliest` are left out.
-fn window(history: &History, call: &Call, earliest: usize) -> RangeInclusive<usize> {
+fn possible_versions(history: &History, call: &Call, earliest: usize) -> RangeInclusive<usize> {
     let end = call.answer.as_ref().map_or(history.now(), |answer| answer.read);
     earliest.max(history.before(call.called))..=history.after(end)
 }
@@ -183,7 +183,7 @@ fn window(history: &History, call: &Call, earliest: usize) -> RangeInclusive<usi
 /// Returns the deletes of a service, each confined by the writes before and after it.
 fn possible_deletions<'a>(
     log: &'a Log,
-    service: &ServiceRecord,
+    service: &ServiceLog,
     positions: &Positions,
 ) -> Vec<Deletion<'a>> {
     let mut deletions = Vec::new();
@@ -195,7 +195,7 @@ fn possible_deletions<'a>(
             Request::Put { .. } => next_put = positions.of(*id).unwrap_or(next_put),
             Request::Delete { path, token } if !call.is_refused() => {
                 let previous = service.calls[..index].iter().rev().find_map(|id| positions.of(*id));
-                let range = window(&log.history, call, previous.unwrap_or(0));
+                let range = possible_versions(&log.history, call, previous.unwrap_or(0));
                 // A delete without a known result may be applied late, but not after a later write.
                 let end = if call.has_succeeded() { next_put.min(*range.end()) } else { next_put };
                 deletions.push(Deletion { path, token: *token, range: *range.start()..=end });
@@ -243,7 +243,7 @@ fn check_durability(log: &Log, mut deletions: Vec<Deletion<'_>>) -> Result<(), F
 
 /// Checks that a registration exists when it is returned, never exists twice, and is gone when its
 /// service has been closed without a job.
-fn check_registrations(log: &Log, service: &ServiceRecord) -> Result<(), Failure> {
+fn check_registrations(log: &Log, service: &ServiceLog) -> Result<(), Failure> {
     let history = &log.history;
     let calls = || service.calls.iter().map(|id| &log.calls[id.0]);
     let close = calls().find(|call| matches!(call.request, Request::Close { had_jobs: false }));
@@ -257,13 +257,15 @@ fn check_registrations(log: &Log, service: &ServiceRecord) -> Result<(), Failure
             contents.any(|content| CallId::of(&content.data) == Some(call.id))
         };
         let fail = |problem| Err(Failure::new("service registry", format!("{call} {problem}")));
-        if call.has_succeeded() && history.find(window(history, call, 0), creates).is_none() {
+        if call.has_succeeded()
+            && history.find(possible_versions(history, call, 0), creates).is_none()
+        {
             return fail("succeeded before its znode existed");
         }
         if history.versions().iter().any(|version| creates(version) && count(version) > 1) {
             return fail("has two znodes");
         }
-        let after_close = closed.map(|close| *window(history, close, 0).end());
+        let after_close = closed.map(|close| *possible_versions(history, close, 0).end());
         if after_close.is_some_and(|position| count(&history.versions()[position]) > 0) {
             return fail("still has a znode after its service was closed");
         }

@@ -30,7 +30,7 @@ use crate::{
     service::{Followed, Service},
 };
 
-/// The record of one followed value.
+/// The log of one followed value.
 pub(super) struct Follower {
     /// The call that has created the follower.
     pub(super) call: CallId,

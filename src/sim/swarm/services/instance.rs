@@ -25,7 +25,7 @@ use super::{
     calls::registered,
     followers::{Reader, Target},
     jobs::{Form, Job, Plan},
-    log::{CallId, Expect, Log, ProcessId, Request, ServiceId, ServiceRecord},
+    log::{CallId, Expect, Log, ProcessId, Request, ServiceId, ServiceLog},
     recipes::RecipeUser,
     tasks::{Schedule, Tasks},
 };
@@ -104,7 +104,7 @@ impl ServiceUser {
         if let Some(unsettled) = self.recipes.as_ref().and_then(RecipeUser::unsettled) {
             return Some(unsettled);
         }
-        // The remaining checks compare with `history`, the log's record of the tree's states, which
+        // The remaining checks compare with `history`, the log's list of the tree's states, which
         // is useless if it has missed a transaction.
         if !log.history.is_complete() {
             return None;
@@ -494,8 +494,8 @@ impl Caller {
     /// Records a call that a closed service must refuse, unless it still waits for a job.
     fn add_write(&self, request: Request) -> CallId {
         let expect = match self.log.borrow().services[self.service_id.0] {
-            ServiceRecord { is_draining: true, .. } => Expect::Either,
-            ServiceRecord { is_closed: true, .. } => Expect::Refusal,
+            ServiceLog { is_draining: true, .. } => Expect::Either,
+            ServiceLog { is_closed: true, .. } => Expect::Refusal,
             _ => Expect::Success,
         };
         self.add_call(request, expect)

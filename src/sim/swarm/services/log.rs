@@ -1,4 +1,4 @@
-//! The record of all calls and their results, which outlives the processes that made them.
+//! The log of all calls and their results, which outlives the processes that made them.
 //!
 //! Each result is checked here as it arrives, by the check named `service results`. At the end, the
 //! modules `calls` and `followers` compare its effects with the *history*, which has each version
@@ -28,8 +28,8 @@ use crate::{
 pub(super) struct Log {
     pub(super) options: Options,
     pub(super) history: History,
-    pub(super) processes: Vec<ProcessRecord>,
-    pub(super) services: Vec<ServiceRecord>,
+    pub(super) processes: Vec<ProcessLog>,
+    pub(super) services: Vec<ServiceLog>,
     /// In call order.
     pub(super) calls: Vec<Call>,
     pub(super) followers: Vec<Follower>,
@@ -54,14 +54,14 @@ pub(super) struct ServiceId(pub(super) usize);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct CallId(pub(super) usize);
 
-pub(super) struct ProcessRecord {
+pub(super) struct ProcessLog {
     pub(super) node: NodeId,
     pub(super) started: Moment,
     /// The successful writes, in the order in which their results were read.
     pub(super) acknowledged: Vec<CallId>,
 }
 
-pub(super) struct ServiceRecord {
+pub(super) struct ServiceLog {
     pub(super) process: ProcessId,
     pub(super) calls: Vec<CallId>,
     pub(super) is_closed: bool,
@@ -141,12 +141,12 @@ impl Log {
 
     pub(super) fn add_process(&mut self, node: NodeId) -> ProcessId {
         let started = self.history.now();
-        self.processes.push(ProcessRecord { node, started, acknowledged: Vec::new() });
+        self.processes.push(ProcessLog { node, started, acknowledged: Vec::new() });
         ProcessId(self.processes.len() - 1)
     }
 
     pub(super) fn add_service(&mut self, process: ProcessId) -> ServiceId {
-        self.services.push(ServiceRecord {
+        self.services.push(ServiceLog {
             process,
             calls: Vec::new(),
             is_closed: false,
@@ -162,9 +162,9 @@ impl Log {
         expect: Expect,
     ) -> CallId {
         let id = CallId(self.calls.len());
-        let record = &mut self.services[service.0];
-        record.calls.push(id);
-        let node = self.processes[record.process.0].node;
+        let logged = &mut self.services[service.0];
+        logged.calls.push(id);
+        let node = self.processes[logged.process.0].node;
         let called = self.history.now();
         self.calls.push(Call { id, node, service, request, expect, called, answer: None });
         id
@@ -218,7 +218,7 @@ impl Log {
         self.failure.get_or_insert(Failure::new(check, message));
     }
 
-    pub(super) fn process_of(&self, call: CallId) -> &ProcessRecord {
+    pub(super) fn process_of(&self, call: CallId) -> &ProcessLog {
         let service = self.calls[call.0].service;
         &self.processes[self.services[service.0].process.0]
     }

@@ -1,12 +1,12 @@
 //! A worker's session: opening or attaching it, watching in it, handing it over and closing it.
 //! Here, a *worker* is the core workload of one simulated process.
 //!
-//! A worker hands its session over by putting the key into `Records::offered`, from which any
+//! A worker hands its session over by putting the key into `Journal::offered`, from which any
 //! worker may attach it under the next epoch. Half of the time, the first worker goes on using it,
 //! and the cluster must fence that worker off.
 //!
 //! `Session::over` is the reason why a session has ended for its client, and `Session::until` is
-//! the deadline that it was promised. `Records::over` is set when the run is ending. `at` is the
+//! the deadline that it was promised. `Journal::over` is set when the run is ending. `at` is the
 //! process that is being polled, and its `life` is the number of its starts. `rng.chance` takes
 //! parts per million.
 
@@ -25,7 +25,7 @@ use crate::{
     path::Path,
     sim::{
         Instance,
-        swarm::{queue::Queue, records::Records},
+        swarm::{journal::Journal, queue::Queue},
     },
 };
 
@@ -41,7 +41,7 @@ pub(super) enum SessionState {
 
 impl Worker {
     /// Checks that the last request before a session was closed has a definite outcome.
-    pub(super) fn check_last_request(&mut self, records: &mut Records, now: Duration) {
+    pub(super) fn check_last_request(&mut self, journal: &mut Journal, now: Duration) {
         let Some((last, session)) = &mut self.last_request else { return };
         let Some(result) = last.try_take() else { return };
         let ended = Error::Request(RequestError::Unknown(Unknown::SessionEnded));
@@ -52,56 +52,56 @@ impl Worker {
         let was_skipped = !session.client().is_remote() && session.over() == Some(Detach::Expired);
         if lived && !was_skipped && result.is_err_and(|error| error == ended) {
             let id = session.id();
-            records.broken("answers", format!("session {id} was closed before its last response"));
+            journal.broken("answers", format!("session {id} was closed before its last response"));
         }
         self.last_request = None;
     }
 
     /// Takes the next step in the life of the worker's session.
     pub(super) fn keep_session(&mut self, at: &mut Instance<'_>) {
-        let records = Rc::clone(&self.records);
-        let records = &mut *records.borrow_mut();
-        self.check_last_request(records, at.now);
+        let journal = Rc::clone(&self.journal);
+        let journal = &mut *journal.borrow_mut();
+        self.check_last_request(journal, at.now);
         self.session = match std::mem::replace(&mut self.session, SessionState::None) {
-            SessionState::None if records.over => SessionState::None,
-            SessionState::None => self.seek_session(records, at),
-            SessionState::Opening(asked, got) => self.open((asked, got), records, at),
+            SessionState::None if journal.over => SessionState::None,
+            SessionState::None => self.seek_session(journal, at),
+            SessionState::Opening(asked, got) => self.open((asked, got), journal, at),
             SessionState::Attaching(mut attaching) => match attaching.try_take() {
                 None => SessionState::Attaching(attaching),
                 Some(Err(_)) => SessionState::None,
                 // Do not close the session before the deadline promised to its previous owner,
                 // which is at most a TTL ahead. The further tenth is a margin.
                 Some(Ok(session)) => {
-                    self.opened(session, records.now + records.ttl() * 11 / 10, at)
+                    self.opened(session, journal.now + journal.ttl() * 11 / 10, at)
                 }
             },
-            SessionState::Open(session, since) => self.hold_session((session, since), records, at),
+            SessionState::Open(session, since) => self.hold_session((session, since), journal, at),
         };
     }
 
     /// Opens a new session, or attaches one that another worker holds or has abandoned.
-    fn seek_session(&self, records: &mut Records, at: &mut Instance<'_>) -> SessionState {
+    fn seek_session(&self, journal: &mut Journal, at: &mut Instance<'_>) -> SessionState {
         // A remote client takes its identity from its connection.
         let client = if at.client.is_remote() {
             at.client.clone()
         } else {
             at.client.with_identities(self.acl_reader.identities())
         };
-        let Some(key) = records.offered.pop_front() else {
+        let Some(key) = journal.offered.pop_front() else {
             // A remote client can repeat an open on another member only if it has generated the
             // secret itself, as it does in `open_session`. Most of its opens therefore use that
             // call.
             if at.client.is_remote() && at.rng.chance(700_000) {
-                return SessionState::Opening(vec![client.open_session(records.ttl())], None);
+                return SessionState::Opening(vec![client.open_session(journal.ttl())], None);
             }
             // Two requests with the same secret stand for the retry of an open.
             let times = if at.rng.chance(300_000) { 2 } else { 1 };
             let secret = Secret::from_bytes(at.rng.bytes());
-            let asked = (0..times).map(|_| client.open_session_with(secret, records.ttl()));
+            let asked = (0..times).map(|_| client.open_session_with(secret, journal.ttl()));
             return SessionState::Opening(asked.collect(), None);
         };
         let epoch = key.epoch + 1;
-        let asked = records.epochs.entry(key.session).or_default();
+        let asked = journal.epochs.entry(key.session).or_default();
         *asked = epoch.max(*asked);
         SessionState::Attaching(client.attach(SessionKey::new(key.session, key.secret, epoch)))
     }
@@ -110,7 +110,7 @@ impl Worker {
     fn open(
         &mut self,
         (mut asked, mut got): (Vec<Completion<Session>>, Option<Session>),
-        records: &mut Records,
+        journal: &mut Journal,
         at: &Instance<'_>,
     ) -> SessionState {
         asked.retain_mut(|opening| {
@@ -124,14 +124,14 @@ impl Worker {
             let lives = got.as_ref().filter(|other| other.over().is_none());
             if let Some(other) = lives.filter(|other| other.id() != session.id()) {
                 let why = format!("{} and {} have the same secret", other.id(), session.id());
-                records.broken("openings", why);
+                journal.broken("openings", why);
             }
             got = Some(session);
             false
         });
         match got {
             got if !asked.is_empty() => SessionState::Opening(asked, got),
-            Some(session) => self.opened(session, records.now, at),
+            Some(session) => self.opened(session, journal.now, at),
             None => SessionState::None,
         }
     }
@@ -151,32 +151,32 @@ impl Worker {
     fn hold_session(
         &mut self,
         (session, since): (Session, Duration),
-        records: &mut Records,
+        journal: &mut Journal,
         at: &mut Instance<'_>,
     ) -> SessionState {
         let over = session.over();
         let key = session.key();
         // Once another worker has asked to attach the session, the deadlines of this attachment are
         // neither checked nor recorded.
-        let latest = records.is_latest(key);
+        let latest = journal.is_latest(key);
         if latest && over == Some(Detach::Expired) && at.now < session.until() {
             let id = session.id();
             let until = session.until();
-            records.broken("leases", format!("session {id} expired before {until:?}"));
+            journal.broken("leases", format!("session {id} expired before {until:?}"));
         }
         // All sessions close at the end. A previous owner may have left a contender behind, which
         // would block the others for as long as the session lives.
-        let ends = records.over && self.queue.as_ref().is_none_or(|queue| !queue.is_waiting());
+        let ends = journal.over && self.queue.as_ref().is_none_or(|queue| !queue.is_waiting());
         // These chances apply at each poll, which is at least every 10 ms.
-        let closes = (at.rng.chance(300) && !records.over || ends) && records.now >= since;
-        let leaves = at.rng.chance(150) && !records.over;
+        let closes = (at.rng.chance(300) && !journal.over || ends) && journal.now >= since;
+        let leaves = at.rng.chance(150) && !journal.over;
         if over.is_none() && leaves {
-            records.offered.push_back(key);
+            journal.offered.push_back(key);
             // A worker that continues to use the session must be fenced off.
             if at.rng.chance(500_000) {
                 // The session lives on, so `part` below keeps the promises of its leases in force.
                 session.leave();
-                self.expiry.part(records);
+                self.expiry.part(journal);
                 self.forget_session();
                 return SessionState::None;
             }
@@ -184,10 +184,10 @@ impl Worker {
         if over.is_some() || closes {
             // The leases of a session that has moved live on (`part`). Otherwise they end with it.
             if over == Some(Detach::Moved) {
-                self.expiry.part(records);
+                self.expiry.part(journal);
             } else {
-                self.expiry.end(records);
-                records.leases.over(session.id().lease());
+                self.expiry.end(journal);
+                journal.leases.over(session.id().lease());
             }
             // The contenders of the locks detect the end of the session on their own. One more
             // request is sent just ahead of the close, for `check_last_request`.
@@ -198,7 +198,7 @@ impl Worker {
             return SessionState::None;
         }
         if latest {
-            records.leases.promised(session.id().lease(), at.node, at.life, session.until());
+            journal.leases.promised(session.id().lease(), at.node, at.life, session.until());
         }
         SessionState::Open(session, since)
     }
@@ -225,14 +225,14 @@ impl Worker {
                 Some(Err(_)) => return,
             },
         };
-        let mut records = self.records.borrow_mut();
+        let mut journal = self.journal.borrow_mut();
         let key = session.key();
         let mut context = Context::from_waker(Waker::noop());
         loop {
             match watcher.poll_next(&mut context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(changes))) => {
-                    records.moves.told(key.session, key.epoch, changes.zxid);
+                    journal.moves.told(key.session, key.epoch, changes.zxid);
                 }
                 Poll::Ready(_) => return,
             }

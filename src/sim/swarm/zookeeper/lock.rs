@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::{EPHEMERAL_SEQUENTIAL, Purpose, create, link::Link};
 use crate::{
     id::Zxid,
-    sim::{Instance, swarm::records::Records},
+    sim::{Instance, swarm::journal::Journal},
     zookeeper::proto::{
         ErrorCode, PartResponse, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,
     },
@@ -105,7 +105,7 @@ impl Lock {
         &mut self,
         code: ErrorCode,
         response: &Response<'_>,
-        records: &mut Records,
+        journal: &mut Journal,
     ) -> Result<(), String> {
         self.is_pending = false;
         self.stage = match (self.stage, response) {
@@ -113,14 +113,14 @@ impl Lock {
             (Stage::Listing, Response::Names(children)) => self.find_place(&children.names),
             (Stage::ReadingToken, Response::Stat(stat)) => {
                 let token = Zxid::new(stat.czxid as u64);
-                records.check_successor(PATH, token)?;
+                journal.check_successor(PATH, token)?;
                 Stage::Writing(token)
             }
             (Stage::Writing(token), Response::Multi(parts)) => {
                 // If the check has failed, the lock was lost, and the write has had no effect.
                 if let Some(PartResponse::Done(_, Response::Stat(stat))) = parts.last() {
-                    records.wrote(PATH, Zxid::new(stat.mzxid as u64), token);
-                    records.zookeeper_locks += 1;
+                    journal.wrote(PATH, Zxid::new(stat.mzxid as u64), token);
+                    journal.zookeeper_locks += 1;
                 }
                 Stage::Releasing
             }

@@ -9,7 +9,7 @@
 //! checks that the zxids of the responses never go back, also across connections. In requests, a
 //! version of -1 matches any.
 //!
-//! `at` is the process that is being polled. `Records::over` is set when the run is ending.
+//! `at` is the process that is being polled. `Journal::over` is set when the run is ending.
 //! `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this run.
 
 mod appends;
@@ -26,7 +26,7 @@ use self::{
     lock::Lock,
     registers::Registers,
 };
-use super::records::Records;
+use super::journal::Journal;
 use crate::{
     id::NodeId,
     sim::{Application, Instance, clients::Sockets},
@@ -38,7 +38,7 @@ use crate::{
 
 pub(super) struct ZooKeeperClient {
     node: NodeId,
-    records: Rc<RefCell<Records>>,
+    journal: Rc<RefCell<Journal>>,
     sockets: Sockets,
     /// Selects the server of the next connection.
     choice: u64,
@@ -74,10 +74,10 @@ enum Purpose {
 }
 
 impl ZooKeeperClient {
-    pub(super) fn new(node: NodeId, records: Rc<RefCell<Records>>, sockets: Sockets) -> Self {
+    pub(super) fn new(node: NodeId, journal: Rc<RefCell<Journal>>, sockets: Sockets) -> Self {
         Self {
             node,
-            records,
+            journal,
             sockets,
             choice: node.as_u64(),
             link: None,
@@ -92,18 +92,18 @@ impl ZooKeeperClient {
     }
 
     /// Handles the packets that have arrived.
-    fn receive(&mut self, records: &mut Records, at: &Instance<'_>) -> Result<(), String> {
+    fn receive(&mut self, journal: &mut Journal, at: &Instance<'_>) -> Result<(), String> {
         while let Some(packet) = self.link.as_mut().and_then(|link| link.receive(at.now)) {
             let link = self.link.as_mut().expect("it has received");
             match link.decode(&packet)? {
                 Arrival::Session(Some(session)) => self.session = Some(session),
-                Arrival::Session(None) => self.end_session(records),
+                Arrival::Session(None) => self.end_session(journal),
                 Arrival::Event(path) => {
                     self.registers.notice(path);
                     self.lock.notice(path);
                 }
                 Arrival::Response(purpose, header, response) => {
-                    self.handle(purpose, &header, &response, records)?;
+                    self.handle(purpose, &header, &response, journal)?;
                 }
             }
         }
@@ -116,7 +116,7 @@ impl ZooKeeperClient {
         purpose: Purpose,
         header: &ReplyHeader,
         response: &Response<'_>,
-        records: &mut Records,
+        journal: &mut Journal,
     ) -> Result<(), String> {
         let code = ErrorCode::from_number(header.err).ok_or("an unknown error code")?;
         // Pings, errors and the other responses that need no attention are left out of this check.
@@ -124,20 +124,20 @@ impl ZooKeeperClient {
             return Err(format!("{purpose:?} is at zxid {}, after {}", header.zxid, self.zxid));
         }
         self.zxid = self.zxid.max(header.zxid);
-        records.zookeeper_answers += u64::from(purpose != Purpose::Other);
+        journal.zookeeper_answers += u64::from(purpose != Purpose::Other);
         match purpose {
             Purpose::Other => {}
-            Purpose::Append(number) => records.appends.answered(&self.name(), number, code),
-            Purpose::Write(entry) => registers::written(entry, code, response, records),
+            Purpose::Append(number) => journal.appends.answered(&self.name(), number, code),
+            Purpose::Write(entry) => registers::written(entry, code, response, journal),
             Purpose::Read(entry, register) => {
-                self.registers.read(entry, register, code, response, records)?;
+                self.registers.read(entry, register, code, response, journal)?;
             }
-            Purpose::Lock => self.lock.answered(code, response, records)?,
+            Purpose::Lock => self.lock.answered(code, response, journal)?,
             Purpose::Last => {
                 let link = self.link.as_mut().expect("it has received");
                 link.close_session();
             }
-            Purpose::Close => self.end_session(records),
+            Purpose::Close => self.end_session(journal),
         }
         Ok(())
     }
@@ -147,18 +147,18 @@ impl ZooKeeperClient {
         format!("session-{}", self.session.as_ref().map_or(0, |session| session.id))
     }
 
-    fn end_session(&mut self, records: &mut Records) {
-        self.disconnect(records);
+    fn end_session(&mut self, journal: &mut Journal) {
+        self.disconnect(journal);
         self.session = None;
         self.lock = Lock::default();
     }
 
     /// Closes the connection. The outcomes of its pending requests stay unknown.
-    fn disconnect(&mut self, records: &mut Records) {
+    fn disconnect(&mut self, journal: &mut Journal) {
         for purpose in self.link.take().into_iter().flat_map(Link::close) {
             match purpose {
                 // A read without a result constrains nothing. A write stays open in the history.
-                Purpose::Read(entry, _) => records.linear.refused(entry),
+                Purpose::Read(entry, _) => journal.linear.refused(entry),
                 Purpose::Lock => self.lock.interrupted(),
                 _ => {}
             }
@@ -169,23 +169,23 @@ impl ZooKeeperClient {
     }
 
     /// Connects to the next server, and resumes the session if there is one.
-    fn dial(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+    fn dial(&mut self, journal: &mut Journal, at: &mut Instance<'_>) {
         self.choice = self.choice.wrapping_add(1);
         self.dials_at = at.now + DIAL_INTERVAL;
         let socket = self.sockets.dial(self.node, self.choice);
-        let timeout = (2 * records.ttl()).max(TIMEOUT_MIN);
+        let timeout = (2 * journal.ttl()).max(TIMEOUT_MIN);
         // The handshake gets the time of two writes or linearizable reads (`bounds.call`), and the
         // round trips that set up the connection.
-        let gives_up_at = at.now + 2 * records.bounds.call() + records.bounds.sum(300, 3, 0);
+        let gives_up_at = at.now + 2 * journal.bounds.call() + journal.bounds.sum(300, 3, 0);
         self.link = Some(Link::new(socket, self.session.as_ref(), self.zxid, timeout, gives_up_at));
         // Like ZooKeeper's own client, it does not wait for the response to the handshake.
-        if self.session.is_some() && !records.over {
-            self.append(records, at);
+        if self.session.is_some() && !journal.over {
+            self.append(journal, at);
         }
     }
 
     /// Sends a few appends without waiting.
-    fn append(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+    fn append(&mut self, journal: &mut Journal, at: &mut Instance<'_>) {
         let name = self.name();
         let Some(link) = &mut self.link else { return };
         for _ in 0..=at.rng.below(BURST_MAX) {
@@ -193,7 +193,7 @@ impl ZooKeeperClient {
             if !link.is_open() {
                 // The handshake is not answered yet. The flag excuses this append if the server
                 // resumes the session only after the client has abandoned the connection.
-                records.appends.sent_early(&name, self.appends, link.was_resumed_late());
+                journal.appends.sent_early(&name, self.appends, link.was_resumed_late());
             }
             let path = format!("{APPENDED}/n-");
             let data = format!("{name} {}", self.appends);
@@ -203,23 +203,23 @@ impl ZooKeeperClient {
     }
 
     /// Makes a random request on an open connection.
-    fn act(&mut self, records: &mut Records, at: &mut Instance<'_>) {
-        self.acts_at = at.now + at.rng.exponential(PACE_FACTOR * records.pace);
+    fn act(&mut self, journal: &mut Journal, at: &mut Instance<'_>) {
+        self.acts_at = at.now + at.rng.exponential(PACE_FACTOR * journal.pace);
         let Some(link) = self.link.as_mut().filter(|link| link.pending() < PENDING_MAX) else {
             return;
         };
         match at.rng.below(10) {
-            0..3 => registers::read(link, records, at),
-            3..6 => registers::write(link, records, at),
-            6..8 => self.append(records, at),
+            0..3 => registers::read(link, journal, at),
+            3..6 => registers::write(link, journal, at),
+            6..8 => self.append(journal, at),
             // The remaining cases leave the connection, but not while a write of a register is
             // pending. Unknown outcomes would make the register's history hard to decide.
             _ if link.has_register_write() => {}
             _ => {
-                self.append(records, at);
+                self.append(journal, at);
                 // The client leaves before, or just after, these requests are answered. It then
                 // connects to a random server.
-                let delay = at.rng.between(Duration::ZERO, records.bounds.sum(2, 2, 2));
+                let delay = at.rng.between(Duration::ZERO, journal.bounds.sum(2, 2, 2));
                 self.link.iter_mut().for_each(|link| link.leave_at(at.now + delay));
                 self.choice = at.rng.next();
             }
@@ -228,19 +228,19 @@ impl ZooKeeperClient {
 
     /// Takes one step. At the end of the run, it makes only the last requests, and closes the
     /// session.
-    fn work(&mut self, records: &mut Records, at: &mut Instance<'_>) -> Result<(), String> {
-        self.receive(records, at)?;
+    fn work(&mut self, journal: &mut Journal, at: &mut Instance<'_>) -> Result<(), String> {
+        self.receive(journal, at)?;
         if self.link.as_ref().is_some_and(|link| link.is_over(at.now)) {
-            self.disconnect(records);
+            self.disconnect(journal);
         }
         // At the end of the run, the client connects only to close its session.
-        let needs_link = self.session.is_some() || !records.over;
+        let needs_link = self.session.is_some() || !journal.over;
         if self.link.is_none() && needs_link && at.now >= self.dials_at {
-            self.dial(records, at);
+            self.dial(journal, at);
         }
         let Some(link) = self.link.as_mut().filter(|link| link.is_open()) else { return Ok(()) };
         link.ping_if_due(at.now);
-        if records.over {
+        if journal.over {
             if link.pending() == 0 {
                 send_each_kind(link, at.now);
             }
@@ -248,7 +248,7 @@ impl ZooKeeperClient {
         }
         self.lock.advance(link, at);
         if at.now >= self.acts_at {
-            self.act(records, at);
+            self.act(journal, at);
         }
         Ok(())
     }
@@ -256,16 +256,16 @@ impl ZooKeeperClient {
 
 impl Application for ZooKeeperClient {
     fn poll(&mut self, at: &mut Instance<'_>) {
-        let records = Rc::clone(&self.records);
-        let records = &mut *records.borrow_mut();
-        if let Err(why) = self.work(records, at) {
-            records.broken("zookeeper", format!("for the client on {}, {why}", self.node));
+        let journal = Rc::clone(&self.journal);
+        let journal = &mut *journal.borrow_mut();
+        if let Err(why) = self.work(journal, at) {
+            journal.broken("zookeeper", format!("for the client on {}, {why}", self.node));
         }
         // The set has the machines whose clients have not closed their sessions for good.
-        if records.over && self.session.is_none() && self.link.is_none() {
-            records.zookeeper_clients.remove(&self.node);
+        if journal.over && self.session.is_none() && self.link.is_none() {
+            journal.zookeeper_clients.remove(&self.node);
         } else {
-            records.zookeeper_clients.insert(self.node);
+            journal.zookeeper_clients.insert(self.node);
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     sim::{
         Instance,
         check::{Operation, Seen},
-        swarm::{records::Records, worker::REGISTERS},
+        swarm::{journal::Journal, worker::REGISTERS},
     },
     zookeeper::proto::{
         ErrorCode, PathRecord, Request, Response, SetDataRequest, VersionRequest, WatchedRequest,
@@ -43,7 +43,7 @@ impl Registers {
         register: u64,
         code: ErrorCode,
         response: &Response<'_>,
-        records: &mut Records,
+        journal: &mut Journal,
     ) -> Result<(), String> {
         let (seen, changed) = match response {
             Response::Node(node) => {
@@ -54,11 +54,11 @@ impl Registers {
             }
             _ if code == ErrorCode::NoNode => (Seen::NoNode, None),
             _ => {
-                records.linear.refused(entry);
+                journal.linear.refused(entry);
                 return Ok(());
             }
         };
-        records.linear.end(entry, seen);
+        journal.linear.end(entry, seen);
         let path = path_of(register);
         if self.watched.get(&path).is_some_and(|watched| Some(*watched) != changed) {
             return Err(format!("a read of {path} shows a change before its event"));
@@ -70,22 +70,22 @@ impl Registers {
 }
 
 /// Sends a read with a watch. The `sync` before it makes it linearizable.
-pub(super) fn read(link: &mut Link, records: &mut Records, at: &mut Instance<'_>) {
+pub(super) fn read(link: &mut Link, journal: &mut Journal, at: &mut Instance<'_>) {
     // `fresh` is the register whose write was answered last, which a stale read most likely misses.
-    let register = if at.rng.chance(500_000) { records.fresh } else { at.rng.below(REGISTERS) };
+    let register = if at.rng.chance(500_000) { journal.fresh } else { at.rng.below(REGISTERS) };
     let path = &path_of(register);
-    let entry = records.linear.begin(register, Operation::Read);
+    let entry = journal.linear.begin(register, Operation::Read);
     link.send(&Request::Sync(PathRecord { path }), Purpose::Other, at.now);
     let request = Request::GetData(WatchedRequest { path, watch: true });
     link.send(&request, Purpose::Read(entry, register), at.now);
 }
 
 /// Sends a creation, a deletion or a write of a random register, in the same mix as a worker.
-pub(super) fn write(link: &mut Link, records: &mut Records, at: &mut Instance<'_>) {
+pub(super) fn write(link: &mut Link, journal: &mut Journal, at: &mut Instance<'_>) {
     let register = at.rng.below(REGISTERS);
     let path = &path_of(register);
-    records.next_value += 1;
-    let value = records.next_value;
+    journal.next_value += 1;
+    let value = journal.next_value;
     let text = value.to_string();
     // A version below 4 is often right, because deletions keep the versions low.
     let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
@@ -101,7 +101,7 @@ pub(super) fn write(link: &mut Link, records: &mut Records, at: &mut Instance<'_
             (Operation::Set { value, expected }, Request::SetData(set))
         }
     };
-    link.send(&request, Purpose::Write(records.linear.begin(register, operation)), at.now);
+    link.send(&request, Purpose::Write(journal.linear.begin(register, operation)), at.now);
 }
 
 /// Records the response to a write. Any error code means that the write had no effect.
@@ -109,7 +109,7 @@ pub(super) fn written(
     entry: usize,
     code: ErrorCode,
     response: &Response<'_>,
-    records: &mut Records,
+    journal: &mut Journal,
 ) {
     let seen = match (code, response) {
         (ErrorCode::Ok, Response::Stat(stat)) => Seen::Set(stat.version as u64),
@@ -117,9 +117,9 @@ pub(super) fn written(
         (ErrorCode::NoNode, _) => Seen::NoNode,
         (ErrorCode::NodeExists, _) => Seen::NodeExists,
         (ErrorCode::BadVersion, _) => Seen::BadVersion,
-        _ => return records.linear.refused(entry),
+        _ => return journal.linear.refused(entry),
     };
-    records.linear.end(entry, seen);
+    journal.linear.end(entry, seen);
 }
 
 fn path_of(register: u64) -> String {

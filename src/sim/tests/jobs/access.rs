@@ -1,8 +1,8 @@
-//! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's record.
+//! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's report.
 //!
 //! A *drain marker* is a znode that asks an instance to give up its jobs. It counts for a job only
 //! if those who can place the marker may also change that job (docs/design/operating.md, "The
-//! authority for a drain"). The *record* of a session is a znode that names its instance, and only
+//! authority for a drain"). The *report* of a session is a znode that names its instance, and only
 //! that session may write it.
 //!
 //! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
@@ -108,16 +108,16 @@ impl Tenants {
         }
     }
 
-    /// Returns the names of the records of all sessions.
-    fn records(&mut self) -> Vec<String> {
+    /// Returns the names of the reports of all sessions.
+    fn reports(&mut self) -> Vec<String> {
         self.fleet.wait(self.service("admin").list("/quorate/sessions")).unwrap()
     }
 
     /// Returns the path of the only record, after more than the 5 s within which a service repairs
     /// it.
-    fn await_record(&mut self) -> Path {
+    fn await_report(&mut self) -> Path {
         self.fleet.run_for(7 * SECOND);
-        let [name] = &self.records()[..] else { panic!("there must be one record") };
+        let [name] = &self.reports()[..] else { panic!("there must be one record") };
         path(&format!("/quorate/sessions/{name}"))
     }
 
@@ -238,24 +238,24 @@ fn an_instance_warns_once_of_a_marker_that_it_may_not_read() {
 fn only_its_session_changes_a_record_and_the_member_tells_the_ttl() {
     let mut test = Tenants::new();
     let _work = test.start("b", "/b");
-    let record = test.await_record();
+    let report = test.await_report();
     let other = test.service("a");
     let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
     // A forged TTL would shorten an eviction. Every kind of write must be refused, both without a
     // session and from another one.
     let data = bytes::Bytes::from("quorate:session\nname forged\nttl 1\n");
     for op in [
-        Op::Set { path: record.clone(), data: data.clone(), version: None },
-        Op::Put { path: record.clone(), data: data.clone() },
-        Op::PutLeased { path: record.clone(), data: data.clone(), lease: None },
-        Op::PutWithTtl { path: record.clone(), data, ttl: SECOND },
+        Op::Set { path: report.clone(), data: data.clone(), version: None },
+        Op::Put { path: report.clone(), data: data.clone() },
+        Op::PutLeased { path: report.clone(), data: data.clone(), lease: None },
+        Op::PutWithTtl { path: report.clone(), data, ttl: SECOND },
     ] {
         for write in [other.txn(op.clone().into()), session.txn(op.into())] {
             let error = test.fleet.wait(write).unwrap_err();
             assert!(matches!(error, Error::Submit(SubmitError::Reserved { .. })), "{error}");
         }
     }
-    let (_, stat) = test.fleet.wait(other.client().get(&record, Consistency::Local)).unwrap();
+    let (_, stat) = test.fleet.wait(other.client().get(&report, Consistency::Local)).unwrap();
     let ttl = ttl_to_await(other.client(), stat.owner.unwrap());
     assert_eq!(test.fleet.wait(ttl), Ok(Some(Service::TTL)));
 
@@ -292,18 +292,18 @@ fn a_record_that_was_refused_or_deleted_is_written_again() {
     let terms = Log::new();
     let _call = test.fleet.lead(&test.service("a"), "/job", &terms);
     test.fleet.run_for(7 * SECOND);
-    assert!(test.records().is_empty());
-    // `a` may write its record but not read it, so the repair must notice the deletions below
+    assert!(test.reports().is_empty());
+    // `a` may write its report but not read it, so the repair must notice the deletions below
     // without a watch.
     test.set_acl("admin", "/quorate/sessions", &[("a", Rights::CREATE | Rights::WRITE)]);
-    let record = test.await_record();
-    test.fleet.wait(test.service("admin").delete(&record)).unwrap();
-    assert_eq!(test.await_record(), record);
+    let report = test.await_report();
+    test.fleet.wait(test.service("admin").delete(&report)).unwrap();
+    assert_eq!(test.await_report(), report);
     test.fleet.wait(test.service("admin").delete_tree("/quorate")).unwrap();
-    assert_eq!(test.await_record(), record);
-    let data = test.fleet.wait(test.service("admin").get(&record)).unwrap().unwrap();
+    assert_eq!(test.await_report(), report);
+    let data = test.fleet.wait(test.service("admin").get(&report)).unwrap().unwrap();
     assert_eq!(SessionRecord::parse(&data).unwrap().name, NAME);
-    // The job was never interrupted, and the refused record has caused one warning.
+    // The job was never interrupted, and the refused report has caused one warning.
     assert_eq!((terms.len(), test.count("cannot name this instance")), (1, 1));
 }
 
@@ -311,10 +311,10 @@ fn a_record_that_was_refused_or_deleted_is_written_again() {
 fn an_instance_warns_if_another_client_has_taken_the_place_of_its_record() {
     let mut test = Tenants::new();
     let _call = test.fleet.lead(&test.service("a"), "/job", &Log::new());
-    let record = test.await_record();
-    let delete = Op::Delete { path: record.clone(), version: None };
+    let report = test.await_report();
+    let delete = Op::Delete { path: report.clone(), version: None };
     let create = Op::Create {
-        path: record.into(),
+        path: report.into(),
         data: "".into(),
         mode: CreateMode::Persistent,
         acl: None,
@@ -334,7 +334,7 @@ fn a_tenant_cannot_take_the_place_of_the_record_of_a_later_session() {
     let session = test.fleet.wait(other.client().open_session(Service::TTL)).unwrap();
     let create =
         |at: &Path, mode| Op::Create { path: at.clone().into(), data: "".into(), mode, acl: None };
-    // Session ids are consecutive, so the path of the next record is predictable.
+    // Session ids are consecutive, so the path of the next report is predictable.
     let own = SessionRecord::path(session.id());
     let next = SessionRecord::path(SessionId::new(session.id().as_u64() + 1).unwrap());
     for op in [
@@ -349,7 +349,7 @@ fn a_tenant_cannot_take_the_place_of_the_record_of_a_later_session() {
         }
     }
     let _call = test.fleet.lead(&test.service("a"), "/job", &Log::new());
-    assert_eq!(test.await_record(), next);
+    assert_eq!(test.await_report(), next);
 }
 
 #[test]
@@ -358,7 +358,7 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
     for is_remote in [false, true] {
         let mut fleet = Fleet::of(Fleet::members().outside(is_remote));
         let service = fleet.service(0);
-        // The job lasts long enough for its session to write a record below `/quorate`.
+        // The job lasts long enough for its session to write a report below `/quorate`.
         let hold = service.sleep(2 * SECOND);
         fleet.wait(service.with_lock("/app/lock", |_| hold)).unwrap().unwrap();
         let names = fleet.wait(service.list("/")).unwrap();
@@ -367,7 +367,7 @@ fn a_program_can_delete_each_child_of_the_root_after_a_job() {
             fleet.wait(service.delete_tree(format!("/{name}"))).unwrap();
         }
         fleet.run_for(7 * SECOND);
-        // The repair of records, which runs every 5 s, has not created `/quorate` again.
+        // The repair of reports, which runs every 5 s, has not created `/quorate` again.
         assert_eq!(fleet.wait(service.list("/")), Ok(Vec::new()));
     }
 }

@@ -11,7 +11,7 @@
 //! periodic check. `about` allows for the round trips around a time. `policy` returns a failure
 //! policy that restarts jobs, and reports to its log.
 //!
-//! The *record* of a session is a znode that names its instance. A drain *marker* is a znode that
+//! The *report* of a session is a znode that names its instance. A drain *marker* is a znode that
 //! drains the instance of its name. `permits(path, limit, count)` asks for `count` permits.
 
 use bytes::Bytes;
@@ -138,7 +138,7 @@ fn a_lock_is_free_for_its_service_as_soon_as_a_guard_or_its_wait_is_dropped() {
 fn an_uncontended_guard_needs_as_many_writes_as_with_lock() {
     on_each_client(|fleet| {
         let service = fleet.service(0);
-        // These open the session, create the parent, and write the record of the session, none of
+        // These open the session, create the parent, and write the report of the session, none of
         // which must be counted.
         let _kept = fleet.acquire(&service.lock("/kept"));
         fleet.wait(service.with_lock("/lock", async |_| ())).unwrap();
@@ -316,8 +316,8 @@ fn an_operator_sees_the_instance_of_each_handle_and_can_evict_it() {
         for term in [held.term(), &old] {
             let claim = term.fence().path;
             let stat = fleet.wait(operator.exists(&claim, Consistency::Linearizable));
-            let record = SessionRecord::path(stat.unwrap().unwrap().owner.unwrap().session());
-            let (data, _) = fleet.wait(operator.get(&record, Consistency::Linearizable)).unwrap();
+            let report = SessionRecord::path(stat.unwrap().unwrap().owner.unwrap().session());
+            let (data, _) = fleet.wait(operator.get(&report, Consistency::Linearizable)).unwrap();
             assert_eq!(SessionRecord::parse(&data).unwrap().name, "orders-0");
             evictions.push(Eviction::Place(claim, term.token()));
         }

@@ -7,8 +7,8 @@
 //! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. A
 //! `Polled` call advances only when the test polls it, and each `step` takes it one request
 //! further. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `permits(path, limit, count)` asks for `count` permits. A *layout* is a way to name the znodes
-//! of a recipe, and kazoo is a client library of ZooKeeper.
+//! `permits(path, limit, count)` asks for `count` semaphore permits. A *layout* is a way to name
+//! the znodes of a recipe, and kazoo is a client library of ZooKeeper.
 
 use super::{
     fixtures::{add_remote_client, children, everyone, sole_member, writes},
@@ -137,8 +137,8 @@ fn end_lock(fleet: &mut Fleet, machine: usize, [kind, rival]: [Kind; 2], ending:
             let view = fleet.cluster.view(fleet.nodes[0]).unwrap();
             for at in znodes_of_locks(fleet) {
                 if view.stat(&path(&at)).unwrap().unwrap().owner.is_some() {
-                    // The znode may be gone already, because the holder deletes its other permits
-                    // when it has lost one.
+                    // The znode may be gone already, because the holder deletes its other semaphore
+                    // permits when it has lost one.
                     let delete = Op::DeleteIfPresent { path: path(&at) };
                     fleet.wait(fleet.client(0).txn(delete.into())).unwrap();
                 }
@@ -295,13 +295,13 @@ fn a_semaphore_takes_two_writes_whether_it_is_unused_or_in_use() {
             for _ in 0..3 {
                 fleet.wait(semaphore.run(|_| async {})).unwrap();
             }
-            // Each of the three rounds creates its permit, and deletes it.
+            // Each of the three rounds creates its semaphore permit, and deletes it.
             assert_eq!(writes(&service) - before, 6, "machine {machine}");
         };
         check_rounds(&mut fleet);
         let other = fleet.wait(semaphore.acquire()).unwrap();
         check_rounds(&mut fleet);
-        // The two children are the parent of the permits, and that of the waiters' queue.
+        // The two children are the parent of the semaphore permits, and that of the waiters' queue.
         assert_eq!(children(&fleet, LOCK), 2);
         fleet.wait(other.release()).unwrap();
         check_rounds(&mut fleet);

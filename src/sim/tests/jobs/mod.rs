@@ -16,7 +16,7 @@
 //! - A *claim* is the ephemeral znode by which a session holds a lock, a leadership or a partition.
 //! - A *term* is the period in which a job may work. Its *notice* is the warning that it will end,
 //!   by default 5 s ahead.
-//! - The *record* of a session is a znode below `/quorate/sessions` that names its instance.
+//! - The *report* of a session is a znode below `/quorate/sessions` that names its instance.
 //! - An instance is *drained* while a *marker* with its name exists, as at `/quorate/drained/NAME`.
 //!   Its leaderships, scheduled runs and partitions then move elsewhere.
 //! - To *evict* a holder is to replace its claim with a *placeholder*, until its lease has run out.

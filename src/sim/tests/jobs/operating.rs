@@ -1,12 +1,12 @@
 //! What an operator sees of jobs, and does to them (docs/on-call.md).
 //!
-//! This covers evictions, drains, the record of a session, and the log. In a `Pair`, the instance
+//! This covers evictions, drains, the report of a session, and the log. In a `Pair`, the instance
 //! on machine 0 runs one job of each kind, and the one on machine 1 waits for them. A job is
 //! *promised* its term until a deadline, and two instances overlap if both have a promise for the
 //! same job.
 //!
 //! An *eviction* names a claim by its path and czxid, and replaces it with a *placeholder*, which
-//! keeps the next holder out until the lease has run out. The *record* of a session is a znode that
+//! keeps the next holder out until the lease has run out. The *report* of a session is a znode that
 //! describes its instance to an operator. Writing the marker `/quorate/drained/NAME` drains the
 //! instance of that name. An instance that returns to a group of partitions after a failure is on
 //! *probation*, and must wait for its share.
@@ -343,8 +343,8 @@ fn a_name_must_fit_into_a_path_and_a_record() {
     service.set_name("x".repeat(128)).unwrap();
 }
 
-/// Returns the record of the session that holds `term`, if that has been written.
-fn record(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)> {
+/// Returns the report of the session that holds `term`, if that has been written.
+fn report(fleet: &mut Fleet, term: &Term) -> Option<(SessionRecord, crate::Stat)> {
     let client = fleet.client(2);
     let claim = fleet.wait(client.exists(&term.fence().path, Consistency::Linearizable));
     let session = claim.unwrap().unwrap().owner.unwrap().session();
@@ -367,9 +367,9 @@ fn an_uncontended_lock_costs_no_write_beyond_one_record_for_its_session() {
     fleet.run_for(SECOND);
     let _second = fleet.lead(&service, "/second", &terms);
     fleet.run_for(5 * SECOND);
-    let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
-    // The record was written only once. `held` lists only claims that had to wait for their grant.
-    assert_eq!((stat.version, record.ttl, record.held.len()), (0, Service::TTL, 0));
+    let (report, stat) = report(&mut fleet, &terms.last()).unwrap();
+    // The report was written only once. `held` lists only claims that had to wait for their grant.
+    assert_eq!((stat.version, report.ttl, report.held.len()), (0, Service::TTL, 0));
 }
 
 #[test]
@@ -400,12 +400,12 @@ fn the_record_dates_a_claim_that_has_waited_and_keeps_the_longest_ttl() {
     fleet.until(|| terms.len() == 2);
     let granted_ms = fleet.service(1).system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     fleet.run_for(2 * SECOND);
-    let (record, stat) = record(&mut fleet, &terms.last()).unwrap();
-    // The record stores the age that a claim had when the record was written.
-    let since = Duration::from_millis(stat.mtime_ms) - record.held[&terms.last().token()];
+    let (report, stat) = report(&mut fleet, &terms.last()).unwrap();
+    // The report stores the age that a claim had when the report was written.
+    let since = Duration::from_millis(stat.mtime_ms) - report.held[&terms.last().token()];
     assert!(since.abs_diff(granted_ms) < 2 * PROMPT, "{since:?} is not {granted_ms:?}");
     // A session for a fast takeover is opened with a TTL of 2 s, and then shortened.
-    assert!(terms.last().ttl() == 500 * MS && record.ttl >= 2 * SECOND, "{record:?}");
+    assert!(terms.last().ttl() == 500 * MS && report.ttl >= 2 * SECOND, "{report:?}");
 }
 
 #[test]
@@ -419,15 +419,15 @@ fn the_record_announces_a_wait_before_the_grant_and_then_dates_every_claim_at_th
     fleet.run_for(2 * SECOND);
     let second = fleet.lead(&service, "/job", &terms);
     fleet.run_for(2 * SECOND);
-    let (waiting, _) = record(&mut fleet, &terms.last()).unwrap();
-    // A record names no paths, so it lists the contended recipes by their checksums.
+    let (waiting, _) = report(&mut fleet, &terms.last()).unwrap();
+    // A report names no paths, so it lists the contended recipes by their checksums.
     assert_eq!(waiting.contended, [RecentFailure::checksum_of(&path("/job"))].into());
 
     drop((second, first));
     fleet.run_for(2 * SECOND);
     let _uncontended = fleet.lead(&service, "/job", &terms);
     fleet.run_for(2 * SECOND);
-    let (holding, _) = record(&mut fleet, &terms.last()).unwrap();
+    let (holding, _) = report(&mut fleet, &terms.last()).unwrap();
     assert_eq!(Vec::from_iter(holding.held.into_keys()), [terms.last().token()]);
 }
 
@@ -499,7 +499,7 @@ fn the_log_says_what_has_happened_to_each_job_and_nothing_of_ordinary_locks() {
             log.text()
         );
     }
-    // These are the lock, the write lock and the permit.
+    // These are the lock, the write lock and the semaphore permit.
     assert_eq!(count("lost a lock why=the session was not renewed"), 3);
     fleet.cluster.heal();
     fleet.until(|| jobs.holds(Kind::Lead));

@@ -9,7 +9,7 @@
 //!
 //! The znodes below `/job` are `last`, the latest time that has been passed; `quorate-times`, the
 //! *notes* with the upcoming times; `quorate-outcomes`; and `quorate-runs`, the list of the latest
-//! attempts. The first three are the *record*.
+//! attempts. The first three are the *progress*.
 //!
 //! `Scene::fleet` is the simulated cluster. Its methods take the index of a machine, and dropping a
 //! spawned call cancels it. `expect` asserts that a condition first holds within a range of times
@@ -377,7 +377,7 @@ fn a_time_that_is_due_keeps_its_turn_when_the_function_no_longer_returns_it() {
 #[test]
 #[ignore = "slow"]
 fn only_the_old_times_that_a_change_drops_are_missed() {
-    // The record lists the 16 old times from 6 to 21, and those that are overdue at the `restart`
+    // The progress lists the 16 old times from 6 to 21, and those that are overdue at the `restart`
     // still run. If all 16 are overdue, the old schedule may have had more, so the period from the
     // last of them to the restart is missed.
     for (restart, expected) in
@@ -519,13 +519,13 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
     type Znode = (&'static str, Vec<u8>);
     let last = millis(5);
     // The notes have the last time; the start and the end of a period that a clock has leapt over;
-    // the time from which changed times apply; the number of *rewinds*, at which the record was set
-    // back; the period that each rewind omits; and the upcoming times (`ScheduleProgress::notes`).
-    // `rest` begins with the time of the change.
+    // the time from which changed times apply; the number of *rewinds*, at which the progress was
+    // set back; the period that each rewind omits; and the upcoming times
+    // (`ScheduleProgress::notes`). `rest` begins with the time of the change.
     let notes = |rest: String| ("quorate-times", format!("quorate:times {last} 0 0 {rest}").into());
     // Each case has a znode with its data, and the warning if that stops the schedule.
     let cases: [(Znode, Option<&str>); 7] = [
-        // The record is 1,000 s ahead.
+        // The progress is 1,000 s ahead.
         (("last", millis(1_000).to_be_bytes().to_vec()), Some("omits its next times")),
         // One rewind omits all later times.
         (notes(format!("0 1 {last} {}", u64::MAX)), Some("omits its next times")),
@@ -553,7 +553,7 @@ fn no_content_of_its_znodes_stops_a_schedule_without_a_warning() {
             scene.fleet.wait(scene.control.resume()).unwrap();
         }
         let call = scene.call(&service, schedule, |_, _| ready(()));
-        // A leader that finds the record ahead first waits 4 s for its clock to be corrected.
+        // A leader that finds the progress ahead first waits 4 s for its clock to be corrected.
         scene.run_to(if name == "last" { 11 } else { 7 });
         match warning {
             Some(text) => assert_eq!(scene.count_lines(text), 1, "{name}: {}", scene.log.text()),

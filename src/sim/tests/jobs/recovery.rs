@@ -146,14 +146,14 @@ fn a_run_whose_record_is_refused_by_a_quota_is_not_repeated() {
     let runs = Log::new();
     let started = runs.clone();
     let timer = fleet.client(0);
-    // The *record*, the schedule's stored progress, lists the next 16 times. Setting this flag
-    // raises their number, so the record grows, and the quota refuses its write.
+    // The schedule's progress lists the next 16 times. Setting this flag
+    // raises their number, so the progress grows, and the quota refuses its write.
     let is_frequent = Arc::new(Mutex::new(false));
     let frequent = Arc::clone(&is_frequent);
     let times = Schedule::new(move |after| {
         // The simulation starts at the Unix time 1,700,000,000 s. Until the flag is set, the times
-        // after the tenth second of the simulation are 400 days apart. A record lists only one time
-        // that is over a year ahead.
+        // after the tenth second of the simulation are 400 days apart. The progress lists only one
+        // time that is over a year ahead.
         let is_listed = *frequent.lock() || after < std::time::UNIX_EPOCH + 1_700_000_010 * SECOND;
         after + if is_listed { 2 * SECOND } else { 400 * 86_400 * SECOND }
     });

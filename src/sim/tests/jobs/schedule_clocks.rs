@@ -2,8 +2,8 @@
 //!
 //! The schedule is due each second. A *skew* is the error of one machine's wall clock, in seconds.
 //! Clocks within 10 s of each other agree, and a majority *outvotes* another clock. A leader whose
-//! time is over a minute away from the *record*, the schedule's stored progress, waits 4 s for a
-//! correction. It may then set the record back (docs/design/schedules.md, "Clocks"). The runs of
+//! time is over a minute away from the schedule's progress waits 4 s for a
+//! correction. It may then set the progress back (docs/design/schedules.md, "Clocks"). The runs of
 //! 7 s and 8 s below outlast that wait.
 //!
 //! A `Fleet` is a simulated cluster whose methods take the index of a machine, as in
@@ -149,7 +149,7 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
 fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
     // Each list has the skews of successive leaps. The clock is corrected after each. With
-    // `max_delay`, a leap skips the times in between, so the record can be set back among them.
+    // `max_delay`, a leap skips the times in between, so the progress can be set back among them.
     for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
         let mut scene = Scene::new(1, &schedule);
         scene.call(0);
@@ -215,7 +215,7 @@ fn an_outvoted_clock_after_an_outage_loses_no_run() {
     let mut runs = scene.run(5);
     scene.calls.clear();
     scene.run(75);
-    // The first instance returns with a clock that has missed the outage, so the record looks
+    // The first instance returns with a clock that has missed the outage, so the progress looks
     // current to it.
     scene.fleet.set_skew(0, -75);
     scene.call(0);
@@ -266,9 +266,9 @@ fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs
 #[ignore = "slow"]
 fn a_raft_leader_whose_clock_is_ahead_does_not_confirm_itself() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
-    // The Raft leader's clock sets the ctime of the record, which then looks as if the schedule had
-    // begun on a slow clock. The instance on that machine must not count as a second witness, so it
-    // runs all times up to its own clock instead of skipping them.
+    // The Raft leader's clock sets the ctime of the progress, which then looks as if the schedule
+    // had begun on a slow clock. The instance on that machine must not count as a second witness,
+    // so it runs all times up to its own clock instead of skipping them.
     scene.fleet.set_skew(0, 200);
     scene.call(1);
     let mut runs = scene.run(3);
@@ -321,9 +321,10 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
         scene.run(2);
         scene.calls.clear();
         let now = i64::try_from(scene.fleet.cluster.now().as_secs()).unwrap();
-        // `/job/last` holds the time of the record, in milliseconds. The schedule has made no leap
-        // that this clock could undo, and no second machine confirms the clock, so the record is
-        // not set back. The leader can only wait, or fail if that would take over an hour.
+        // `/job/last` holds the time of the progress, in milliseconds. The schedule has made no
+        // leap that this clock could undo, and no second machine confirms the clock, so the
+        // progress is not set back. The leader can only wait, or fail if that would take over an
+        // hour.
         let last = ((START + now + ahead) * 1_000).to_be_bytes().to_vec();
         let client = scene.fleet.client(0);
         drop(client.set(&"/job/last".parse().unwrap(), last, None));
@@ -337,7 +338,7 @@ fn a_record_that_cannot_be_set_back_is_an_error_from_an_hour_on() {
 #[test]
 #[ignore = "slow"]
 fn sixteen_overdue_times_of_an_old_schedule_are_run() {
-    // The record lists the next 16 times, so a leader with another schedule knows no more than
+    // The progress lists the next 16 times, so a leader with another schedule knows no more than
     // those.
     for (overdue, expected) in [(15, 15), (20, 16)] {
         let mut scene = Scene::new(1, &Schedule::every(SECOND));
@@ -375,7 +376,7 @@ fn a_record_that_an_old_release_has_left_in_the_future_is_set_back() {
     let mut scene = Scene::new(3, &Schedule::every(SECOND));
     (0..3).for_each(|index| scene.call(index));
     scene.run(2);
-    // Release 0.3 writes only `/job/last`, so its record does not show which leap has led there.
+    // Release 0.3 writes only `/job/last`, so its progress does not show which leap has led there.
     let tomorrow = ((START + DAY) * 1_000).to_be_bytes().to_vec();
     let client = scene.fleet.client(0);
     drop(client.set(&"/job/last".parse().unwrap(), tomorrow, None));

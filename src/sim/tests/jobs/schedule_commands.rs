@@ -6,7 +6,7 @@
 //! instance that currently runs the schedule, except in the one test about the causes of Raft
 //! elections, which an operator also sees.
 //!
-//! The *record* of the schedule is its progress in `last`, and `quorate-runs` lists its latest
+//! The *progress* of the schedule is in `last`, and `quorate-runs` lists its latest
 //! runs. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the
 //! index of a machine, and the last member is the first Raft leader. Each `service` has a new
 //! session, and dropping a spawned call cancels it. `expect` asserts that a condition first holds

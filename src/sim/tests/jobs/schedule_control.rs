@@ -8,7 +8,7 @@
 //! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
 //! run of the past time `t`. `put` and `get` take the name of a child of `/job`.
 //!
-//! The *leader* is the instance that runs the schedule. Its *record* has the last passed time in
+//! The *leader* is the instance that runs the schedule. Its *progress* has the last passed time in
 //! `last`, and *notes* with the next times in `quorate-times`. `expect` asserts that a condition
 //! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
 //! but not for a periodic check. `policy` returns a failure policy that restarts jobs, and reports

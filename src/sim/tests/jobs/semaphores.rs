@@ -187,8 +187,8 @@ fn a_waiter_fails_if_the_limit_is_changed_to_one_that_it_cannot_use() {
         fleet.run_for(PROMPT);
         fleet.wait(service.set_semaphore_limit("/slots", 1)).unwrap();
         fleet.run_for(PROMPT);
-        // In Curator's layout the new limit applies, and is below the two permits that the waiter
-        // wants. In kazoo's layout, any limit but the caller's own is a conflict.
+        // In Curator's layout the new limit applies, and is below the two semaphore permits that
+        // the waiter wants. In kazoo's layout, any limit but the caller's own is a conflict.
         match (layout, waiter.take()) {
             (Layout::Curator, Err(Error::InvalidArgument { .. }))
             | (Layout::Kazoo, Err(Error::Conflict { .. })) => {}
@@ -201,8 +201,8 @@ fn a_waiter_fails_if_the_limit_is_changed_to_one_that_it_cannot_use() {
 fn a_waiter_creates_the_parent_of_the_permits_again() {
     let mut test = Taken::new(Layout::Curator);
     drop(test.holder.take());
-    // A client of Curator holds the mutex while it has no permit yet. `leases` may then be empty,
-    // and be deleted by the cluster. The test takes both steps itself.
+    // A client of Curator holds the mutex while it has no semaphore permit yet. `leases` may then
+    // be empty, and be deleted by the cluster. The test takes both steps itself.
     let mutex = test.fleet.wait(test.service.lock("/slots/locks").acquire()).unwrap();
     let _waiter = test.add_waiter();
     test.fleet.wait(test.service.delete("/slots/leases")).unwrap();
@@ -247,8 +247,8 @@ fn a_waiter_tries_only_once_for_a_permit_that_is_hidden() {
     let _waiter = test.add_waiter();
     let _owner = test.add_hidden("/slots/leases/x-lease-");
     drop(test.holder.take());
-    // The waiter's copy shows a free permit, so its first attempt falls into this second. The next
-    // second must have no further one.
+    // The waiter's copy shows a free semaphore permit, so its first attempt falls into this second.
+    // The next second must have no further one.
     test.fleet.run_for(SECOND);
     let before = writes(&test.service);
     test.fleet.run_for(SECOND);
@@ -304,7 +304,7 @@ fn a_waiter_whose_turn_has_come_gets_its_permit_although_that_outlasts_its_timeo
     }
     drop(test.holder.take());
     test.fleet.run_for(PROMPT);
-    // The write that takes the permit now outlasts the timeout.
+    // The write that takes the semaphore permit now outlasts the timeout.
     test.fleet.cluster.pause(test.fleet.nodes[0], SECOND);
     assert!(test.fleet.wait(waiter.into_inner()).is_ok());
 }
@@ -355,8 +355,8 @@ fn distant_waiters_rest_time_out_and_pass_a_dead_waiter() {
     // A waiter that kept listing the queue would make far more requests in this second.
     assert!(requests() - before < 20, "{} requests", requests() - before);
 
-    // The dead waiter blocks only one of the two permits. No event tells the distant waiter that
-    // the others have gone, but it checks the progress of the queue every second.
+    // The dead waiter blocks only one of the two semaphore permits. No event tells the distant
+    // waiter that the others have gone, but it checks the progress of the queue every second.
     drop(holder);
     fleet.expect(Duration::ZERO..=2 * SECOND, || distant.is_finished());
 }

@@ -155,7 +155,7 @@ impl Kind {
         match self {
             Self::ReadLock => service.read_lock(path),
             Self::WriteLock => service.write_lock(path),
-            // With a single permit, the holder excludes its rival.
+            // With a single semaphore permit, the holder excludes its rival.
             Self::Permit => service.semaphore(path, 1),
             _ => service.lock(path),
         }

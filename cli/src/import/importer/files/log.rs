@@ -13,7 +13,7 @@ use std::{
 use adler2::{Adler32, adler32_slice};
 
 use super::super::progress::ReportingFile;
-use super::records::JuteReader;
+use super::jute::JuteReader;
 
 /// A reader of the transactions in one log file.
 pub(super) struct Log<R> {

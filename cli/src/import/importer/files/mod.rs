@@ -8,9 +8,9 @@
 //! unless the user accepts that kind of loss.
 
 mod history;
+mod jute;
 mod known_error;
 mod log;
-mod records;
 mod replay;
 mod snappy;
 mod snapshot;

@@ -11,7 +11,7 @@ use super::super::{
     rights::AclTable,
     tree::{Stat, Tree, Znode},
 };
-use super::records::JuteReader;
+use super::jute::JuteReader;
 
 /// A transaction whose header has been decoded.
 #[derive(Clone, Copy)]

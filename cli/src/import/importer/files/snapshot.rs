@@ -21,7 +21,7 @@ use super::super::{
     tree::{Stat, Tree, Znode},
 };
 use super::{
-    records::{Checksummed, JuteReader},
+    jute::{Checksummed, JuteReader},
     snappy::Snappy,
 };
 

@@ -4,12 +4,12 @@
 //! what was sent. Session commands usually have the numbers 1, 2, 3, and sessionless (*plain*) ones
 //! 10, 20, 30. The first resend is due after 10 ticks, and a request times out after 200.
 //!
-//! A *flow* is one sender's commands. The *window* limits the bytes in flight, and a *backlog* is
-//! more bytes in flight than the smallest window holds. A sessionless command is *in doubt* if it
-//! was sent to an earlier leader, which may still log it. `earlier_terms_ended(term)` reports that
-//! an entry of `term` was applied, after which no earlier leader can. `take_plain` stands for the
-//! answer to a sessionless command. The number passed to `take` and `take_retransmits` is the
-//! leader's term.
+//! A *flow* is one sender's commands. The *command window* limits the bytes in flight, and a
+//! *backlog* is more bytes in flight than the smallest window holds. A sessionless command is *in
+//! doubt* if it was sent to an earlier leader, which may still log it. `earlier_terms_ended(term)`
+//! reports that an entry of `term` was applied, after which no earlier leader can. `take_plain`
+//! stands for the answer to a sessionless command. The number passed to `take` and
+//! `take_retransmits` is the leader's term.
 
 use super::*;
 use crate::{
@@ -85,7 +85,7 @@ fn sent(pending: &mut PendingCommands) -> Vec<u64> {
 
 /// The size of a command that holds only its number.
 const SMALL: usize = 8;
-/// The size of a command that fills the window, and is a backlog.
+/// The size of a command that fills the command window, and is a backlog.
 const LARGE: usize = WINDOW_BYTES_MIN as usize + 1;
 const LOCAL: Flow = Flow::Sessionless(Source::Local);
 /// The flow of the requests that open sessions.
@@ -469,7 +469,7 @@ fn the_timeout_of_a_command_that_was_sent_with_an_answered_one_counts_from_that_
 
 #[test]
 fn a_read_round_that_began_after_the_copies_of_a_large_command_leaves_at_most_one_on_the_link() {
-    // The 128,000 bytes beyond the window take a second, or 20 ticks, on the slowest link.
+    // The 128,000 bytes beyond the command window take a second, or 20 ticks, on the slowest link.
     let resent_bytes = WINDOW_BYTES_MIN as usize + 128_000;
     // Each case has the number of copies, the tick at which the last confirmed read round began,
     // and the ticks for which the copies may still occupy the link. They were last sent at tick 5,

@@ -1,10 +1,9 @@
 //! A leader's view of the commands, and its requested runs (docs/design/schedules.md, "Control").
 //!
 //! An operator gives a *command* by writing a znode: a pause, a resumption, or a request for a run.
-//! The *leader* is the instance that has won the schedule's election, and its *record* is the
-//! stored progress of the schedule. A requested run is recorded as the *open run* before it starts,
-//! in the transaction that deletes its request, so that no successor repeats it. Times without a
-//! unit are in milliseconds since the Unix epoch.
+//! The *leader* is the instance that has won the schedule's election. A requested run is recorded
+//! as the *open run* before it starts, in the transaction that deletes its request, so that no
+//! successor repeats it. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::{Duration, SystemTime};
 
@@ -154,10 +153,10 @@ impl Leader<'_> {
         // First store and report any due times that were skipped.
         self.save_losses().await?;
 
-        let record_before = self.record.clone();
+        let progress_before = self.progress.clone();
         let now = self.clock.now();
         let may_have_run = self.may_have_run(&request.stat);
-        let outcomes = &mut self.record.outcomes;
+        let outcomes = &mut self.progress.outcomes;
         outcomes.open = request.due.map(|due| OpenRun { due, is_requested: true, since: now });
         if may_have_run {
             outcomes.close(ScheduleOutcome::Unknown);
@@ -170,7 +169,7 @@ impl Leader<'_> {
             self.save().await?;
         } else if !self.save_and_delete(&request.path, &request.stat).await? {
             // A request that cannot be deleted is not run, or each later leader would run it again.
-            self.record = record_before;
+            self.progress = progress_before;
             return Ok(true);
         }
         if request.due.is_none() {
@@ -179,7 +178,7 @@ impl Leader<'_> {
         }
 
         // There is no open run if the request was invalid, or has got its outcome above.
-        let Some(OpenRun { due, .. }) = self.record.outcomes.open else { return Ok(true) };
+        let Some(OpenRun { due, .. }) = self.progress.outcomes.open else { return Ok(true) };
         info!(self.guard.term().logger(), "starting a requested run";
             "path" => %path, "due_ms" => due);
         // Attempts are tracked only under a failure policy, which `supervisor` applies.
@@ -202,8 +201,8 @@ impl Leader<'_> {
         is_restored || (is_inherited && !self.scheduler.trusts_exact_positions())
     }
 
-    /// Saves the record, and deletes the command at `path`. Returns `false`, and has saved nothing,
-    /// if an ACL or a child prevents the deletion. That must not end the schedule.
+    /// Saves the progress, and deletes the command at `path`. Returns `false`, and has saved
+    /// nothing, if an ACL or a child prevents the deletion. That must not end the schedule.
     pub(super) async fn save_and_delete(
         &mut self,
         path: &Path,

@@ -1,22 +1,22 @@
 //! One period in which an instance leads a schedule (docs/design/schedules.md).
 //!
-//! A [`Leader`] reads the record, agrees on the time with the other candidates, and then waits for
-//! each due time and runs it. This file has that loop and the comparison of clocks. The other steps
-//! are in the submodules:
+//! A [`Leader`] reads the progress, agrees on the time with the other candidates, and then waits
+//! for each due time and runs it. This file has that loop and the comparison of clocks. The other
+//! steps are in the submodules:
 //!
-//! - `takeover` starts a new record or continues an inherited one, and applies changed times.
+//! - `takeover` starts new progress or continues inherited progress, and applies changed times.
 //! - `controls` obeys requests for a run, and `pausing` obeys pauses.
 //! - `runs` makes one attempt, and records its outcome.
 //! - `retries` counts the attempts, and delays the next one.
-//! - `storage` writes the record.
+//! - `storage` writes the progress.
 //! - `turns` decides when another instance takes over.
 //!
-//! The *record* is the stored progress of the schedule, and a *loss* is a due time with another
+//! A *loss* is a due time with another
 //! outcome than `Done`. The *witnesses* are the candidates that the leader asks for their time.
 //! Times in a `u64` are in milliseconds since the Unix epoch by the agreed clock, and those in a
 //! `Duration` are on the monotonic clock.
 //!
-//! The record has these znodes: `last`, the time up to which nothing remains to be run; the
+//! The progress has these znodes: `last`, the time up to which nothing remains to be run; the
 //! *notes*, which list the next due times; the *outcomes* of recent due times; and the count of the
 //! *attempts* at the next one. `max_delay` is the lateness beyond which the schedule skips a time.
 //! A clock's *offset* is its wall-clock time minus this instance's monotonic time, and a clock
@@ -60,8 +60,8 @@ use super::{
     outcomes::{OpenRun, Outcomes},
     pauses::SchedulePauses,
     position::Inheritance,
+    progress::ScheduleProgress,
     put,
-    record::ScheduleProgress,
     share::LeadershipTurn,
     system_time,
 };
@@ -83,13 +83,13 @@ pub(super) struct Leader<'a> {
     clock: &'a mut ScheduleClock,
     candidates: &'a Candidates,
     controls: &'a Controls,
-    /// The claim on the leadership. Its term fences all writes of the record.
+    /// The claim on the leadership. Its term fences all writes of the progress.
     guard: &'a Arc<JobGuard>,
     /// The list of recent runs, for the operator.
     history: Arc<RunHistory>,
-    record: ScheduleProgress,
+    progress: ScheduleProgress,
     /// The value of the znode `last`, as last read or written. The next three fields hold such
-    /// values for the other znodes of the record, and are `None` if the znode does not exist.
+    /// values for the other znodes of the progress, and are `None` if the znode does not exist.
     stored_last: u64,
     stored_notes: Option<Bytes>,
     stored_outcomes: Option<Bytes>,
@@ -97,8 +97,8 @@ pub(super) struct Leader<'a> {
     /// Whether the znode of the attempts has a child, which stands for the latest attempt. See
     /// [`AttemptCount::parse`].
     has_latest_attempt: bool,
-    /// Whether the record may lack runs, because it is from before a restore, a rescue or the loss
-    /// of all instances.
+    /// Whether the progress may lack runs, because it is from before a restore, a rescue or the
+    /// loss of all instances.
     is_restored: bool,
     /// The czxid of the znode `last`. An inherited request is created in the same transaction.
     created_zxid: Zxid,
@@ -129,7 +129,7 @@ pub(super) struct Leader<'a> {
     inherited_attempt_at: Option<u64>,
     /// The wait before the next attempt at a time that has failed.
     backoff: Option<AttemptBackoff>,
-    /// Whether, at the last check, the record claimed that coming times have already run. The
+    /// Whether, at the last check, the progress claimed that coming times have already run. The
     /// warning is logged only when this becomes true.
     omits_times: bool,
 }
@@ -145,7 +145,7 @@ enum Next {
 }
 
 impl<'a> Leader<'a> {
-    /// Reads the record, and reports the losses that the last leader has left unreported.
+    /// Reads the progress, and reports the losses that the last leader has left unreported.
     pub(super) async fn new(
         scheduler: &'a Scheduler,
         clock: &'a mut ScheduleClock,
@@ -178,9 +178,9 @@ impl<'a> Leader<'a> {
         let bytes = bytes.map_err(|_| conflict(&paths.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
         if stat.version == 0 {
-            // No leader has written the record yet, so it begins on this clock. If the clock later
-            // proves wrong, the record may share its error and need a correction.
-            clock.has_begun_record = true;
+            // No leader has written the progress yet, so it begins on this clock. If the clock
+            // later proves wrong, the progress may share its error and need a correction.
+            clock.has_begun_progress = true;
         }
 
         let has_latest_attempt = attempts.as_ref().is_some_and(|(_, stat)| stat.children > 0);
@@ -193,17 +193,17 @@ impl<'a> Leader<'a> {
         }
 
         let is_unwritten = stat.version == 0 && stored_notes.is_none();
-        // If all members were lost, the anchor may have kept the schedule's progress. A new record
+        // If all members were lost, the anchor may have kept the schedule's progress. New progress
         // continues from that *inheritance*.
         let inheritance = if is_unwritten { scheduler.read_inheritance().await? } else { None };
-        // A restore makes zxids jump, so a token far above the last write of the record reveals
+        // A restore makes zxids jump, so a token far above the last write of the progress reveals
         // one.
         let is_in_doubt = may_have_been_restored(stat.mzxid, guard.term().token())
             || inheritance.as_ref().is_some_and(|inheritance| {
                 !inheritance.is_exact || !scheduler.trusts_exact_positions()
             });
         let is_restored = is_in_doubt && !Mutant::RepeatsAfterRestore.active();
-        // A restored record that looks unwritten may have had leaders whose writes are lost.
+        // Restored progress that looks unwritten may have had leaders whose writes are lost.
         let is_first = is_unwritten && !is_restored && inheritance.is_none();
         let takeover = Takeover {
             is_first,
@@ -225,7 +225,7 @@ impl<'a> Leader<'a> {
             controls,
             guard,
             history: RunHistory::new(paths.runs.clone(), runs.clone(), leadership, meter),
-            record: ScheduleProgress::new(stored_last, &stat, notes, outcomes),
+            progress: ScheduleProgress::new(stored_last, &stat, notes, outcomes),
             stored_last,
             stored_notes,
             stored_outcomes,
@@ -331,7 +331,7 @@ impl<'a> Leader<'a> {
             }
             let next = match awaited {
                 // The end of a pause may have skipped the time that was being waited for.
-                Some(due) if self.record.is_next(due) => Some(due),
+                Some(due) if self.progress.is_next(due) => Some(due),
                 Some(_) | None => self.choose_next_due(oldest, now)?,
             };
             let wait = match next {
@@ -357,11 +357,11 @@ impl<'a> Leader<'a> {
 
             // Times that were just skipped are reported now, and not only at the next run. The
             // exception is an at-most-once run that starts within `write_time`, the time allowed
-            // for one write. That run saves the record anyway, and another write now would delay
+            // for one write. That run saves the progress anyway, and another write now would delay
             // it, so that the schedule could miss the following time.
             let write_time = self.scheduler.service.client().shared().write_latency.allowance(1);
             let is_saved_soon = schedule.is_at_most_once && awaited.is_some() && wait < write_time;
-            if self.record.outcomes.has_unreported() && !is_saved_soon {
+            if self.progress.outcomes.has_unreported() && !is_saved_soon {
                 self.save().await?;
                 continue;
             }
@@ -370,11 +370,11 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Returns the first due time after `oldest`. Warns if the record makes that later than the
+    /// Returns the first due time after `oldest`. Warns if the progress makes that later than the
     /// schedule alone would, because the job then does not run for no visible reason.
     fn choose_next_due(&mut self, oldest: u64, now: u64) -> Result<Option<u64>, Error> {
         let Scheduler { schedule, path, .. } = self.scheduler;
-        let next = self.record.next_due(schedule, oldest, now)?;
+        let next = self.progress.next_due(schedule, oldest, now)?;
         let omits_times = ScheduleProgress::omits_coming_times(schedule, next, now);
         if omits_times && !self.omits_times {
             warn!(self.guard.term().logger(), "a schedule omits its next times, because its record \
@@ -410,7 +410,7 @@ impl<'a> Leader<'a> {
         self.candidates.witness_paths().iter().any(|witness| !self.asked.contains(witness))
     }
 
-    /// Agrees on the time with the other candidates, and brings the record in line with it.
+    /// Agrees on the time with the other candidates, and brings the progress in line with it.
     async fn agree_on_time(&mut self) -> Result<(), Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let is_new_leader = self.takeover.is_some();
@@ -426,21 +426,21 @@ impl<'a> Leader<'a> {
         let is_restored = mem::take(&mut self.is_restored);
         if is_restored {
             // Each new tree comes here, and usually finds nothing overdue.
-            let is_overdue = schedule.peek(self.record.last()).is_some_and(|due| due <= now);
+            let is_overdue = schedule.peek(self.progress.last()).is_some_and(|due| due <= now);
             if schedule.is_at_most_once && is_overdue {
                 warn!(service.client().shared().logger(), "an at-most-once schedule skips the \
                     times that may have run before a restore or the loss of the tree";
                     "path" => %self.scheduler.path,
-                    "after_ms" => self.record.last(), "until_ms" => now);
+                    "after_ms" => self.progress.last(), "until_ms" => now);
             }
-            self.record.note_restore(schedule, now);
+            self.progress.note_restore(schedule, now);
         }
-        // A record that is far ahead of `now` may be set back, and one that is far behind may skip
+        // Progress that is far ahead of `now` may be set back, and one that is far behind may skip
         // the times that only a wrong clock has made overdue. The result is `true` for a skip.
-        if self.record.correct(schedule, now, step, verdict.is_confirmed) {
+        if self.progress.correct(schedule, now, step, verdict.is_confirmed) {
             self.scheduler.meter.increment(&SKIPS);
         }
-        if let Some(ahead) = self.record.too_far_ahead_by(now) {
+        if let Some(ahead) = self.progress.too_far_ahead_by(now) {
             return Err(Error::Conflict {
                 path: self.scheduler.paths.last.clone(),
                 found: format!("a last run {} s in the future", ahead / 1_000),
@@ -451,27 +451,27 @@ impl<'a> Leader<'a> {
             self.take_over(&takeover, now);
         }
 
-        // After a restore, the record is written even if it is unchanged. Each later leader would
+        // After a restore, the progress is written even if it is unchanged. Each later leader would
         // otherwise find its old mzxid, and take it to be from before the restore.
         if is_restored { self.save().await } else { self.save_changes().await }
     }
 
     /// Compares the clocks, and chooses the time to run by.
     ///
-    /// A new time that is far from the record is accepted only after this machine's clock has been
-    /// steady for a while. Acting on a brief glitch would run or skip many times for good.
+    /// A new time that is far from the progress is accepted only after this machine's clock has
+    /// been steady for a while. Acting on a brief glitch would run or skip many times for good.
     async fn reach_verdict(&mut self, is_new_leader: bool) -> Result<(Readings, Verdict), Error> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let mut is_steady = false;
         loop {
             let readings = self.read_clocks().await?;
-            let verdict = readings.verdict(clock::offset_of(service, self.record.last()));
+            let verdict = readings.verdict(clock::offset_of(service, self.progress.last()));
             let now = clock::time_of(service, verdict.offset);
             let is_new_time =
                 is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
-            // A time is surprising if it is over a minute before the record, or over a minute after
-            // the next due time.
-            if is_steady || !(is_new_time && self.record.is_surprising(schedule, now)) {
+            // A time is surprising if it is over a minute before the progress, or over a minute
+            // after the next due time.
+            if is_steady || !(is_new_time && self.progress.is_surprising(schedule, now)) {
                 return Ok((readings, verdict));
             }
             is_steady = self.clock_is_steady(readings.own).await?;

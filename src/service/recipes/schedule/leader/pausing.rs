@@ -4,12 +4,11 @@
 //! A resumption therefore stays in its znode until the leader has dealt with those times, and has
 //! skipped the ones within the pause.
 //!
-//! The *leader* is the instance that has won the schedule's election, and its *record* is the
-//! stored progress of the schedule. The znode `paused` has the operator's latest *command*, a pause
-//! or a resumption. A separate *list* ([`SchedulePauses`]) has the start and end of each pause. The
-//! mtime of a command comes from the Raft leader's clock, so the schedule's leader *converts* it to
-//! the clock on which the candidates have agreed. Times without a unit are in milliseconds since
-//! the Unix epoch.
+//! The *leader* is the instance that has won the schedule's election. The znode `paused` has the
+//! operator's latest *command*, a pause or a resumption. A separate *list* ([`SchedulePauses`]) has
+//! the start and end of each pause. The mtime of a command comes from the Raft leader's clock, so
+//! the schedule's leader *converts* it to the clock on which the candidates have agreed. Times
+//! without a unit are in milliseconds since the Unix epoch.
 
 use slog::info;
 
@@ -29,7 +28,7 @@ pub(super) struct Pausing {
     check: Option<PauseCheck>,
     /// The leader's own copy of the list, because a quota or an ACL may refuse the stored one.
     pauses: SchedulePauses,
-    /// The stat of a resumption whose pauses the record has yet to pass.
+    /// The stat of a resumption whose pauses the progress has yet to pass.
     resumption: Option<Stat>,
     /// The latest time at which this leader has found the schedule not to be paused. No new pause
     /// can have started before it.
@@ -78,12 +77,12 @@ impl Leader<'_> {
         }
     }
 
-    /// Skips the pauses that the record has reached, and deletes the resumption after the last.
+    /// Skips the pauses that the progress has reached, and deletes the resumption after the last.
     /// Returns whether it has waited for a write. The times up to `oldest` are too late to run.
     pub(super) async fn skip_pauses(&mut self, oldest: u64, now: u64) -> Result<bool, Error> {
         let Scheduler { paths, pauses_path, schedule, .. } = self.scheduler;
         let Some(stat) = self.pausing.resumption else { return Ok(false) };
-        if !self.record.skip_pauses(schedule, &self.pausing.pauses.ended(), oldest, now)? {
+        if !self.progress.skip_pauses(schedule, &self.pausing.pauses.ended(), oldest, now)? {
             return Ok(false);
         }
 
@@ -158,17 +157,17 @@ impl Leader<'_> {
             // this resumption already. An attempt that was counted after the resumption shows that,
             // and the failing time is then not given up.
             let is_obeyed = self.pausing.inherited_attempt_zxid > Some(stat.mzxid);
-            let failing = if is_obeyed { None } else { self.record.failing_time() };
+            let failing = if is_obeyed { None } else { self.progress.failing_time() };
             if let Some(due) = failing.filter(|due| *due <= until) {
-                self.record.skip_pause(schedule, due);
+                self.progress.skip_pause(schedule, due);
                 // A successor that finds the resumption converted would not give the time up.
                 self.save().await?;
             }
         }
 
         if pauses != pauses_before {
-            // `stored_last` is the time up to which the stored record has passed all due times. No
-            // later leader needs the pauses before it.
+            // `stored_last` is the time up to which the stored progress has passed all due times.
+            // No later leader needs the pauses before it.
             pauses.remove_passed(self.stored_last);
             let write = Txn::new(put(pauses_path, pauses.encode(), stored.is_some()));
             // If this fails, a successor converts the times again.

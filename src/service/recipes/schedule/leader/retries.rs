@@ -71,7 +71,7 @@ impl Leader<'_> {
             return Ok(attempt);
         }
 
-        self.record.outcomes.set_attempted(count);
+        self.progress.outcomes.set_attempted(count);
         // Each write that a leader waits for sets its own znode, whose new mzxid fences the run.
         let mut txn = Txn::all([self.set_own_data(self.candidates.data())]);
         if attempt.is_some() {
@@ -102,7 +102,7 @@ impl Leader<'_> {
         // A delay is inherited only if the counted time remains to be run, and its latest attempt
         // was not taken back. An attempt that was taken back has not failed, and the delay before
         // it is over.
-        if self.record.inherit_attempts(count) && self.has_latest_attempt {
+        if self.progress.inherit_attempts(count) && self.has_latest_attempt {
             self.inherited_attempt_at = Some(end_of_last_attempt(count.due, began_at, runs));
         }
     }
@@ -134,7 +134,7 @@ impl Leader<'_> {
         // If this fails, the next write ends the fence.
         drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
         let until = service.now().saturating_add(delay);
-        self.record.outcomes.has_attempt_failed = true;
+        self.progress.outcomes.has_attempt_failed = true;
         self.backoff = Some(AttemptBackoff { due, until, has_failed_here: true });
     }
 

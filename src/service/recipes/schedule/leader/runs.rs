@@ -1,11 +1,10 @@
 //! One attempt at a due time or a requested run, and its outcome (docs/design/schedules.md).
 //!
-//! The *leader* is the instance that has won the schedule's election, and its *record* is the
-//! stored progress of the schedule. An at-most-once time and a requested run are recorded before
-//! they start, as the *open run*, and get only one attempt. An at-least-once time is recorded after
-//! its run. A *policy* is the application's failure policy, which limits the attempts. Times
-//! without a unit are in milliseconds since the Unix epoch. `max_delay` is the lateness beyond
-//! which the schedule skips a due time.
+//! The *leader* is the instance that has won the schedule's election. An at-most-once time and a
+//! requested run are recorded before they start, as the *open run*, and get only one attempt. An
+//! at-least-once time is recorded after its run. A *policy* is the application's failure policy,
+//! which limits the attempts. Times without a unit are in milliseconds since the Unix epoch.
+//! `max_delay` is the lateness beyond which the schedule skips a due time.
 
 use std::{
     sync::Arc,
@@ -67,15 +66,15 @@ impl Leader<'_> {
         // below. It uses the latency before them, so that an outage during them cannot extend it.
         let slack = SLACK + service.client().shared().write_latency.allowance(1);
         if records_first {
-            let mut record_before = self.record.clone();
+            let mut progress_before = self.progress.clone();
             // `save` below also reports the times that were skipped. The copy is restored if a
             // shutdown begins meanwhile, and must not report them again.
-            record_before.outcomes.take_unreported();
-            self.record.open(schedule, due, self.clock.now());
+            progress_before.outcomes.take_unreported();
+            self.progress.open(schedule, due, self.clock.now());
             self.save().await?;
             if service.inner.shutdown.begun.get().is_some() {
                 // The run has not begun, so the next leader can have it.
-                self.record = record_before;
+                self.progress = progress_before;
                 self.save().await?;
                 return Ok(false);
             }
@@ -84,7 +83,7 @@ impl Leader<'_> {
             self.save_losses().await?;
         }
 
-        let was_attempted = self.record.outcomes.attempted.of(due).started > 0;
+        let was_attempted = self.progress.outcomes.attempted.of(due).started > 0;
         let attempt = match self.attempts_so_far(due) {
             Some(previous) if previous.count.started > 0 && previous.is_last() => {
                 // The last attempt has ended without an outcome, for example in a crash.
@@ -100,7 +99,7 @@ impl Leader<'_> {
             if !was_attempted {
                 // The attempt that was just recorded does not take place. Without this reset, the
                 // outcome would become `GivenUp`.
-                self.record.outcomes.attempted.started = 0;
+                self.progress.outcomes.attempted.started = 0;
             }
             self.conclude(due, ScheduleOutcome::Missed).await?;
             return Ok(true);
@@ -119,7 +118,7 @@ impl Leader<'_> {
     ) -> Result<bool, Error> {
         let Scheduler { service, path, .. } = self.scheduler;
         let (Occasion::Due(due) | Occasion::Requested(due)) = occasion;
-        let is_only_attempt = self.record.outcomes.open.is_some();
+        let is_only_attempt = self.progress.outcomes.open.is_some();
         match (self.run_job(occasion, attempt.as_ref(), job).await?, attempt) {
             (AttemptEnd::Complete, _) => {
                 self.conclude(due, ScheduleOutcome::Done).await?;
@@ -165,20 +164,20 @@ impl Leader<'_> {
     /// Records the outcome of the open run, or else of the time `due`. After that write, the
     /// cluster refuses the writes of the run.
     async fn conclude(&mut self, due: u64, outcome: ScheduleOutcome) -> Result<(), Error> {
-        if self.record.outcomes.open.is_some() {
-            self.record.outcomes.close(outcome);
+        if self.progress.outcomes.open.is_some() {
+            self.progress.outcomes.close(outcome);
             if outcome == ScheduleOutcome::Done {
                 // If an operator has requested a run of the due time that is waiting for its next
                 // attempt, that due time is done too.
-                self.record.count_request_as_run(&self.scheduler.schedule, due);
+                self.progress.count_request_as_run(&self.scheduler.schedule, due);
             }
         } else {
-            self.record.complete(&self.scheduler.schedule, due, outcome);
+            self.progress.complete(&self.scheduler.schedule, due, outcome);
         }
 
         // A write that the cluster rejects is repeated without resigning, unless an operator has
-        // edited the record. If this leader resigned at a full quota, each of its successors would
-        // repeat the run.
+        // edited the progress. If this leader resigned at a full quota, each of its successors
+        // would repeat the run.
         loop {
             match self.save().await {
                 // `op` is the cause of a rejection, and `is_outdated` detects an operator's edit.
@@ -202,7 +201,7 @@ impl Leader<'_> {
         let is_requested = matches!(occasion, Occasion::Requested(_));
         // A request or an at-most-once time is recorded already, so no other leader would run it.
         // It therefore starts even during a shutdown.
-        let is_recorded = self.record.outcomes.open.is_some();
+        let is_recorded = self.progress.outcomes.open.is_some();
         // Unless it is cancelled below, `refund` takes back the attempt that was counted, so that
         // an interruption does not use up the attempts.
         let mut refund = Refund::new(self.scheduler, self.guard.term(), attempt);

@@ -1,10 +1,10 @@
-//! A leader's writes of its schedule's record, and the reports that follow them
+//! A leader's writes of its schedule's progress, and the reports that follow them
 //! (docs/design/schedules.md).
 //!
-//! Every write goes through the leader's term, so a deposed leader cannot change the record. A loss
-//! is reported after the write that stores it, and is then marked as reported.
+//! Every write goes through the leader's term, so a deposed leader cannot change the progress. A
+//! loss is reported after the write that stores it, and is then marked as reported.
 //!
-//! The record has these znodes: `last`, the time up to which nothing remains to be run; the
+//! The progress has these znodes: `last`, the time up to which nothing remains to be run; the
 //! *notes*, which list the upcoming due times; and the *outcomes*. A *loss* is an outcome other
 //! than `Done`. Each write that the leader waits for also sets the leader's own znode in the
 //! election, whose mzxid is the *fence* of the next run.
@@ -24,23 +24,23 @@ use crate::{
 };
 
 impl Leader<'_> {
-    /// Stores the record, unless an operator has changed it. Then reports its new losses.
+    /// Stores the progress, unless an operator has changed it. Then reports its new losses.
     pub(super) async fn save(&mut self) -> Result<(), Error> {
         self.save_with(None).await
     }
 
-    /// Saves the record if it has new losses.
+    /// Saves the progress if it has new losses.
     pub(super) async fn save_losses(&mut self) -> Result<(), Error> {
-        if self.record.outcomes.has_unreported() {
+        if self.progress.outcomes.has_unreported() {
             self.save().await?;
         }
         Ok(())
     }
 
-    /// Saves the record if it differs from its znodes.
+    /// Saves the progress if it differs from its znodes.
     pub(super) async fn save_changes(&mut self) -> Result<(), Error> {
-        let outcomes = &self.record.outcomes;
-        if self.stored_notes != Some(self.record.notes())
+        let outcomes = &self.progress.outcomes;
+        if self.stored_notes != Some(self.progress.notes())
             || self.stored_outcomes != Some(outcomes.encode())
             || outcomes.has_unreported()
         {
@@ -53,10 +53,10 @@ impl Leader<'_> {
     /// transaction. That fails if the command has changed since it had the given stat.
     pub(super) async fn save_with(&mut self, command: Option<(&Path, &Stat)>) -> Result<(), Error> {
         let SchedulePaths { last, notes, .. } = &self.scheduler.paths;
-        let notes_data = self.record.notes();
+        let notes_data = self.progress.notes();
         let write_notes = put(notes, notes_data.clone(), self.stored_notes.is_some());
         let write_last =
-            Op::Set { path: last.clone(), data: encode_time(self.record.last()), version: None };
+            Op::Set { path: last.clone(), data: encode_time(self.progress.last()), version: None };
         // The transaction fails if an operator has edited `last`, and the leader then resigns.
         let check = Check::Value { is: Relation::Equal, to: encode_time(self.stored_last) };
         // `candidates.data()` is the data that a candidate's znode has while that candidate leads.
@@ -64,9 +64,9 @@ impl Leader<'_> {
             Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
 
         let mut attempts = self.stored_attempts;
-        if attempts.is_some_and(|count| count.started > 0 && count.due <= self.record.last()) {
+        if attempts.is_some_and(|count| count.started > 0 && count.due <= self.progress.last()) {
             // The due time whose attempts are stored now has its outcome. The count is cleared, so
-            // that this due time gets new attempts if an operator sets the record back.
+            // that this due time gets new attempts if an operator sets the progress back.
             attempts = Some(AttemptCount::default());
             let exists = true;
             txn = txn.then(put(
@@ -82,23 +82,23 @@ impl Leader<'_> {
 
         // The znode of the outcomes has a fixed size. `trim` removes the oldest entries that do not
         // fit. No successor would find their losses, so those are reported before the write.
-        for loss in self.record.outcomes.trim() {
+        for loss in self.progress.outcomes.trim() {
             self.scheduler.report_loss(&loss);
         }
         self.write_with_outcomes(txn.guard(Guard { path: last.clone(), check })).await?;
 
         self.stored_attempts = attempts;
-        self.stored_last = self.record.last();
+        self.stored_last = self.progress.last();
         self.stored_notes = Some(notes_data);
         self.report_losses();
         Ok(())
     }
 
-    /// Reports the new losses of a record that is stored, and marks them as reported in the
+    /// Reports the new losses of progress that is stored, and marks them as reported in the
     /// outcomes. If writing those marks fails, the next write of the outcomes includes them. If
     /// there is none, the next leader repeats the reports.
     pub(super) fn report_losses(&mut self) {
-        let losses = self.record.outcomes.take_unreported();
+        let losses = self.progress.outcomes.take_unreported();
         for loss in &losses {
             self.scheduler.report_loss(loss);
         }
@@ -115,7 +115,7 @@ impl Leader<'_> {
         if !self.has_room_for_outcomes() {
             return;
         }
-        let data = self.record.outcomes.encode();
+        let data = self.progress.outcomes.encode();
         let exists = true;
         let write = put(&self.scheduler.paths.outcomes, data.clone(), exists);
         // If this fails, the next save writes the outcomes again.
@@ -135,12 +135,12 @@ impl Leader<'_> {
             return self.write(txn).await.map(drop);
         }
 
-        let data = self.record.outcomes.encode();
+        let data = self.progress.outcomes.encode();
         let write = put(&paths.outcomes, data.clone(), self.stored_outcomes.is_some());
         match self.write(txn.clone().then(write)).await {
             Ok(_) => self.stored_outcomes = Some(data),
             // A quota or an ACL has refused to create the znode, or to bring it to its full size.
-            // `is_outdated` means instead that an operator has changed the record.
+            // `is_outdated` means instead that an operator has changed the progress.
             Err(error) if !has_room && error.op().is_some() && !is_outdated(&error) => {
                 self.write(txn).await?;
                 *outcomes_retry_at.lock() = service.now() + CREATION_INTERVAL;

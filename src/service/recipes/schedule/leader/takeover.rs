@@ -1,11 +1,10 @@
-//! The steps by which a new leader makes the record its own
+//! The steps by which a new leader makes the progress its own
 //! (docs/design/schedules.md, "A lost tree" and "Changed times").
 //!
-//! The *leader* is the instance that has won the schedule's election, and its *record* is the
-//! stored progress of the schedule. If all members were lost, the new cluster has an empty tree.
-//! The anchor, a record outside the cluster, then provides either the schedule's position, which
-//! the leader *inherits*, or only the *downtime* between the two clusters. Times without a unit are
-//! in milliseconds since the Unix epoch.
+//! The *leader* is the instance that has won the schedule's election. If all members were lost, the
+//! new cluster has an empty tree. The anchor, a record outside the cluster, then provides either
+//! the schedule's position, which the leader *inherits*, or only the *downtime* between the two
+//! clusters. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ use crate::{
 
 /// The findings of a new leader that it can act on only when it knows the time.
 pub(super) struct Takeover {
-    /// Whether the schedule has neither a record that a leader has written, nor an inherited one.
+    /// Whether the schedule has neither progress that a leader has written, nor an inherited one.
     pub(super) is_first: bool,
     /// The period in which the loss of the previous tree has kept the job from running.
     pub(super) downtime: Option<Downtime>,
@@ -41,17 +40,17 @@ impl Leader<'_> {
         runs: &[Run],
     ) {
         if let Some(Inheritance { position, .. }) = &inheritance {
-            self.record = position.record.clone();
-            // This flag says that the record began on this machine's clock, and so may need a
-            // correction if that clock proves wrong. An inherited record began elsewhere, even if
+            self.progress = position.progress.clone();
+            // This flag says that the progress began on this machine's clock, and so may need a
+            // correction if that clock proves wrong. Inherited progress began elsewhere, even if
             // this instance has created its znodes.
-            self.clock.has_begun_record = false;
+            self.clock.has_begun_progress = false;
         }
         // The last leader may have failed between storing a *loss*, which is any outcome but
         // `Done`, and reporting it.
         self.report_losses();
         // Record the outcomes that the last leader has not stored, using the results in `runs`.
-        self.record.reconcile(&self.scheduler.schedule, runs);
+        self.progress.reconcile(&self.scheduler.schedule, runs);
         if let Some(stat) = attempts {
             self.inherit_attempts(stat.mtime_ms, runs);
             // When an operator resumes a paused schedule, a due time that was failing is given up,
@@ -60,7 +59,7 @@ impl Leader<'_> {
             self.pausing.inherited_attempt_zxid = Some(stat.mzxid);
         }
         // `runs` may also list a failed attempt that the outcomes lack.
-        self.record.outcomes.note_failure(runs);
+        self.progress.outcomes.note_failure(runs);
         if let Some(Inheritance { position, .. }) = inheritance {
             // The znode of the attempts was created with this tree. Counting from its mtime would
             // start the delay before the next attempt again.
@@ -68,33 +67,33 @@ impl Leader<'_> {
         }
     }
 
-    /// Logs a change of the schedule if this leader's due times differ from those that the record
+    /// Logs a change of the schedule if this leader's due times differ from those that the progress
     /// lists.
     pub(super) fn log_change(&self, now: u64) {
         let Scheduler { schedule, path, .. } = self.scheduler;
-        if self.record.is_changed_by(schedule) {
+        if self.progress.is_changed_by(schedule) {
             info!(self.guard.term().logger(), "the times of a schedule have changed";
                 "path" => %path, "now_ms" => now, "next_due_ms" => schedule.peek(now));
             self.scheduler.warn_of_repeated_change();
         }
     }
 
-    /// Sets the start of a new record, replaces the listed due times with this leader's if they
+    /// Sets the start of new progress, replaces the listed due times with this leader's if they
     /// differ, and enters the success of an inherited requested run.
     pub(super) fn take_over(&mut self, takeover: &Takeover, now: u64) {
         let schedule = &self.scheduler.schedule;
         if takeover.is_first {
-            self.record.begin(schedule, takeover.downtime, now);
+            self.progress.begin(schedule, takeover.downtime, now);
         }
-        self.record.adopt(schedule, now);
+        self.progress.adopt(schedule, now);
         if let Some(due) = takeover.successful_request {
             // If that time is also waiting for its next attempt, it is now done.
-            self.record.count_request_as_run(schedule, due);
+            self.progress.count_request_as_run(schedule, due);
         }
     }
 }
 
-/// Returns the downtime before this cluster, if a record that was created at `created_ms` is likely
+/// Returns the downtime before this cluster, if progress that was created at `created_ms` is likely
 /// to replace one that was lost with the previous tree, and whose position the anchor has not kept.
 pub(super) async fn read_downtime(
     scheduler: &Scheduler,

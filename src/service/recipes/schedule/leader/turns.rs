@@ -24,16 +24,16 @@ impl Leader<'_> {
         let Scheduler { service, schedule, .. } = self.scheduler;
         let now = self.clock.now();
         let tenure = service.now().saturating_sub(self.tenure_began_at);
-        // The *record* is the stored progress of the schedule. While it is surprisingly far from
+        // While the schedule's progress is surprisingly far from
         // the current time, as during a catch-up, a successor would first spend seconds on checking
         // its clock.
-        if tenure < TENURE_MIN || self.record.is_surprising(schedule, now) {
+        if tenure < TENURE_MIN || self.progress.is_surprising(schedule, now) {
             return Ok(false);
         }
 
         // `idle` is the time until the next run. It is zero if that is overdue, or if there is
         // none.
-        let next_due = schedule.peek(self.record.last()).unwrap_or(0);
+        let next_due = schedule.peek(self.progress.last()).unwrap_or(0);
         let idle = Duration::from_millis(next_due.saturating_sub(now));
         let latency = &service.client().shared().write_latency;
         // `allowance(n)` is twice the measured time of `n` writes, so the allowance for half of

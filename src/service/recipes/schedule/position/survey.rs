@@ -8,9 +8,9 @@
 //! The positions come from the znodes, so it does not matter which instance or client runs a
 //! schedule, or which release that has.
 //!
-//! A *survey* is one reading of all positions from a view of the tree. A schedule's own *record* is
-//! its progress, which its *leader*, the winner of its election, keeps in znodes. A *command* is an
-//! operator's pause, resumption or request for a run.
+//! A *survey* is one reading of all positions from a view of the tree. A schedule's *leader*, the
+//! winner of its election, keeps its progress in znodes. A *command* is an operator's pause,
+//! resumption or request for a run.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -32,7 +32,7 @@ use crate::{
             control::parse_request,
             outcomes::Outcomes,
             pauses::SchedulePauses,
-            record::ScheduleProgress,
+            progress::ScheduleProgress,
         },
     },
 };
@@ -46,7 +46,7 @@ pub(crate) struct Survey {
     /// The number of schedules that some instance takes part in, and that have no place.
     pub(crate) without_place: usize,
     /// The znodes of inherited positions whose schedules have moved on. If they stayed, a schedule
-    /// that loses its record would start again from its old position.
+    /// that loses its progress would start again from its old position.
     pub(crate) obsolete: Vec<Path>,
 }
 
@@ -78,7 +78,7 @@ struct Znodes {
     last: u64,
     /// The stat of the znode that stores `last`.
     stat: Stat,
-    /// Whether a leader has written the record.
+    /// Whether a leader has written the progress.
     has_begun: bool,
 }
 
@@ -94,12 +94,12 @@ impl Survey {
             let Some(znodes) = Znodes::find(view, path) else { continue };
             let key = StoredPosition::key_of(&znodes.path);
             let mut position = inherited.remove(&key);
-            // Once a leader has written the record, the znodes replace the inherited position.
+            // Once a leader has written the progress, the znodes replace the inherited position.
             if znodes.has_begun && position.take().is_some() {
                 survey.obsolete.push(StoredPosition::path(key));
             }
-            // A new schedule has no position until its first leader has written the record, because
-            // that leader may still move the start back (`Schedule::look_back`).
+            // A new schedule has no position until its first leader has written the progress,
+            // because that leader may still move the start back (`Schedule::look_back`).
             if znodes.has_begun || position.is_some() {
                 // Each child of the election is a candidate.
                 let election = view.stat(&znodes.paths.election).ok().flatten();
@@ -142,7 +142,7 @@ impl Applicant {
     fn position(self, view: &View) -> Option<StoredPosition> {
         let Some(znodes) = self.znodes else { return self.inherited };
         // A restore, a rescue or a recovery makes zxids jump, and may lose runs. The position is
-        // then not exact until a leader has written the record again.
+        // then not exact until a leader has written the progress again.
         let is_restored = may_have_been_restored(znodes.stat.mzxid, view.zxid());
         let mut is_exact = !is_restored;
         let mut position = match self.inherited {
@@ -160,14 +160,14 @@ impl Applicant {
             None => znodes.progress(view),
         };
         // An operator may have given commands since, so these always come from the znodes.
-        position.commands = znodes.commands(view, position.record.last());
+        position.commands = znodes.commands(view, position.progress.last());
         let ancestors = StoredPosition::ancestors_of(&znodes.path);
         Some(StoredPosition { key: self.key, ancestors, is_exact, data: position.encode() })
     }
 }
 
 impl Znodes {
-    /// Returns `None` if the schedule at `path` has no valid record.
+    /// Returns `None` if the schedule at `path` has no valid progress.
     fn find(view: &View, path: Path) -> Option<Self> {
         let paths = SchedulePaths::of(&path).ok()?;
         let (data, stat) = view.read(&paths.last).ok()?;
@@ -182,12 +182,12 @@ impl Znodes {
         let data = |path: &Path| view.read(path).map(|(data, _)| data).unwrap_or_default();
         let runs = Run::parse_all(&data(&self.paths.runs));
         let outcomes = Outcomes::parse(&data(&self.paths.outcomes));
-        let mut record =
+        let mut progress =
             ScheduleProgress::new(self.last, &self.stat, &data(&self.paths.notes), outcomes);
         // The list of recent runs is not part of a position. A run that was recorded as started
         // therefore gets its outcome from that list now.
-        let result = record.outcomes.result_of_open_run(&runs);
-        record.outcomes.close(result.unwrap_or(ScheduleOutcome::Unknown));
+        let result = progress.outcomes.result_of_open_run(&runs);
+        progress.outcomes.close(result.unwrap_or(ScheduleOutcome::Unknown));
 
         let mut attempts = AttemptCount::default();
         let mut attempted_at = None;
@@ -197,7 +197,7 @@ impl Znodes {
             let has_latest = stat.children > 0;
             let count = AttemptCount::parse(&data, has_latest);
             // The attempts matter only if their due time remains to be run.
-            if record.inherit_attempts(count) {
+            if progress.inherit_attempts(count) {
                 attempts = count;
                 if has_latest {
                     attempted_at = Some(end_of_last_attempt(count.due, stat.mtime_ms, &runs));
@@ -206,11 +206,11 @@ impl Znodes {
         }
         // `runs` may list a failed attempt that the outcomes lack, if its leader stopped before
         // storing the failure there.
-        record.outcomes.note_failure(&runs);
-        SchedulePosition { record, attempts, attempted_at, commands: Commands::default() }
+        progress.outcomes.note_failure(&runs);
+        SchedulePosition { progress, attempts, attempted_at, commands: Commands::default() }
     }
 
-    /// Returns the commands that remain for a record that has passed the times up to `last`.
+    /// Returns the commands that remain for progress that has passed the times up to `last`.
     fn commands(&self, view: &View, last: u64) -> Commands {
         // `paused` has the latest pause or resumption, and a separate list has the earlier ones.
         let mut pauses = SchedulePauses::default();

@@ -6,7 +6,7 @@
 //! since it was taken. A *survey* takes the positions from a tree. Times are in milliseconds since
 //! the Unix epoch.
 //!
-//! A position has the schedule's *record* of its progress: its `last` time, the *notes* with its
+//! A position has the schedule's progress: its `last` time, the *notes* with its
 //! next due times, and the outcomes of past ones. A *loss* is a due time without a successful run.
 //! The *leader* is the instance that runs the schedule. In `next_due(schedule, 0, now)`, the 0
 //! means that no due time is too late to run.
@@ -35,15 +35,15 @@ fn daily() -> Schedule {
 
 /// Returns the position of a schedule that has run for some weeks.
 fn position_of(schedule: &Schedule) -> SchedulePosition {
-    // A new record has no notes and no outcomes. `adopt` lists the schedule's due times in it.
-    let mut record = ScheduleProgress::new(NOW, &Stat::default(), &[], None);
-    record.adopt(schedule, NOW);
+    // New progress has no notes and no outcomes. `adopt` lists the schedule's due times in it.
+    let mut progress = ScheduleProgress::new(NOW, &Stat::default(), &[], None);
+    progress.adopt(schedule, NOW);
     for _ in 0..20 {
-        let due = record.next_due(schedule, 0, NOW).unwrap().unwrap();
-        record.complete(schedule, due, ScheduleOutcome::Done);
+        let due = progress.next_due(schedule, 0, NOW).unwrap().unwrap();
+        progress.complete(schedule, due, ScheduleOutcome::Done);
     }
     SchedulePosition {
-        record,
+        progress,
         attempts: AttemptCount::default(),
         attempted_at: None,
         commands: Commands::default(),
@@ -54,14 +54,14 @@ fn position_of(schedule: &Schedule) -> SchedulePosition {
 /// restored, and has a request.
 fn troubled_position() -> SchedulePosition {
     let mut position = position_of(&daily());
-    let record = &mut position.record;
-    let due = record.next_due(&daily(), 0, NOW).unwrap().unwrap();
-    record.complete(&daily(), due, ScheduleOutcome::GivenUp);
-    // The time is that of the restore, up to which the records of runs may have been lost.
-    record.note_restore(&daily(), due - DAY);
+    let progress = &mut position.progress;
+    let due = progress.next_due(&daily(), 0, NOW).unwrap().unwrap();
+    progress.complete(&daily(), due, ScheduleOutcome::GivenUp);
+    // The time is that of the restore, up to which the outcomes of runs may have been lost.
+    progress.note_restore(&daily(), due - DAY);
     position.attempts = AttemptCount { due: due + DAY, started: 3 };
-    record.inherit_attempts(position.attempts);
-    record.outcomes.has_attempt_failed = true;
+    progress.inherit_attempts(position.attempts);
+    progress.outcomes.has_attempt_failed = true;
     // The small offsets only keep the times distinct.
     position.attempted_at = Some(due + DAY + 9);
     position.commands.rerun = Some(due);
@@ -85,14 +85,14 @@ fn a_position_keeps_what_the_next_leader_acts_on() {
     assert_eq!(read.commands.rerun, position.commands.rerun);
     // A pause is *open* while it has no end.
     assert!(read.commands.pauses.is_open());
-    assert_eq!(read.record.notes(), position.record.notes());
-    assert_eq!(read.record.failing_time(), Some(position.attempts.due));
-    assert_eq!(read.record.outcomes.restored_at, position.record.outcomes.restored_at);
+    assert_eq!(read.progress.notes(), position.progress.notes());
+    assert_eq!(read.progress.failing_time(), Some(position.attempts.due));
+    assert_eq!(read.progress.outcomes.restored_at, position.progress.outcomes.restored_at);
     assert_eq!(SchedulePosition::decode(&read.encode()).as_ref(), Some(&read), "a second trip");
 
     // A position that was not exact gives up its requested run, whose outcome is then unknown.
     read.give_up_requests();
-    let losses = read.record.outcomes.take_unreported();
+    let losses = read.progress.outcomes.take_unreported();
     let outcomes: Vec<_> = losses.iter().map(|loss| loss.to_public().outcome).collect();
     assert_eq!(outcomes, [ScheduleOutcome::GivenUp, ScheduleOutcome::Unknown]);
     assert_eq!((losses[0].attempts, read.commands.rerun), (1, None));
@@ -103,10 +103,10 @@ fn the_format_is_stable_and_all_places_fit_in_the_record() {
     let mut data = position_of(&daily()).encode().to_vec();
     let hex: Vec<String> = data.iter().map(|byte| format!("{byte:02x}")).collect();
     // These bytes are pinned, because other releases must be able to read them.
-    let record = "809890edb7342081f0b25280b899290080f0bdd40c0000";
+    let progress = "809890edb7342081f0b25280b899290080f0bdd40c0000";
     let outcomes = "00010000010080d0c69d0c01";
     // The zeros at the end are the rest of an untroubled position: no attempts, pauses or requests.
-    assert_eq!(hex.concat(), [record, outcomes, "0000000000"].concat());
+    assert_eq!(hex.concat(), [progress, outcomes, "0000000000"].concat());
     data.extend(b"a later release");
     assert!(SchedulePosition::decode(&data).is_some());
 
@@ -123,19 +123,19 @@ fn uneven_times_are_cut_and_a_change_then_reports_the_rest_as_missed() {
         let next = after / 10_000 * 10_000 + if after % 10_000 < 3_000 { 3_000 } else { 10_000 };
         super::super::system_time(next)
     });
-    let mut record = SchedulePosition::decode(&position_of(&uneven).encode()).unwrap().record;
-    let last = record.last();
+    let mut progress = SchedulePosition::decode(&position_of(&uneven).encode()).unwrap().progress;
+    let last = progress.last();
     // Losing the later times must not make the same schedule look like a changed one.
-    assert!(!record.is_changed_by(&uneven));
+    assert!(!progress.is_changed_by(&uneven));
 
     // The times change after 25 s. The position has kept the first two of the overdue times, and
     // the new schedule cannot compute the others.
-    record.adopt(&daily(), last + 25_000);
+    progress.adopt(&daily(), last + 25_000);
     for due in [last + 3_000, last + 10_000] {
-        assert_eq!(record.next_due(&daily(), 0, last + 25_000), Ok(Some(due)));
-        record.complete(&daily(), due, ScheduleOutcome::Done);
+        assert_eq!(progress.next_due(&daily(), 0, last + 25_000), Ok(Some(due)));
+        progress.complete(&daily(), due, ScheduleOutcome::Done);
     }
-    let losses = record.outcomes.take_unreported();
+    let losses = progress.outcomes.take_unreported();
     assert_eq!(losses.len(), 1);
     assert_eq!(losses[0].to_public().outcome, ScheduleOutcome::Missed);
 }
@@ -145,13 +145,13 @@ fn a_position_keeps_the_times_that_ran_early_and_a_change_in_progress() {
     // The numbers are the last time, the start and the end of the gap, the time of a change, the
     // count of rewinds, two times for each rewind, and the upcoming times
     // (`ScheduleProgress::notes`). The *gap* is a period that the clock has jumped over. A *rewind*
-    // has set the record back after such a jump, and its two times enclose the runs that were made
-    // early.
+    // has set the progress back after such a jump, and its two times enclose the runs that were
+    // made early.
     for numbers in ["50 10 20 0 2 60 70 80 90", "50 0 0 65 0 60", "50 0 0 75 0 60 70"] {
         let notes = format!("quorate:times {numbers}");
-        let record = ScheduleProgress::new(50, &Stat::default(), notes.as_bytes(), None);
-        let position = SchedulePosition { record, ..position_of(&daily()) };
-        let read = SchedulePosition::decode(&position.encode()).unwrap().record;
+        let progress = ScheduleProgress::new(50, &Stat::default(), notes.as_bytes(), None);
+        let position = SchedulePosition { progress, ..position_of(&daily()) };
+        let read = SchedulePosition::decode(&position.encode()).unwrap().progress;
         // `has_unlisted_times` would mean that overdue times of the old schedule were cut.
         assert_eq!((read.notes(), read.outcomes.has_unlisted_times), (notes.into(), false));
     }
@@ -198,9 +198,9 @@ fn a_damaged_position_is_refused_or_leaves_a_record_that_works() {
             damaged[index] = byte;
             let Some(mut position) = SchedulePosition::decode(&damaged) else { continue };
             position.give_up_requests();
-            position.record.reconcile(&daily(), &[]);
-            position.record.adopt(&daily(), NOW);
-            position.record.next_due(&daily(), 0, NOW).unwrap();
+            position.progress.reconcile(&daily(), &[]);
+            position.progress.adopt(&daily(), NOW);
+            position.progress.next_due(&daily(), 0, NOW).unwrap();
             assert!(SchedulePosition::decode(&position.encode()).is_some());
         }
     }
@@ -284,14 +284,14 @@ fn an_inherited_position_is_passed_on_with_new_commands_until_a_leader_has_conti
         survey_after("/job/last", encode_time(NOW + 99 * DAY));
         let survey = survey_after("/job/quorate-paused", Bytes::new());
         let position = SchedulePosition::decode(&survey.positions[0].data).unwrap();
-        assert_eq!(position.record.last(), position_of(&daily()).record.last());
+        assert_eq!(position.progress.last(), position_of(&daily()).progress.last());
         assert!(position.commands.pauses.is_open());
         assert_eq!((survey.positions[0].is_exact, survey.obsolete), (is_exact, vec![]));
 
         // A leader has continued the schedule once it has written this znode.
         let survey = survey_after("/job/quorate-times", Bytes::new());
         let position = SchedulePosition::decode(&survey.positions[0].data).unwrap();
-        assert_eq!(position.record.last(), NOW + 99 * DAY);
+        assert_eq!(position.progress.last(), NOW + 99 * DAY);
         assert!(survey.positions[0].is_exact);
         assert_eq!(survey.obsolete, [StoredPosition::path(key("/job"))]);
     }

@@ -59,7 +59,7 @@ impl Call {
         };
         // From here on, `LockLost` is an allowed result of any call.
         self.model.lock().has_evicted = true;
-        // A job may have several permits, and the command line takes all of them.
+        // A job may have several semaphore permits, and the command line takes all of them.
         if matches!(resource, Resource::Semaphore(_)) {
             let parent = path.parent().expect("a claim has a parent");
             let list = crate::op::List::of(parent.clone()).with_stat();

@@ -1,7 +1,7 @@
 //! The state that the znodes of a schedule show to an operator.
 //!
-//! The *leader* is the instance that runs the schedule. Its *record* includes `quorate-times`, with
-//! the next due times, and `quorate-outcomes`. `quorate-runs` lists the latest attempts.
+//! The *leader* is the instance that runs the schedule. Its *progress* includes `quorate-times`,
+//! with the next due times, and `quorate-outcomes`. `quorate-runs` lists the latest attempts.
 //!
 //! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
 //! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until

@@ -1,9 +1,9 @@
-//! The writes of the record, and the reports of its losses.
+//! The writes of the progress, and the reports of its losses.
 //!
 //! A leader stores a loss as unreported, reports it to the application, and then *marks* it as
 //! reported (docs/design/schedules.md, "Reports").
 //!
-//! The *leader* is the instance that runs the schedule. Its *record* has the last passed time in
+//! The *leader* is the instance that runs the schedule. Its *progress* has the last passed time in
 //! `last`, in Unix milliseconds, and the outcomes in `quorate-outcomes`. A `Scene` is a simulated
 //! cluster with a schedule at `/job`. Its times are seconds from the start: `from_5_every(n)` is
 //! due at 5 and then every `n` seconds, and `run_to(7)` runs until 7.5 s. `call` starts an instance
@@ -82,7 +82,7 @@ fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
     for has_new_leadership in [true, false] {
         let mut scene = Scene::single();
         // The earlier schedule has other times, so the status below shows that the new leader has
-        // written the rest of the record.
+        // written the rest of the progress.
         scene.abandon(from_5_every(3_600).offset(SECOND));
         let outcomes = scene.get("quorate-outcomes");
         scene.delete("/job/quorate-outcomes");
@@ -99,7 +99,7 @@ fn a_znode_of_the_outcomes_that_could_not_be_created_is_used_once_it_exists() {
         // A leader that stays finds the znode when it tries to create it again, after a minute.
         let due = if has_new_leadership { 35 } else { 65 };
         if has_new_leadership {
-            // Deleting its claim makes the instance take over anew, and read the record again.
+            // Deleting its claim makes the instance take over anew, and read the progress again.
             scene.delete(scene.terms.last().fence().path.as_str());
         }
         scene.fleet.cluster.poll_interval = SECOND / 10;

@@ -1,19 +1,19 @@
-//! The corrections of a record after a wrong clock (docs/design/schedules.md, "Clocks").
+//! The corrections of the progress after a wrong clock (docs/design/schedules.md, "Clocks").
 //!
 //! A *leap* is a jump forward by a minute or more, and the *gap* is the period that it passes over.
-//! *Early runs* are those by a clock that is ahead. A *rewind* sets the record back once the clock
-//! is right again. A time is *confirmed* if the clocks of two machines agree on it.
+//! *Early runs* are those by a clock that is ahead. A *rewind* sets the progress back once the
+//! clock is right again. A time is *confirmed* if the clocks of two machines agree on it.
 //!
-//! A `Job` is a schedule with its stored record, and starts at minute 600. Times are minutes, which
-//! `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times and
-//! returns them, and `resume(now)` ends a pause, which skips them. `fail_over`, `reload` and
-//! `deploy` let a new leader read the record: as it is, with another last time, or with another
+//! A `Job` is a schedule with its stored progress, and starts at minute 600. Times are minutes,
+//! which `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times
+//! and returns them, and `resume(now)` ends a pause, which skips them. `fail_over`, `reload` and
+//! `deploy` let a new leader read the progress: as it is, with another last time, or with another
 //! schedule. `entries` has the first time, the last time and the outcome of each past period.
 //! `STEADY` is the step of a clock that has not jumped.
 
 use super::*;
 
-/// The minutes of a year, the longest jump that a record attributes to a suspended machine.
+/// The minutes of a year, the longest jump that a schedule attributes to a suspended machine.
 const YEAR: u64 = 366 * 1_440;
 
 impl Job {
@@ -26,14 +26,14 @@ impl Job {
         job
     }
 
-    /// Lets a new leader, whose clock has jumped by `step` and shows `now`, correct the record.
+    /// Lets a new leader, whose clock has jumped by `step` and shows `now`, correct the progress.
     /// Returns whether that has skipped a period.
     fn correct(&mut self, now: u64, step: ClockStep, is_confirmed: bool) -> bool {
         self.fail_over();
-        self.record.correct(&self.schedule, ms(now), step, is_confirmed)
+        self.progress.correct(&self.schedule, ms(now), step, is_confirmed)
     }
 
-    /// Returns whether a clock that shows `now` sets the record back.
+    /// Returns whether a clock that shows `now` sets the progress back.
     fn sets_back(&mut self, now: u64, is_confirmed: bool) -> bool {
         assert!(now < self.last());
         self.correct(now, STEADY, is_confirmed);
@@ -53,21 +53,21 @@ fn step_of(minutes: u64) -> ClockStep {
 
 #[test]
 fn a_record_is_surprising_only_if_it_is_off_by_over_a_minute() {
-    let Job { schedule, record, .. } = Job::new(every(10));
-    // The record is at 600, and its next due time is 610.
+    let Job { schedule, progress, .. } = Job::new(every(10));
+    // The progress is at 600, and its next due time is 610.
     for (now, expected) in
         [(ms(599) - 1, true), (ms(599), false), (ms(611), false), (ms(611) + 1, true)]
     {
-        assert_eq!(record.is_surprising(&schedule, now), expected, "at {now} ms");
+        assert_eq!(progress.is_surprising(&schedule, now), expected, "at {now} ms");
     }
 }
 
 #[test]
 fn a_lead_is_excessive_only_beyond_an_hour() {
-    // The *lead* is the time by which the record, at 600, is ahead of the clock.
-    let record = Job::new(every(1)).record;
-    assert_eq!(record.too_far_ahead_by(ms(540)), None);
-    assert_eq!(record.too_far_ahead_by(ms(540) - 1), Some(ms(60) + 1));
+    // The *lead* is the time by which the progress, at 600, is ahead of the clock.
+    let progress = Job::new(every(1)).progress;
+    assert_eq!(progress.too_far_ahead_by(ms(540)), None);
+    assert_eq!(progress.too_far_ahead_by(ms(540) - 1), Some(ms(60) + 1));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_new_schedule_is_set_back_to_any_time_unless_a_restore_may_have_lost_its_run
     for is_restored in [false, true] {
         let mut job = Job::new(punctual());
         if is_restored {
-            job.record.note_restore(&job.schedule, ms(605));
+            job.progress.note_restore(&job.schedule, ms(605));
         }
         assert_eq!(job.sets_back(100, true), !is_restored);
     }
@@ -146,7 +146,7 @@ fn an_at_least_once_schedule_does_not_claim_that_its_skipped_early_runs_have_not
             job.resume(630);
         } else {
             // The arguments are the newest time that is too late to run, and the current time.
-            job.record.next_due(&job.schedule, ms(630), ms(631)).unwrap();
+            job.progress.next_due(&job.schedule, ms(630), ms(631)).unwrap();
         }
         assert_eq!(job.entries(), [(601, 610, Done), (611, 625, Unknown), (626, 630, skipped)]);
     }
@@ -179,7 +179,7 @@ fn skips_without_a_run_between_them_are_one_gap_and_a_short_one_does_not_replace
     job.resume(620);
     job.run_at(621);
     // The two pauses have made one gap from 601 to 620. This skip of a second is no leap.
-    job.record.skip_pause(&job.schedule, ms(621) + 1_000);
+    job.progress.skip_pause(&job.schedule, ms(621) + 1_000);
     for now in [615, 605] {
         assert!(job.sets_back(now, false), "to {now}");
     }
@@ -230,15 +230,15 @@ fn the_periods_of_early_runs_that_have_passed_do_not_count_towards_the_limit() {
 
 #[test]
 fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
-    // The record is set back from 625 to `back_to`. The clock then jumps by `step` minutes, and
-    // shows `now`. `skipped` is the time to which the record then skips, and the outcome of that
+    // The progress is set back from 625 to `back_to`. The clock then jumps by `step` minutes, and
+    // shows `now`. `skipped` is the time to which the progress then skips, and the outcome of that
     // period.
     for (schedule, back_to, now, step, skipped) in [
         (every(1), 605, 630, 25, Some((625, Unknown))),
         (punctual(), 605, 630, 25, Some((619, Missed))),
         // After an outage, the times of the gap must still be run.
         (every(1), 605, 630, 0, None),
-        // The clock has not come as far as the record had.
+        // The clock has not come as far as the progress had.
         (every(1), 605, 615, 10, None),
         // All times after this rewind have run before, because it has left no gap.
         (every(1), 590, 630, 0, Some((625, Unknown))),
@@ -258,10 +258,10 @@ fn a_clock_that_jumps_forward_again_returns_the_schedule_to_where_it_was() {
 
 #[test]
 fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_evidence() {
-    // `own` is a step of the clock on which the record began. If it is `refuted`, other machines
+    // `own` is a step of the clock on which the progress began. If it is `refuted`, other machines
     // have also outvoted the time before the step. The schedule has run until `reached`, and
-    // `expected` is the record's last time after the correction.
-    let own = |step| ClockStep { has_begun_record: true, ..step_of(step) };
+    // `expected` is the progress's last time after the correction.
+    let own = |step| ClockStep { has_begun_progress: true, ..step_of(step) };
     let refuted = |step| ClockStep { is_refutation: true, ..own(step) };
     for (schedule, reached, step, expected) in [
         (every(1), 601, refuted(300), 900),
@@ -270,8 +270,8 @@ fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_
         // The machine may have been suspended.
         (every(1), 601, own(300), 601),
         (every(1), 601, own(YEAR), 601),
-        // The record has begun on another clock, or has followed another since.
-        (every(1), 601, ClockStep { has_begun_record: false, ..refuted(300) }, 601),
+        // The progress has begun on another clock, or has followed another since.
+        (every(1), 601, ClockStep { has_begun_progress: false, ..refuted(300) }, 601),
         (every(1), 610, refuted(300), 610),
     ] {
         let mut job = Job::new(schedule);
@@ -287,9 +287,9 @@ fn a_schedule_that_began_on_a_slow_clock_skips_the_step_of_that_clock_only_with_
 
 #[test]
 fn a_schedule_skips_to_the_creation_of_its_record_only_with_evidence() {
-    let refuted = ClockStep { ms: ms(300), is_refutation: true, has_begun_record: true };
-    // `created` is the ctime of the record, by the Raft leader's clock. `expected` is the record's
-    // last time after the correction, so 600 means that nothing is skipped.
+    let refuted = ClockStep { ms: ms(300), is_refutation: true, has_begun_progress: true };
+    // `created` is the ctime of the progress, by the Raft leader's clock. `expected` is the
+    // progress's last time after the correction, so 600 means that nothing is skipped.
     for (schedule, created, now, step, is_confirmed, expected) in [
         (every(1), 900, 905, STEADY, true, 900),
         (every(1).at_most_once(), 900, 905, STEADY, false, 900),
@@ -304,20 +304,20 @@ fn a_schedule_skips_to_the_creation_of_its_record_only_with_evidence() {
         (every(1_440), 900, 905, STEADY, true, 600),
     ] {
         let mut job = Job::created_at(schedule, created);
-        // The *notes* are the part of the record that is stored beside its last time. The first
+        // The *notes* are the part of the progress that is stored beside its last time. The first
         // leader has none to read, whereas `job.correct` acts as a later leader, which has.
-        let mut first = job.record.clone();
+        let mut first = job.progress.clone();
         first.correct(&job.schedule, ms(now), step, is_confirmed);
         job.correct(now, step, is_confirmed);
-        assert_eq!([first.last(), job.record.last()], [ms(expected); 2], "{created}, at {now}");
+        assert_eq!([first.last(), job.progress.last()], [ms(expected); 2], "{created}, at {now}");
     }
 }
 
 #[test]
 fn an_operator_can_set_the_record_back_to_before_its_creation() {
     let mut job = Job::new(every(1));
-    // The operator overwrites the record's last time.
+    // The operator overwrites the progress's last time.
     job.reload(ms(590), &[]);
-    assert!(!job.record.correct(&job.schedule, ms(601), STEADY, true));
+    assert!(!job.progress.correct(&job.schedule, ms(601), STEADY, true));
     assert_eq!(job.run_at(601), Vec::from_iter(591..=601));
 }

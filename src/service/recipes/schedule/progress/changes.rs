@@ -1,14 +1,14 @@
 //! A change of the due times (docs/design/schedules.md, "Changed times").
 //!
 //! A deployment can give a schedule other due times. A new leader does not have the *old* schedule,
-//! but only the next times that the record lists for it. It runs those that are overdue, and its
+//! but only the next times that the progress lists for it. It runs those that are overdue, and its
 //! own *new* times from the moment of the change.
 //!
 //! A run is *dropped* if neither schedule makes it: its old time is still to come, and its new time
-//! has passed. A *rollback* undoes a change before any of that change's times has run. The record's
-//! `last` is the time up to which nothing remains to be run, `upcoming` lists the times after it,
-//! and `changed_at` is the time of a change whose overdue times are still being run. Times without
-//! a unit are in milliseconds since the Unix epoch.
+//! has passed. A *rollback* undoes a change before any of that change's times has run. The
+//! progress's `last` is the time up to which nothing remains to be run, `upcoming` lists the times
+//! after it, and `changed_at` is the time of a change whose overdue times are still being run.
+//! Times without a unit are in milliseconds since the Unix epoch.
 //!
 //! The `outcomes` have *entries* with the results of recent due times, and the flags that describe
 //! a change. The *notes* are the stored form of `upcoming`. `look_ahead` and `peek` return the
@@ -21,7 +21,7 @@ use super::{LEAP_MS, Notes, Schedule, ScheduleOutcome, ScheduleProgress, UPCOMIN
 use crate::op::Stat;
 
 impl ScheduleProgress {
-    /// Makes `schedule` apply. If the record has the times of another one, those that are due at
+    /// Makes `schedule` apply. If the progress has the times of another one, those that are due at
     /// `now` remain, and the new ones follow `now`.
     pub(in super::super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
         if self.is_changed_by(schedule) {
@@ -69,13 +69,14 @@ impl ScheduleProgress {
     /// Returns whether the leader that has written `notes` has other times than `schedule`.
     pub(in super::super) fn has_other_times(notes: &[u8], schedule: &Schedule) -> bool {
         let Some(Notes { last, .. }) = Notes::parse(notes) else { return false };
-        // Only the fields from the notes matter here, so the record needs no real stat or outcomes.
-        let record = Self::new(last, &Stat::default(), notes, None);
-        if record.upcoming.is_empty() {
+        // Only the fields from the notes matter here, so the progress needs no real stat or
+        // outcomes.
+        let progress = Self::new(last, &Stat::default(), notes, None);
+        if progress.upcoming.is_empty() {
             // The leader's times have ended, so any further time of `schedule` is a difference.
-            return record.look_ahead(schedule, last).is_some();
+            return progress.look_ahead(schedule, last).is_some();
         }
-        record.is_changed_by(schedule)
+        progress.is_changed_by(schedule)
     }
 
     /// Enters or flags the runs that neither schedule makes after a change to `schedule` at `now`.
@@ -108,7 +109,7 @@ impl ScheduleProgress {
             return;
         };
         // Dropped times up to `last` are entered now, because an earlier change or a pause has
-        // already moved the record past them. `ScheduleProgress::advance` enters the later ones
+        // already moved the progress past them. `ScheduleProgress::advance` enters the later ones
         // when it passes them, guided by the flags set above.
         if let Some(times) = schedule.times_between(dropped_after, self.last.min(now)) {
             self.outcomes.enter(times, ScheduleOutcome::Missed);
@@ -140,8 +141,8 @@ impl ScheduleProgress {
             || (distance < passed.end() - previous && distance < new_next - old_next)
     }
 
-    /// Returns a time since which the record has not advanced past any due time. This is for a
-    /// record whose outcomes have no entry for any due time.
+    /// Returns a time since which the progress has not advanced past any due time. This is for
+    /// progress whose outcomes have no entry for any due time.
     fn idle_since(&self) -> u64 {
         match self.created_at {
             // Nothing has been due since the creation, with two exceptions. The ctime is 0 if the

@@ -6,7 +6,7 @@ use prost::{
     encoding::{WireType, encode_varint, encoded_len_varint},
 };
 
-use super::{stat_from_record, stat_to_record, text};
+use super::{stat_from_proto, stat_to_proto, text};
 use crate::{
     namespace::list::page_bytes,
     op::{Child, Page, Stat},
@@ -42,11 +42,11 @@ impl ScanPage {
         Self::new(head, children.into())
     }
 
-    pub(crate) fn from_record(record: proto::PageRecord) -> Option<Self> {
-        let resume = record.resume.map(|name| String::from_utf8(name.to_vec())).transpose().ok()?;
-        let stat = stat_from_record(&record.stat?)?;
-        let head = Page { children: Vec::new(), resume, stat, count: record.count };
-        Some(Self::new(head, record.children))
+    pub(crate) fn from_proto(proto: proto::PageRecord) -> Option<Self> {
+        let resume = proto.resume.map(|name| String::from_utf8(name.to_vec())).transpose().ok()?;
+        let stat = stat_from_proto(&proto.stat?)?;
+        let head = Page { children: Vec::new(), resume, stat, count: proto.count };
+        Some(Self::new(head, proto.children))
     }
 
     /// Decodes the page. Returns `None` if it came from another process and is malformed.
@@ -62,14 +62,14 @@ impl ScanPage {
     pub(crate) fn take_child(&mut self) -> Option<Child> {
         // Decoding from a slice copies the fields, so that they do not keep the page allocated.
         let mut rest = &self.children[..];
-        let record = proto::ChildRecord::decode_length_delimited(&mut rest).ok()?;
-        let stat = match record.stat {
-            Some(stat) => Some(stat_from_record(&stat)?),
+        let proto = proto::ChildRecord::decode_length_delimited(&mut rest).ok()?;
+        let stat = match proto.stat {
+            Some(stat) => Some(stat_from_proto(&stat)?),
             None => None,
         };
-        let name = String::from_utf8(record.name.into()).ok()?;
+        let name = String::from_utf8(proto.name.into()).ok()?;
         self.children.advance(self.children.len() - rest.len());
-        Some(Child { name, stat, data: record.data })
+        Some(Child { name, stat, data: proto.data })
     }
 
     /// Returns the encoded size of the remaining children.
@@ -77,24 +77,24 @@ impl ScanPage {
         self.children.len()
     }
 
-    pub(crate) fn to_record(&self) -> proto::PageRecord {
+    pub(crate) fn to_proto(&self) -> proto::PageRecord {
         proto::PageRecord {
             children: self.children.clone(),
             resume: self.head.resume.as_deref().map(text),
-            stat: Some(stat_to_record(&self.head.stat)),
+            stat: Some(stat_to_proto(&self.head.stat)),
             count: self.head.count,
         }
     }
 }
 
-/// Appends a length-delimited `ChildRecord`. Building that record would allocate.
+/// Appends a length-delimited `ChildRecord`. Building that protobuf message would allocate.
 pub(in crate::namespace) fn put_child(
     name: &str,
     stat: Option<&Stat>,
     data: Option<&[u8]>,
     out: &mut Vec<u8>,
 ) {
-    let stat = stat.map(stat_to_record);
+    let stat = stat.map(stat_to_proto);
     // The lengths of the fields 1 to 3: name, stat and data. An empty name is omitted like any
     // default value, whereas empty data is present.
     let lengths = [
@@ -134,9 +134,9 @@ mod tests {
             for data in [None, Some(Bytes::new()), Some(vec![7; 200].into())] {
                 let mut bytes = Vec::new();
                 put_child(name, stat.as_ref(), data.as_deref(), &mut bytes);
-                let stat = stat.as_ref().map(stat_to_record);
-                let record = proto::ChildRecord { name: text(name), stat, data };
-                assert_eq!(bytes, record.encode_length_delimited_to_vec());
+                let stat = stat.as_ref().map(stat_to_proto);
+                let proto = proto::ChildRecord { name: text(name), stat, data };
+                assert_eq!(bytes, proto.encode_length_delimited_to_vec());
             }
         }
     }

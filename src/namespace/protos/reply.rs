@@ -1,15 +1,15 @@
-//! Conversions between replies and their records, for snapshots and for remote clients.
+//! Conversions between replies and their protobuf messages, for snapshots and for remote clients.
 //!
 //! The usual outcomes have a *short form*, directly in the `ReplyRecord`. All others, and the
-//! results within a transaction, are `OutcomeRecord`s. A record that is only a flag, such as
-//! `Deleted`, is always `true`.
+//! results within a transaction, are `OutcomeRecord`s. A protobuf message that is only a flag, such
+//! as `Deleted`, is always `true`.
 
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 
-use super::{path, stat_from_record, stat_to_record, text};
+use super::{path, stat_from_proto, stat_to_proto, text};
 use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
@@ -21,86 +21,85 @@ use crate::{
     time::as_micros,
 };
 
-pub(crate) fn reply_to_record(reply: &Reply) -> proto::ReplyRecord {
-    use reply_record::Result as Record;
+pub(crate) fn reply_to_proto(reply: &Reply) -> proto::ReplyRecord {
+    use reply_record::Result as Proto;
     let result = match &reply.result {
-        Ok(Outcome::Created { path, stat }) => Record::Created(proto::CreatedRecord {
+        Ok(Outcome::Created { path, stat }) => Proto::Created(proto::CreatedRecord {
             path: text(path.as_str()),
-            stat: Some(stat_to_record(stat)),
+            stat: Some(stat_to_proto(stat)),
         }),
-        Ok(Outcome::Set { stat }) => Record::Set(stat_to_record(stat)),
-        Ok(Outcome::Deleted) => Record::Deleted(true),
-        Ok(Outcome::Closed) => Record::Closed(true),
-        Ok(other) => Record::Other(outcome_to_record(other)),
-        Err(error) => Record::Error(error_to_record(error)),
+        Ok(Outcome::Set { stat }) => Proto::Set(stat_to_proto(stat)),
+        Ok(Outcome::Deleted) => Proto::Deleted(true),
+        Ok(Outcome::Closed) => Proto::Closed(true),
+        Ok(other) => Proto::Other(outcome_to_proto(other)),
+        Err(error) => Proto::Error(error_to_proto(error)),
     };
     proto::ReplyRecord { zxid: reply.zxid.as_u64(), result: Some(result) }
 }
 
 pub(in crate::namespace) fn reply_to_bytes(reply: &Reply) -> Vec<u8> {
-    reply_to_record(reply).encode_to_vec()
+    reply_to_proto(reply).encode_to_vec()
 }
 
-pub(crate) fn reply_from_record(record: proto::ReplyRecord) -> Option<Reply> {
-    use reply_record::Result as Record;
-    let result = match record.result? {
-        Record::Created(record) => Ok(Outcome::Created {
-            path: path(&record.path)?,
-            stat: stat_from_record(&record.stat?)?,
-        }),
-        Record::Set(stat) => Ok(Outcome::Set { stat: stat_from_record(&stat)? }),
-        Record::Deleted(_) => Ok(Outcome::Deleted),
-        Record::Closed(_) => Ok(Outcome::Closed),
-        Record::Other(outcome) => Ok(outcome_from_record(outcome, Nesting::Alone)?),
-        Record::Error(error) => Err(error_from_record(&error)?),
+pub(crate) fn reply_from_proto(proto: proto::ReplyRecord) -> Option<Reply> {
+    use reply_record::Result as Proto;
+    let result = match proto.result? {
+        Proto::Created(proto) => {
+            Ok(Outcome::Created { path: path(&proto.path)?, stat: stat_from_proto(&proto.stat?)? })
+        }
+        Proto::Set(stat) => Ok(Outcome::Set { stat: stat_from_proto(&stat)? }),
+        Proto::Deleted(_) => Ok(Outcome::Deleted),
+        Proto::Closed(_) => Ok(Outcome::Closed),
+        Proto::Other(outcome) => Ok(outcome_from_proto(outcome, Nesting::Alone)?),
+        Proto::Error(error) => Err(error_from_proto(&error)?),
     };
-    Some(Reply { zxid: Zxid::new(record.zxid), result })
+    Some(Reply { zxid: Zxid::new(proto.zxid), result })
 }
 
 /// Encodes an outcome that is part of a transaction's results, or has no short form.
-fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
-    use outcome_record::Kind as Record;
+fn outcome_to_proto(outcome: &Outcome) -> proto::OutcomeRecord {
+    use outcome_record::Kind as Proto;
     let kind = match outcome {
-        Outcome::Created { path, stat } => Some(Record::Created(proto::CreatedRecord {
+        Outcome::Created { path, stat } => Some(Proto::Created(proto::CreatedRecord {
             path: text(path.as_str()),
-            stat: Some(stat_to_record(stat)),
+            stat: Some(stat_to_proto(stat)),
         })),
-        Outcome::Set { stat } => Some(Record::Set(stat_to_record(stat))),
-        Outcome::Deleted => Some(Record::Deleted(true)),
-        Outcome::DeletedTree { nodes } => Some(Record::DeletedTree(*nodes)),
+        Outcome::Set { stat } => Some(Proto::Set(stat_to_proto(stat))),
+        Outcome::Deleted => Some(Proto::Deleted(true)),
+        Outcome::DeletedTree { nodes } => Some(Proto::DeletedTree(*nodes)),
         &Outcome::DeletedRange { nodes, more } => {
-            Some(Record::DeletedRange(proto::DeletedRangeRecord { nodes, more }))
+            Some(Proto::DeletedRange(proto::DeletedRangeRecord { nodes, more }))
         }
-        Outcome::Absent => Some(Record::Absent(true)),
-        Outcome::Checked => Some(Record::Checked(true)),
-        Outcome::AclSet { stat } => Some(Record::AclSet(stat_to_record(stat))),
-        Outcome::Acl { acl, stat } => Some(Record::Acl(proto::AclOutcome {
+        Outcome::Absent => Some(Proto::Absent(true)),
+        Outcome::Checked => Some(Proto::Checked(true)),
+        Outcome::AclSet { stat } => Some(Proto::AclSet(stat_to_proto(stat))),
+        Outcome::Acl { acl, stat } => Some(Proto::Acl(proto::AclOutcome {
             acl: acl_to_bytes(acl),
-            stat: Some(stat_to_record(stat)),
+            stat: Some(stat_to_proto(stat)),
         })),
-        Outcome::QuotaSet => Some(Record::QuotaSet(true)),
-        Outcome::Granted { lease, ttl } => Some(Record::Granted(proto::GrantedRecord {
+        Outcome::QuotaSet => Some(Proto::QuotaSet(true)),
+        Outcome::Granted { lease, ttl } => Some(Proto::Granted(proto::GrantedRecord {
             lease: lease.as_u64(),
             ttl_us: as_micros(*ttl),
         })),
         Outcome::Revoked { lease, nodes } => {
-            Some(Record::Revoked(proto::RevokedRecord { lease: lease.as_u64(), nodes: *nodes }))
+            Some(Proto::Revoked(proto::RevokedRecord { lease: lease.as_u64(), nodes: *nodes }))
         }
-        Outcome::Node { data, stat } => Some(Record::Node(proto::NodeOutcome {
+        Outcome::Node { data, stat } => Some(Proto::Node(proto::NodeOutcome {
             data: data.clone(),
-            stat: Some(stat_to_record(stat)),
+            stat: Some(stat_to_proto(stat)),
         })),
         Outcome::Exists(stat) => {
-            Some(Record::Exists(proto::ExistsOutcome { stat: stat.as_ref().map(stat_to_record) }))
+            Some(Proto::Exists(proto::ExistsOutcome { stat: stat.as_ref().map(stat_to_proto) }))
         }
-        Outcome::Listed(page) => Some(Record::Listed(ScanPage::encode(page).to_record())),
+        Outcome::Listed(page) => Some(Proto::Listed(ScanPage::encode(page).to_proto())),
         Outcome::Txn { held, results } => {
             // Most results are a stat, whose varints take roughly half of its size in memory.
             let mut bytes = Vec::with_capacity(results.len() * size_of::<Stat>() / 2);
             for result in results {
-                put_delimited(&mut bytes, &outcome_to_record(result));
+                put_delimited(&mut bytes, &outcome_to_proto(result));
             }
-            Some(Record::Txn(proto::TxnOutcome { held: *held, results: bytes.into() }))
+            Some(Proto::Txn(proto::TxnOutcome { held: *held, results: bytes.into() }))
         }
         // `Closed` always uses the short form, and never occurs within a transaction.
         Outcome::Closed => None,
@@ -118,64 +117,64 @@ enum Nesting {
 }
 
 /// Decodes an outcome. Returns `None` if it is invalid, or cannot occur in that place.
-fn outcome_from_record(record: proto::OutcomeRecord, nesting: Nesting) -> Option<Outcome> {
-    use outcome_record::Kind as Record;
+fn outcome_from_proto(proto: proto::OutcomeRecord, nesting: Nesting) -> Option<Outcome> {
+    use outcome_record::Kind as Proto;
     let is_alone = nesting == Nesting::Alone;
-    Some(match record.kind? {
+    Some(match proto.kind? {
         // Outside a transaction's results, these use the short form.
-        Record::Created(_) | Record::Set(_) | Record::Deleted(_) if is_alone => return None,
-        Record::Created(record) => {
-            Outcome::Created { path: path(&record.path)?, stat: stat_from_record(&record.stat?)? }
+        Proto::Created(_) | Proto::Set(_) | Proto::Deleted(_) if is_alone => return None,
+        Proto::Created(proto) => {
+            Outcome::Created { path: path(&proto.path)?, stat: stat_from_proto(&proto.stat?)? }
         }
-        Record::Set(stat) => Outcome::Set { stat: stat_from_record(&stat)? },
-        Record::Deleted(_) => Outcome::Deleted,
-        Record::DeletedTree(nodes) => Outcome::DeletedTree { nodes },
-        Record::DeletedRange(proto::DeletedRangeRecord { nodes, more }) => {
+        Proto::Set(stat) => Outcome::Set { stat: stat_from_proto(&stat)? },
+        Proto::Deleted(_) => Outcome::Deleted,
+        Proto::DeletedTree(nodes) => Outcome::DeletedTree { nodes },
+        Proto::DeletedRange(proto::DeletedRangeRecord { nodes, more }) => {
             Outcome::DeletedRange { nodes, more }
         }
-        Record::Absent(_) => Outcome::Absent,
-        Record::Checked(_) => Outcome::Checked,
-        Record::AclSet(stat) => Outcome::AclSet { stat: stat_from_record(&stat)? },
-        Record::Acl(record) => Outcome::Acl {
-            acl: acl_from_bytes(record.acl).ok()?,
-            stat: stat_from_record(&record.stat?)?,
+        Proto::Absent(_) => Outcome::Absent,
+        Proto::Checked(_) => Outcome::Checked,
+        Proto::AclSet(stat) => Outcome::AclSet { stat: stat_from_proto(&stat)? },
+        Proto::Acl(proto) => Outcome::Acl {
+            acl: acl_from_bytes(proto.acl).ok()?,
+            stat: stat_from_proto(&proto.stat?)?,
         },
-        Record::QuotaSet(_) => Outcome::QuotaSet,
-        Record::Granted(record) => Outcome::Granted {
-            lease: LeaseId::new(record.lease)?,
-            ttl: Duration::from_micros(record.ttl_us),
+        Proto::QuotaSet(_) => Outcome::QuotaSet,
+        Proto::Granted(proto) => Outcome::Granted {
+            lease: LeaseId::new(proto.lease)?,
+            ttl: Duration::from_micros(proto.ttl_us),
         },
-        Record::Revoked(revoked) => {
+        Proto::Revoked(revoked) => {
             Outcome::Revoked { lease: LeaseId::new(revoked.lease)?, nodes: revoked.nodes }
         }
-        Record::Node(record) => {
+        Proto::Node(proto) => {
             // The data is copied, so that it does not keep the whole input allocated.
-            Outcome::Node { data: copy_bytes(&record.data), stat: stat_from_record(&record.stat?)? }
+            Outcome::Node { data: copy_bytes(&proto.data), stat: stat_from_proto(&proto.stat?)? }
         }
-        Record::Exists(exists) => Outcome::Exists(match exists.stat {
-            Some(stat) => Some(stat_from_record(&stat)?),
+        Proto::Exists(exists) => Outcome::Exists(match exists.stat {
+            Some(stat) => Some(stat_from_proto(&stat)?),
             None => None,
         }),
-        Record::Listed(page) => Outcome::Listed(ScanPage::from_record(page)?.decode()?),
-        Record::Txn(mut record) => {
+        Proto::Listed(page) => Outcome::Listed(ScanPage::from_proto(page)?.decode()?),
+        Proto::Txn(mut proto) => {
             // Transactions do not nest.
             if !is_alone {
                 return None;
             }
             let mut results = Vec::new();
-            while record.results.has_remaining() {
+            while proto.results.has_remaining() {
                 let result =
-                    proto::OutcomeRecord::decode_length_delimited(&mut record.results).ok()?;
-                results.push(outcome_from_record(result, Nesting::InTxn)?);
+                    proto::OutcomeRecord::decode_length_delimited(&mut proto.results).ok()?;
+                results.push(outcome_from_proto(result, Nesting::InTxn)?);
             }
-            Outcome::Txn { held: record.held, results }
+            Outcome::Txn { held: proto.held, results }
         }
     })
 }
 
 /// Encodes an error as a code, a path and two numbers `a` and `b`, whose meaning depends on the
 /// code. The codes are stored in snapshots, and must never change.
-fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
+fn error_to_proto(error: &OpError) -> proto::OpErrorRecord {
     let with_path = |code, path: &Path, a, b| proto::OpErrorRecord {
         code,
         path: text(path.as_str()),
@@ -229,54 +228,54 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::ScanExpired { zxid } => plain(22, zxid.as_u64(), 0),
         OpError::InTxn { index, cause } => {
             // `operation` counts from 1, because 0 stands for an error outside a transaction.
-            proto::OpErrorRecord { operation: index + 1, ..error_to_record(cause) }
+            proto::OpErrorRecord { operation: index + 1, ..error_to_proto(cause) }
         }
     }
 }
 
-fn error_from_record(record: &proto::OpErrorRecord) -> Option<OpError> {
-    if let Some(index) = record.operation.checked_sub(1) {
-        let cause = error_from_record(&proto::OpErrorRecord { operation: 0, ..record.clone() })?;
+fn error_from_proto(proto: &proto::OpErrorRecord) -> Option<OpError> {
+    if let Some(index) = proto.operation.checked_sub(1) {
+        let cause = error_from_proto(&proto::OpErrorRecord { operation: 0, ..proto.clone() })?;
         return Some(OpError::InTxn { index, cause: Box::new(cause) });
     }
-    let session = || SessionId::new(record.a);
-    Some(match record.code {
-        1 => OpError::NoNode { path: path(&record.path)? },
-        2 => OpError::NodeExists { path: path(&record.path)? },
+    let session = || SessionId::new(proto.a);
+    Some(match proto.code {
+        1 => OpError::NoNode { path: path(&proto.path)? },
+        2 => OpError::NodeExists { path: path(&proto.path)? },
         3 => OpError::BadVersion {
-            path: path(&record.path)?,
-            expected: record.a,
-            actual: record.b.checked_sub(1),
+            path: path(&proto.path)?,
+            expected: proto.a,
+            actual: proto.b.checked_sub(1),
         },
         4 => OpError::NotEmpty {
-            path: path(&record.path)?,
-            children: Some(record.a).filter(|&a| a > 0),
+            path: path(&proto.path)?,
+            children: Some(proto.a).filter(|&a| a > 0),
         },
-        5 => OpError::NoChildrenForEphemerals { path: path(&record.path)? },
+        5 => OpError::NoChildrenForEphemerals { path: path(&proto.path)? },
         6 => OpError::Root,
         7 => OpError::EphemeralWithoutSession,
-        8 => OpError::GuardFailed { index: record.a, path: path(&record.path)? },
-        9 => OpError::Limit { limit: limit_named(&record.name)?, value: record.a, max: record.b },
+        8 => OpError::GuardFailed { index: proto.a, path: path(&proto.path)? },
+        9 => OpError::Limit { limit: limit_named(&proto.name)?, value: proto.a, max: proto.b },
         10 => OpError::SessionEnded { session: session()? },
-        11 => OpError::Moved { session: session()?, epoch: record.b },
+        11 => OpError::Moved { session: session()?, epoch: proto.b },
         12 => OpError::BadSecret { session: session()? },
-        13 => OpError::Gap { expected: record.a, actual: record.b },
-        14 => OpError::AlreadyAcknowledged { seq: record.a },
+        13 => OpError::Gap { expected: proto.a, actual: proto.b },
+        14 => OpError::AlreadyAcknowledged { seq: proto.a },
         15 => OpError::NoAuth {
-            path: path(&record.path)?,
-            right: Rights::from_bits(u8::try_from(record.a).ok()?)?,
+            path: path(&proto.path)?,
+            right: Rights::from_bits(u8::try_from(proto.a).ok()?)?,
         },
-        16 => OpError::InvalidAcl { path: path(&record.path)? },
+        16 => OpError::InvalidAcl { path: path(&proto.path)? },
         17 => OpError::Quota {
-            path: path(&record.path)?,
-            limit: limit_named(&record.name)?,
-            value: record.a,
-            max: record.b,
+            path: path(&proto.path)?,
+            limit: limit_named(&proto.name)?,
+            value: proto.a,
+            max: proto.b,
         },
-        18 => OpError::NoLease { lease: LeaseId::new(record.a)? },
+        18 => OpError::NoLease { lease: LeaseId::new(proto.a)? },
         19 => OpError::LeaseWithoutSession,
         20 => OpError::OtherIdentities { session: session()? },
-        22 => OpError::ScanExpired { zxid: Zxid::new(record.a) },
+        22 => OpError::ScanExpired { zxid: Zxid::new(proto.a) },
         _ => return None,
     })
 }
@@ -383,7 +382,7 @@ mod tests {
         results.extend(LIMIT_NAMES.map(|limit| Err(quota(limit))));
         for result in results {
             let reply = Reply { zxid: Zxid::new(5), result };
-            assert_eq!(reply_from_record(reply_to_record(&reply)), Some(reply.clone()));
+            assert_eq!(reply_from_proto(reply_to_proto(&reply)), Some(reply.clone()));
         }
     }
 

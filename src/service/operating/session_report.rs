@@ -1,10 +1,10 @@
 //! The format of the znode in which a service names its instance and describes its jobs
-//! (docs/design/operating.md, "The record of a session"). `service/reporter` writes it, and the
+//! (docs/design/operating.md, "The report of a session"). `service/reporter` writes it, and the
 //! command line reads it.
 //!
-//! A *claim* is the ephemeral znode through which the session holds a lock, a leadership, a permit
-//! or a partition. That znode is created when the wait begins, so its age does not show for how
-//! long it has been held (docs/design/operating.md, "The age of a claim").
+//! A *claim* is the ephemeral znode through which the session holds a lock, a leadership, a
+//! semaphore permit or a partition. That znode is created when the wait begins, so its age does not
+//! show for how long it has been held (docs/design/operating.md, "The age of a claim").
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use crate::{
 /// the lines that it does not know.
 ///
 /// It names no path, because a client that may not read a recipe's znodes may still be allowed to
-/// read this record. A claim is identified by the czxid of its znode. Each age is measured at the
+/// read this report. A claim is identified by the czxid of its znode. Each age is measured at the
 /// time of the write, which is the znode's mtime.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SessionRecord {
@@ -75,22 +75,22 @@ pub struct RecentFailure {
 }
 
 impl SessionRecord {
-    /// Returns the znode of a session's record.
+    /// Returns the znode of a session's report.
     pub fn path(session: SessionId) -> Path {
         session_records().join(&session.to_string()).expect("a number is a valid name")
     }
 
-    /// Reads a record. Returns `None` if it lacks the header, the name or the TTL.
+    /// Reads a report. Returns `None` if it lacks the header, the name or the TTL.
     pub fn parse(data: &[u8]) -> Option<Self> {
-        let mut record = Self::default();
+        let mut report = Self::default();
         for line in str::from_utf8(data).ok()?.strip_prefix(HEADER)?.lines() {
-            // A malformed line is skipped, so that the rest of the record can still be shown.
-            record.read_line(line);
+            // A malformed line is skipped, so that the rest of the report can still be shown.
+            report.read_line(line);
         }
-        if record.name.is_empty() || record.ttl.is_zero() {
+        if report.name.is_empty() || report.ttl.is_zero() {
             return None;
         }
-        Some(record)
+        Some(report)
     }
 
     /// Adds the fact in `line`. Returns `None` if the line is malformed.
@@ -153,7 +153,7 @@ impl SessionRecord {
     }
 }
 
-/// Returns the number that stands for the path of a recipe in a record, whether the recipe has
+/// Returns the number that stands for the path of a recipe in a report, whether the recipe has
 /// failed or is contended.
 pub(in crate::service) fn recipe_checksum(path: &Path) -> u32 {
     crc32c::crc32c(path.as_str().as_bytes())
@@ -190,7 +190,7 @@ fn next_number<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
     words.next()?.parse().ok()
 }
 
-/// The first line of a record.
+/// The first line of a report.
 const HEADER: &str = "quorate:session\n";
 
 #[cfg(test)]
@@ -203,11 +203,11 @@ mod tests {
 
     #[test]
     fn the_format_is_stable() {
-        let record = SessionRecord::parse(TEXT.as_bytes()).unwrap();
-        assert_eq!((record.name.as_str(), record.pid), ("web 1", 7));
-        assert_eq!(record.stalled[&Zxid::new(6)], Duration::from_secs(5));
-        assert_eq!(record.failures[0].partition, Some(3));
-        assert_eq!(record.encode(), TEXT);
+        let report = SessionRecord::parse(TEXT.as_bytes()).unwrap();
+        assert_eq!((report.name.as_str(), report.pid), ("web 1", 7));
+        assert_eq!(report.stalled[&Zxid::new(6)], Duration::from_secs(5));
+        assert_eq!(report.failures[0].partition, Some(3));
+        assert_eq!(report.encode(), TEXT);
     }
 
     #[test]

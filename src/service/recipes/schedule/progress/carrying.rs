@@ -1,9 +1,9 @@
-//! The part of a schedule's [position](super::super::position) that comes from its record.
+//! The part of a schedule's [position](super::super::position) that comes from its progress.
 //!
 //! A position is the short form of a schedule's state that the anchor carries to the next tree, if
 //! all members are lost. `read_position` reads the numbers in the order in which `write_position`
-//! writes them. The record's `last`, the time up to which nothing remains to be run, is not written
-//! here, because it is the *base*, the first number of every position.
+//! writes them. The progress's `last`, the time up to which nothing remains to be run, is not
+//! written here, because it is the *base*, the first number of every position.
 //!
 //! `upcoming` lists the due times after `last`. The `gap` is the latest period that the schedule
 //! has jumped over, and may return to if a wrong clock caused the jump. Each of the `rewinds` has
@@ -17,7 +17,7 @@ use super::{Outcomes, REWINDS_MAX, Rewind, ScheduleProgress, TIME_MAX, UPCOMING_
 use crate::service::recipes::schedule::position::Reader;
 
 impl ScheduleProgress {
-    /// Writes the record, with as many of the upcoming times as are evenly spaced. Those show the
+    /// Writes the progress, with as many of the upcoming times as are evenly spaced. Those show the
     /// next cluster whether its deployment has changed the times.
     #[cfg(feature = "tcp")]
     pub(in super::super) fn write_position(&self, writer: &mut super::super::position::Writer) {

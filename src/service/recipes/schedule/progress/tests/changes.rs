@@ -4,7 +4,7 @@
 //! 02:00, and is deployed at 03:00, runs by neither calendar on that day. A *rollback* is a change
 //! back to the earlier calendar.
 //!
-//! A `Job` is a schedule with its stored record, and starts at minute 600. All times are minutes,
+//! A `Job` is a schedule with its stored progress, and starts at minute 600. All times are minutes,
 //! of which a day has 1,440. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue
 //! times and returns them, and `deploy(schedule, now)` lets a new leader take over with that
 //! schedule. `entries` has the first time, the last time and the outcome of each past period.
@@ -78,18 +78,18 @@ fn a_run_between_two_calendars_follows_the_overdue_times_through_a_failover() {
 fn a_restore_does_not_hide_a_run_between_two_calendars() {
     let mut job = Job::new(daily_at(4).at_most_once());
     job.run_at(today(0));
-    job.record.note_restore(&daily_at(2).at_most_once(), ms(today(3)));
+    job.progress.note_restore(&daily_at(2).at_most_once(), ms(today(3)));
     // The first entry is that of the runs before the restore. The run at 02:00 is `Unknown` instead
-    // of `Missed`, because the restore may have lost its record.
+    // of `Missed`, because the restore may have lost its outcome.
     assert_eq!(job.entries()[1..], [(today(2), today(2), Unknown)]);
 }
 
 #[test]
 fn a_leader_whose_times_have_ended_has_other_times_than_a_schedule_that_goes_on() {
-    // The *notes* of a record list the leader's next due times. This schedule has none to list.
-    let Job { schedule, record, .. } = Job::new(Schedule::from_fn(|_| None));
-    assert!(!ScheduleProgress::has_other_times(&record.notes(), &schedule));
-    assert!(ScheduleProgress::has_other_times(&record.notes(), &every(1)));
+    // The *notes* of the progress list the leader's next due times. This schedule has none to list.
+    let Job { schedule, progress, .. } = Job::new(Schedule::from_fn(|_| None));
+    assert!(!ScheduleProgress::has_other_times(&progress.notes(), &schedule));
+    assert!(ScheduleProgress::has_other_times(&progress.notes(), &every(1)));
 }
 
 #[test]
@@ -128,6 +128,6 @@ fn the_first_change_of_a_schedule_without_runs_is_no_rollback() {
 
 #[test]
 fn only_other_times_are_a_change() {
-    let Job { record, .. } = Job::new(every(10));
-    assert_eq!([10, 20].map(|interval| record.is_changed_by(&every(interval))), [false, true]);
+    let Job { progress, .. } = Job::new(every(10));
+    assert_eq!([10, 20].map(|interval| progress.is_changed_by(&every(interval))), [false, true]);
 }

@@ -47,9 +47,9 @@ use super::{
     zookeeper::{APPENDED, Appends},
 };
 
-/// The records that outlive the simulated processes.
+/// The observations that outlive the simulated processes.
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct Journal {
     /// The mean interval between two requests of a worker.
     pub(super) pace: Duration,
     /// The time limits that follow from the latencies of this run.
@@ -98,7 +98,7 @@ pub(super) struct Records {
     /// new holder.
     pub(super) contested: bool,
     /// The contenders, by the path of their lock or election.
-    contenders: BTreeMap<&'static str, LockRecord>,
+    contenders: BTreeMap<&'static str, LockJournal>,
     /// The zxid at which each member's watch resumes.
     pub(super) resume: BTreeMap<NodeId, Zxid>,
     /// The progress of a client that reads on one member after another.
@@ -131,7 +131,7 @@ pub(super) struct Records {
 
 /// The contenders for one lock.
 #[derive(Debug, Default)]
-struct LockRecord {
+struct LockJournal {
     /// The checker of exclusion and of the tokens.
     locks: Locks,
     /// A contender is dropped with its process, and then holds nothing.
@@ -140,7 +140,7 @@ struct LockRecord {
     held: Vec<(usize, Zxid)>,
 }
 
-impl Records {
+impl Journal {
     pub(super) fn new(pace: Duration, marks: bool, bounds: Bounds) -> Self {
         Self {
             pace,
@@ -409,7 +409,7 @@ impl Records {
     }
 }
 
-impl LockRecord {
+impl LockJournal {
     /// Checks the holders of the lock at this instant.
     fn observe(&mut self) -> Result<(), String> {
         let held = |contender: &Weak<RefCell<Contender>>| contender.upgrade()?.borrow().held();

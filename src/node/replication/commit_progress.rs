@@ -2,8 +2,9 @@
 //! "Noticing a loss").
 //!
 //! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full
-//! disks do. Such a leader is *stalled*, and must not count as a sign that the cluster is alive. It
-//! would otherwise keep renewing the anchor's record, and so prevent a tie-break or a recovery.
+//! disks do. The commit of such a leader is *overdue*, and it must not count as a sign that the
+//! cluster is alive. It would otherwise keep renewing the anchor's record, and so prevent a
+//! tie-break or a recovery.
 
 use crate::node::Node;
 
@@ -38,7 +39,7 @@ impl Node {
 
     /// Returns whether this member has seen no commit for longer than a healthy one takes, although
     /// there is something to commit or no leader.
-    pub(in crate::node) fn is_stalled(&self) -> bool {
+    pub(in crate::node) fn is_commit_overdue(&self) -> bool {
         let CommitProgress { index, tick, .. } = self.commit_progress;
         // This is the longest time that a healthy member takes to acknowledge an entry.
         let ticks_max = u64::from(self.consensus.lag_ticks_max());

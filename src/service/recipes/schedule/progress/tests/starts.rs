@@ -1,16 +1,16 @@
 //! Records that start before their creation (docs/design/schedules.md, "A lost tree").
 //!
-//! After the loss of all members, a schedule starts with a new record. The *downtime* is the period
+//! After the loss of all members, a schedule starts with new progress. The *downtime* is the period
 //! from that loss to the start of the next cluster. A schedule may also *look back*, and run the
 //! times shortly before its creation.
 //!
-//! A `Job` is a schedule with its stored record, and starts at minute 600. Times are minutes, which
-//! `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times and
-//! returns them. `entries` has the first time, the last time and the outcome of each past period.
-//! `correct(schedule, now, STEADY, true)` compares the record with a clock that has not jumped, and
-//! that a second machine confirms. If the record is over a minute ahead of `now`, the call sets it
-//! back, unless an at-most-once time could then run twice. The call returns `true` only if it has
-//! instead moved the record forward, past overdue times.
+//! A `Job` is a schedule with its stored progress, and starts at minute 600. Times are minutes,
+//! which `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times
+//! and returns them. `entries` has the first time, the last time and the outcome of each past
+//! period. `correct(schedule, now, STEADY, true)` compares the progress with a clock that has not
+//! jumped, and that a second machine confirms. If the progress is over a minute ahead of `now`, the
+//! call sets it back, unless an at-most-once time could then run twice. The call returns `true`
+//! only if it has instead moved the progress forward, past overdue times.
 
 use super::*;
 
@@ -21,9 +21,9 @@ impl Job {
         let mut job = Self::new(schedule);
         let downtime =
             lost_since.map(|since| Downtime { since: minutes(since), until: minutes(600) });
-        job.record.begin(&job.schedule, downtime, ms(600));
+        job.progress.begin(&job.schedule, downtime, ms(600));
         job.fail_over();
-        assert!(!job.record.correct(&job.schedule, ms(600), STEADY, true));
+        assert!(!job.progress.correct(&job.schedule, ms(600), STEADY, true));
         job
     }
 }
@@ -63,8 +63,8 @@ fn an_at_most_once_schedule_allows_for_a_minute_between_the_clocks_of_two_cluste
     // is given up, however far ahead it was.
     for lost_since in [601, 9_000] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(lost_since));
-        // A clock at 590 must not set the record back into the times of the lost cluster.
-        job.record.correct(&job.schedule, ms(590), STEADY, true);
+        // A clock at 590 must not set the progress back into the times of the lost cluster.
+        job.progress.correct(&job.schedule, ms(590), STEADY, true);
         assert_eq!(job.run_at(602), [602]);
         assert_eq!(job.entries(), [(601, 601, Unknown), (602, 602, Done)]);
     }
@@ -76,7 +76,7 @@ fn a_call_that_has_waited_since_the_previous_cluster_does_not_repeat_its_runs() 
         let mut job = Job::new(schedule);
         // The call began at 600, and the previous cluster has run the schedule until 603.
         let downtime = Downtime { since: minutes(603), until: minutes(605) };
-        job.record.begin(&job.schedule, Some(downtime), ms(606));
+        job.progress.begin(&job.schedule, Some(downtime), ms(606));
         assert_eq!(job.run_at(606), [606]);
         assert_eq!(job.entries(), [(604, 605, Unknown), (606, 606, Done)]);
     }
@@ -85,11 +85,11 @@ fn a_call_that_has_waited_since_the_previous_cluster_does_not_repeat_its_runs() 
 #[test]
 fn an_at_most_once_schedule_is_set_back_only_into_the_downtime() {
     // The downtime begins at 560, but the lost cluster may have run the minute after that too. The
-    // record can therefore go back to 570, but stays at 600 for a clock at 560. `expected` is the
-    // record's last time.
+    // progress can therefore go back to 570, but stays at 600 for a clock at 560. `expected` is the
+    // progress's last time.
     for (now, expected) in [(570, 570), (560, 600)] {
         let mut job = Job::after_loss(every(1).at_most_once(), Some(560));
-        job.record.correct(&job.schedule, ms(now), STEADY, true);
+        job.progress.correct(&job.schedule, ms(now), STEADY, true);
         assert_eq!(job.last(), expected);
     }
 }
@@ -98,11 +98,11 @@ fn an_at_most_once_schedule_is_set_back_only_into_the_downtime() {
 fn a_record_that_is_set_back_to_before_its_creation_stays_there_through_a_failover() {
     for schedule in [every(1), every(1).at_most_once()] {
         let mut job = Job::new(schedule);
-        // An operator overwrites the record's last time.
+        // An operator overwrites the progress's last time.
         job.reload(ms(590), &[]);
         job.run_at(592);
         job.fail_over();
-        job.record.correct(&job.schedule, ms(601), STEADY, true);
+        job.progress.correct(&job.schedule, ms(601), STEADY, true);
         assert_eq!(job.run_at(601), Vec::from_iter(593..=601));
     }
 }

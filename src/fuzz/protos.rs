@@ -1,4 +1,4 @@
-//! Structure-preserving mutations of protobuf records, in any field and at any depth.
+//! Structure-preserving mutations of protobuf messages, in any field and at any depth.
 //!
 //! The fuzzer's `Input` makes all choices: `below(n)` gives a number below `n`, and `number(near)`
 //! an edge case or a number close to one in `near`.
@@ -18,16 +18,17 @@ enum Value {
     Bytes(Vec<u8>),
 }
 
-/// Returns `record` with one field changed, added, removed or repeated. `near` has numbers that are
+/// Returns `proto` with one field changed, added, removed or repeated. `near` has numbers that are
 /// meaningful to the decoder.
-pub(super) fn mutated(record: &[u8], near: &[u64], input: &mut Input) -> Vec<u8> {
-    deeper(record, near, input, 0)
+pub(super) fn mutated(proto: &[u8], near: &[u64], input: &mut Input) -> Vec<u8> {
+    deeper(proto, near, input, 0)
 }
 
-/// Mutates a record that is nested `depth` levels deep. Bytes that are no record are scrambled.
-fn deeper(record: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
-    let Some(mut fields) = fields(record).filter(|_| depth < DEPTH_MAX) else {
-        return scrambled(record, input);
+/// Mutates a protobuf message that is nested `depth` levels deep. Bytes that are no protobuf
+/// message are scrambled.
+fn deeper(proto: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
+    let Some(mut fields) = fields(proto).filter(|_| depth < DEPTH_MAX) else {
+        return scrambled(proto, input);
     };
     // The low three bits select the mutation, and the others the field: remove it, repeat it, set
     // any tag to a number, or change its value.
@@ -48,29 +49,29 @@ fn deeper(record: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u
             Some(Value::Long(it)) => *it = input.number(near).to_le_bytes(),
             Some(Value::Short(it)) => it[input.below(4)] ^= input.byte(),
             Some(Value::Bytes(it)) => *it = inside(it, near, input, depth),
-            None => return scrambled(record, input),
+            None => return scrambled(proto, input),
         },
     }
     encoded(&fields)
 }
 
-/// Mutates bytes as a record, as length-prefixed records, or as raw data.
+/// Mutates bytes as a protobuf message, as length-prefixed items, or as raw data.
 fn inside(bytes: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
     match input.below(3) {
         0 => deeper(bytes, near, input, depth + 1),
         1 => match delimited(bytes) {
-            Some(mut records) if !records.is_empty() => {
-                let at = input.below(records.len());
+            Some(mut protos) if !protos.is_empty() => {
+                let at = input.below(protos.len());
                 match input.below(5) {
-                    0 => drop(records.remove(at)),
-                    1 => records.push(records[at].clone()),
-                    2 => records.reverse(),
-                    _ => records[at] = deeper(&records[at], near, input, depth + 1),
+                    0 => drop(protos.remove(at)),
+                    1 => protos.push(protos[at].clone()),
+                    2 => protos.reverse(),
+                    _ => protos[at] = deeper(&protos[at], near, input, depth + 1),
                 }
                 let mut out = Vec::new();
-                for record in &records {
-                    encode_varint(record.len() as u64, &mut out);
-                    out.extend_from_slice(record);
+                for proto in &protos {
+                    encode_varint(proto.len() as u64, &mut out);
+                    out.extend_from_slice(proto);
                 }
                 out
             }
@@ -93,16 +94,16 @@ fn scrambled(bytes: &[u8], input: &mut Input) -> Vec<u8> {
     bytes
 }
 
-/// Splits a record into its tags and values. Returns `None` if it is not valid protobuf.
-fn fields(mut record: &[u8]) -> Option<Vec<(u32, Value)>> {
+/// Splits a protobuf message into its tags and values. Returns `None` if it is not valid protobuf.
+fn fields(mut proto: &[u8]) -> Option<Vec<(u32, Value)>> {
     let mut fields = Vec::new();
-    while !record.is_empty() {
-        let (tag, wire) = decode_key(&mut record).ok()?;
+    while !proto.is_empty() {
+        let (tag, wire) = decode_key(&mut proto).ok()?;
         let value = match wire {
-            WireType::Varint => Value::Number(decode_varint(&mut record).ok()?),
-            WireType::SixtyFourBit => Value::Long(first(&mut record)?),
-            WireType::ThirtyTwoBit => Value::Short(first(&mut record)?),
-            WireType::LengthDelimited => Value::Bytes(split_record(&mut record)?),
+            WireType::Varint => Value::Number(decode_varint(&mut proto).ok()?),
+            WireType::SixtyFourBit => Value::Long(first(&mut proto)?),
+            WireType::ThirtyTwoBit => Value::Short(first(&mut proto)?),
+            WireType::LengthDelimited => Value::Bytes(split_item(&mut proto)?),
             _ => return None,
         };
         fields.push((tag, value));
@@ -136,13 +137,13 @@ fn encoded(fields: &[(u32, Value)]) -> Vec<u8> {
     out
 }
 
-/// Splits bytes into length-prefixed records.
+/// Splits bytes into length-prefixed items.
 fn delimited(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut records = Vec::new();
+    let mut protos = Vec::new();
     while !bytes.is_empty() {
-        records.push(split_record(&mut bytes)?);
+        protos.push(split_item(&mut bytes)?);
     }
-    Some(records)
+    Some(protos)
 }
 
 /// Removes and returns the first `N` bytes.
@@ -152,15 +153,15 @@ fn first<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-/// Removes and returns the first length-prefixed record.
-fn split_record(bytes: &mut &[u8]) -> Option<Vec<u8>> {
+/// Removes and returns the first length-prefixed item.
+fn split_item(bytes: &mut &[u8]) -> Option<Vec<u8>> {
     let length = usize::try_from(decode_varint(bytes).ok()?).ok()?;
-    let (record, rest) = bytes.split_at_checked(length)?;
+    let (proto, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
-    Some(record.to_vec())
+    Some(proto.to_vec())
 }
 
-/// The deepest nesting at which bytes are still treated as a record.
+/// The deepest nesting at which bytes are still treated as a protobuf message.
 const DEPTH_MAX: usize = 4;
-/// The highest field number that a mutation adds to a record.
+/// The highest field number that a mutation adds to a protobuf message.
 const TAGS: u32 = 14;

@@ -1,11 +1,11 @@
-//! Conversions between the state's types and snapshot records.
+//! Conversions between the state's types and snapshot items.
 //!
-//! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
+//! Each value has exactly one encoding: the decoder re-encodes every item and compares the bytes.
 //! The fields and their numeric codes are described in proto/quorate.proto. Neither an id nor a
 //! *fingerprint* (the hash of a transaction that is kept with its reply) can be 0, so 0 stands for
 //! `None`.
 //!
-//! In the record of a znode, `since_us` is the start of its TTL or grace period, and
+//! In the protobuf message of a znode, `since_us` is the start of its TTL or grace period, and
 //! `next_sequence` the number of its next sequential child. A znode's `listing` has that number,
 //! its pzxid and its cversion. The *opener* of a session is the member and boot on which it was
 //! opened.
@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    command::access::{acl_from_bytes, acl_to_bytes, identities_to_bytes, quota_to_record},
+    command::access::{acl_from_bytes, acl_to_bytes, identities_to_bytes, quota_to_proto},
     id::{LeaseId, SessionId, Zxid},
     namespace::{
         Frozen,
@@ -38,12 +38,12 @@ use crate::{
 pub use self::page::ScanPage;
 #[cfg(feature = "driver")]
 pub(crate) use self::reply::{limit_name, limit_named};
-pub(crate) use self::reply::{reply_from_record, reply_to_record};
+pub(crate) use self::reply::{reply_from_proto, reply_to_proto};
 pub(super) use self::{page::put_child, reply::reply_to_bytes};
 
-/// Returns the last record of a snapshot. It has the checksum of the first record, the head,
+/// Returns the last item of a snapshot. It has the checksum of the first item, the head,
 /// because the digest does not cover the members that the head lists.
-pub(super) fn end_to_record(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd {
+pub(super) fn end_to_proto(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd {
     let Digest { version, value } = state.digest();
     proto::SnapshotEnd {
         sessions: state.sessions.len() as u64,
@@ -56,7 +56,7 @@ pub(super) fn end_to_record(state: &Frozen, head_crc: u32) -> proto::SnapshotEnd
     }
 }
 
-pub(super) fn session_to_record(id: SessionId, session: &Session) -> proto::SessionRecord {
+pub(super) fn session_to_proto(id: SessionId, session: &Session) -> proto::SessionRecord {
     proto::SessionRecord {
         session: id.as_u64(),
         secret_hash: Bytes::copy_from_slice(&session.secret.0),
@@ -73,7 +73,7 @@ pub(super) fn session_to_record(id: SessionId, session: &Session) -> proto::Sess
     }
 }
 
-pub(super) fn lease_to_record(id: LeaseId, lease: &Lease) -> proto::LeaseRecord {
+pub(super) fn lease_to_proto(id: LeaseId, lease: &Lease) -> proto::LeaseRecord {
     proto::LeaseRecord {
         session: lease.session.as_u64(),
         lease: id.as_u64(),
@@ -86,7 +86,7 @@ pub(super) fn lease_to_record(id: LeaseId, lease: &Lease) -> proto::LeaseRecord 
 }
 
 /// Encodes the cached reply to the sequence number `seq` of a session.
-pub(super) fn cached_to_record(
+pub(super) fn cached_to_proto(
     id: SessionId,
     seq: u64,
     reply: &Reply,
@@ -95,27 +95,27 @@ pub(super) fn cached_to_record(
     proto::CachedReply {
         session: id.as_u64(),
         seq,
-        reply: Some(reply_to_record(reply)),
+        reply: Some(reply_to_proto(reply)),
         fingerprint: fingerprint.map_or(0, |fingerprint| fingerprint.0.get()),
     }
 }
 
 /// Encodes a znode, with the quota that is set on it as `metered`.
-pub(super) fn znode_to_record(znode: &Znode, metered: Option<&Metered>) -> proto::ZnodeRecord {
+pub(super) fn znode_to_proto(znode: &Znode, metered: Option<&Metered>) -> proto::ZnodeRecord {
     proto::ZnodeRecord {
         path: text(znode.path()),
         data: znode.shared_data(),
-        stat: Some(stat_to_record(&znode.stat())),
+        stat: Some(stat_to_proto(&znode.stat())),
         next_sequence: znode.listing().next_sequence,
         since_us: znode.since_us(),
         acl: znode.acl().map(acl_to_bytes).unwrap_or_default(),
-        quota: metered.map(|metered| quota_to_record(&metered.quota)),
+        quota: metered.map(|metered| quota_to_proto(&metered.quota)),
         usage_nodes: metered.map_or(0, |metered| metered.usage.nodes),
         usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
     }
 }
 
-pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
+pub(super) fn change_to_proto(change: &Change) -> proto::ChangeRecord {
     let Parent { listing, since_us } = change.parent;
     proto::ChangeRecord {
         zxid: change.zxid.as_u64(),
@@ -128,7 +128,7 @@ pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
             None => 4,
         },
         path: text(change.path.as_str()),
-        before: before_to_record(change),
+        before: before_to_proto(change),
         parent_pzxid: listing.pzxid.as_u64(),
         parent_cversion: listing.cversion,
         parent_next_sequence: listing.next_sequence,
@@ -138,27 +138,27 @@ pub(super) fn change_to_record(change: &Change) -> proto::ChangeRecord {
 
 /// Encodes the state that a change has replaced, or returns `None` if there was none. The state
 /// after the change is not stored, because the decoder finds it in the tree.
-fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
+fn before_to_proto(change: &Change) -> Option<proto::ZnodeRecord> {
     let metered = change.metered.as_deref();
-    let mut record = proto::ZnodeRecord {
-        quota: metered.map(|metered| quota_to_record(&metered.quota)),
+    let mut proto = proto::ZnodeRecord {
+        quota: metered.map(|metered| quota_to_proto(&metered.quota)),
         usage_nodes: metered.map_or(0, |metered| metered.usage.nodes),
         usage_bytes: metered.map_or(0, |metered| metered.usage.bytes),
         ..proto::ZnodeRecord::default()
     };
     // A creation has replaced nothing, and the change of a quota at most another quota.
     let Some(before) = &change.before else {
-        return metered.map(|_| record);
+        return metered.map(|_| proto);
     };
     // The change of an ACL leaves the data in the tree, so it is not repeated.
     if change.kind != Some(EventKind::AclChanged) {
-        record.data = before.shared_data();
+        proto.data = before.shared_data();
     }
-    record.stat = Some(stat_to_record(&before.stat(change.listing, change.children)));
-    record.next_sequence = change.listing.next_sequence;
-    record.since_us = before.since_us();
-    record.acl = before.acl().map(acl_to_bytes).unwrap_or_default();
-    Some(record)
+    proto.stat = Some(stat_to_proto(&before.stat(change.listing, change.children)));
+    proto.next_sequence = change.listing.next_sequence;
+    proto.since_us = before.since_us();
+    proto.acl = before.acl().map(acl_to_bytes).unwrap_or_default();
+    Some(proto)
 }
 
 /// Decodes a stored ACL. Empty bytes stand for the open ACL, and decode to `Some(None)`.
@@ -177,7 +177,7 @@ pub(super) fn stored_acl_from_bytes(bytes: &Bytes) -> Option<Option<Acl>> {
     Some(Some(acl))
 }
 
-pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {
+pub(crate) fn stat_to_proto(stat: &Stat) -> proto::StatRecord {
     proto::StatRecord {
         czxid: stat.czxid.as_u64(),
         mzxid: stat.mzxid.as_u64(),
@@ -206,32 +206,32 @@ pub(crate) fn stat_to_record(stat: &Stat) -> proto::StatRecord {
 }
 
 /// Decodes a stat. Returns `None` if its owner or its lifetime is invalid.
-pub(crate) fn stat_from_record(record: &proto::StatRecord) -> Option<Stat> {
+pub(crate) fn stat_from_proto(proto: &proto::StatRecord) -> Option<Stat> {
     Some(Stat {
-        czxid: Zxid::new(record.czxid),
-        mzxid: Zxid::new(record.mzxid),
-        pzxid: Zxid::new(record.pzxid),
-        ctime_ms: record.ctime_ms,
-        mtime_ms: record.mtime_ms,
-        version: record.version,
-        cversion: record.cversion,
-        aversion: record.aversion,
-        owner: match record.owner {
+        czxid: Zxid::new(proto.czxid),
+        mzxid: Zxid::new(proto.mzxid),
+        pzxid: Zxid::new(proto.pzxid),
+        ctime_ms: proto.ctime_ms,
+        mtime_ms: proto.mtime_ms,
+        version: proto.version,
+        cversion: proto.cversion,
+        aversion: proto.aversion,
+        owner: match proto.owner {
             0 => None,
             owner => Some(LeaseId::new(owner)?),
         },
         // Only a TTL znode has a TTL. Only a container can be transient, which means that it is
         // removed together with its last child.
-        lifetime: match (record.lifetime, record.ttl_ms, record.transient) {
+        lifetime: match (proto.lifetime, proto.ttl_ms, proto.transient) {
             (0, 0, false) => Lifetime::Unlimited,
             (1, 0, _) => Lifetime::Container,
             (2, ttl_ms @ 1..=TTL_MS_MAX, false) => Lifetime::Ttl(Duration::from_millis(ttl_ms)),
             _ => return None,
         },
-        data_length: record.data_length,
-        null: record.null,
-        children: record.children,
-        is_transient: record.transient,
+        data_length: proto.data_length,
+        null: proto.null,
+        children: proto.children,
+        is_transient: proto.transient,
     })
 }
 
@@ -264,8 +264,8 @@ mod tests {
     fn a_cluster_begins_with_the_same_bytes_in_every_release() {
         let mut members = BytesMut::new();
         for node in 1..=3 {
-            let record = proto::MemberRecord { node, voter: true, store: Bytes::new() };
-            put_delimited(&mut members, &record);
+            let proto = proto::MemberRecord { node, voter: true, store: Bytes::new() };
+            put_delimited(&mut members, &proto);
         }
         let config = founding();
         let state = Namespace::new(config.parameters()).freeze();

@@ -1,26 +1,26 @@
-//! The record of a schedule, and the choice of the next due time (docs/design/schedules.md).
+//! The progress of a schedule, and the choice of the next due time (docs/design/schedules.md).
 //!
 //! **Only [`ScheduleProgress::advance`] moves a schedule forward, and it enters an outcome for each
 //! due time that it passes.** All times are in milliseconds since the Unix epoch.
 //!
-//! The record does no IO. The schedule's leader, which need not be the Raft leader, changes the
-//! record and then stores it. Much of this file deals with wrong clocks (docs/design/schedules.md,
-//! "Clocks"), in these terms:
+//! The progress does no IO. The schedule's leader, which need not be the Raft leader, changes the
+//! progress and then stores it. Much of this file deals with wrong clocks
+//! (docs/design/schedules.md, "Clocks"), in these terms:
 //!
 //! - A *leap* is a jump forward by a minute or more. It may be an outage, or a clock that is ahead.
 //! - The *gap* is the period that the latest leap has passed over.
-//! - A *rewind* sets the record back, once a leap has turned out to be the work of a wrong clock.
+//! - A *rewind* sets the progress back, once a leap has turned out to be the work of a wrong clock.
 //!
 //! A `ClockStep` is the change of the leader's time when it compares its clock with those of other
 //! machines. A *function* is the application's closure that yields the due times of a schedule.
 //!
 //! A *change* replaces the due times with those of another schedule, as a deployment can
 //! (`changes`). The *anchor* is the storage outside the cluster that carries a short form of this
-//! record to the next tree, if all members are lost (`carrying`).
+//! progress to the next tree, if all members are lost (`carrying`).
 //!
 //! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
 //! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
-//! corrected to 10:10, the record is set back into the gap, whose times have not run. The rewind
+//! corrected to 10:10, the progress is set back into the gap, whose times have not run. The rewind
 //! remembers that the times from the end of the gap to 15:10 must not run again.
 //!
 //! `max_delay` is the lateness beyond which a schedule skips a due time, and a new schedule starts
@@ -51,12 +51,12 @@ use crate::{
 };
 
 /// The progress of a schedule. Release 0.3 knows only `last`. The `outcomes` have a znode of their
-/// own, and the other fields are the record's *notes*.
+/// own, and the other fields are the progress's *notes*.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ScheduleProgress {
     /// No time up to this one remains to be run.
     last: u64,
-    /// The times after `last`, by the schedule of the leader that wrote the record.
+    /// The times after `last`, by the schedule of the leader that wrote the progress.
     upcoming: VecDeque<u64>,
     /// Whether `upcoming` lacks its later times, because it comes from the anchor, which keeps only
     /// the leading times that are evenly spaced.
@@ -64,20 +64,20 @@ pub(super) struct ScheduleProgress {
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
     /// once, `rewinds` cover every time in this period that has been run.
     gap: Range<u64>,
-    /// The positions from which the record was set back. Invariant: at most `REWINDS_MAX`.
+    /// The positions from which the progress was set back. Invariant: at most `REWINDS_MAX`.
     rewinds: Vec<Rewind>,
     /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
     /// the old one.
     changed_at: Option<u64>,
     /// The ctime of the znode `last`, which shows whether the schedule began on a wrong clock.
     /// `None` if an operator or release 0.3 has made the latest write to that znode, or if the
-    /// record comes from the anchor.
+    /// progress comes from the anchor.
     created_at: Option<u64>,
-    /// Invariant: complete up to `last`, once the record is [reconciled](Self::reconcile).
+    /// Invariant: complete up to `last`, once the progress is [reconciled](Self::reconcile).
     pub(super) outcomes: Outcomes,
 }
 
-/// The outcome of the due times that a record passes.
+/// The outcome of the due times that the progress passes.
 #[derive(Clone, Copy)]
 enum Fate {
     /// All the times get this outcome.
@@ -93,18 +93,18 @@ struct Rewind {
     /// The times after this one, up to `reached`, must not be run again. For an at-least-once
     /// schedule it equals `reached`, so that no time is omitted.
     omit_after: u64,
-    /// The latest time that the record had reached.
+    /// The latest time that the progress had reached.
     reached: u64,
 }
 
 impl ScheduleProgress {
-    /// Creates a record from its znodes. `stat` is that of the znode with `last`.
+    /// Creates the progress from its znodes. `stat` is that of the znode with `last`.
     ///
     /// Notes that belong to another `last` are ignored, because an operator or release 0.3 has then
     /// written that znode alone.
     pub(super) fn new(last: u64, stat: &Stat, notes: &[u8], outcomes: Option<Outcomes>) -> Self {
         let is_new = stat.version == 0;
-        let mut record = Self {
+        let mut progress = Self {
             last,
             upcoming: VecDeque::new(),
             is_list_cut: false,
@@ -116,18 +116,18 @@ impl ScheduleProgress {
             outcomes: outcomes.unwrap_or(Outcomes::new(last)),
         };
         if let Some(notes) = Notes::parse(notes).filter(|notes| notes.last == last) {
-            record.upcoming = notes.upcoming;
-            record.gap = notes.gap;
-            record.rewinds = notes.rewinds;
-            record.changed_at = notes.changed_at;
-            record.created_at = Some(stat.ctime_ms);
+            progress.upcoming = notes.upcoming;
+            progress.gap = notes.gap;
+            progress.rewinds = notes.rewinds;
+            progress.changed_at = notes.changed_at;
+            progress.created_at = Some(stat.ctime_ms);
         } else if !is_new && last < stat.ctime_ms {
             // An operator has set `last` to a time before the schedule's creation. Remember that
             // this is on purpose. The next leader will find matching notes, and would otherwise
             // conclude that the schedule began on a clock that was behind.
-            record.outcomes.is_backdated = true;
+            progress.outcomes.is_backdated = true;
         }
-        record
+        progress
     }
 
     /// Brings the outcomes in line with `last`, after a crash, an operator's edit, or a leader of a
@@ -166,7 +166,7 @@ impl ScheduleProgress {
         }
     }
 
-    /// Moves the start of a new record into the past, by the schedule's `look_back`, or to the
+    /// Moves the start of new progress into the past, by the schedule's `look_back`, or to the
     /// start of the `downtime` that has come with the loss of the previous tree. This is only for a
     /// schedule whose position the anchor has not kept.
     pub(super) fn begin(&mut self, schedule: &Schedule, downtime: Option<Downtime>, now: u64) {
@@ -210,9 +210,9 @@ impl ScheduleProgress {
         self.is_ahead(now) || self.is_overdue(schedule, now)
     }
 
-    /// Corrects the record if it is far from `now`, the time that this instance has reached by
-    /// `step`. A record that is ahead may be set back, and one that is behind may skip the times
-    /// that only a wrong clock has made overdue. Returns whether any period was skipped.
+    /// Corrects the progress if it is far from `now`, the time that this instance has reached by
+    /// `step`. Progress that is ahead may be set back, and progress that is behind may skip the
+    /// times that only a wrong clock has made overdue. Returns whether any period was skipped.
     ///
     /// `is_confirmed` says whether the clocks of two machines agree on `now`.
     pub(super) fn correct(
@@ -255,7 +255,7 @@ impl ScheduleProgress {
         // A skip must be a leap, and must not pass the present.
         let targets = self.last.saturating_add(LEAP_MS)..=now;
 
-        // The first case: a rewind whose position the record has not reached again.
+        // The first case: a rewind whose position the progress has not reached again.
         let pending = self.rewinds.iter().filter(|rewind| rewind.reached > self.last);
         if let Some(target) = pending.map(|rewind| rewind.omit_after).min() {
             // A skip would pass the times of the gap, which may never have run. That is right only
@@ -266,10 +266,10 @@ impl ScheduleProgress {
         }
 
         // The second case: the schedule may have begun on a clock that was behind. Its true start
-        // is then the creation time of the record, plus the step if that time came from the same
+        // is then the creation time of the progress, plus the step if that time came from the same
         // wrong clock.
         let mut created_at = self.created_at?;
-        // An operator and `look_back` put the record before its creation on purpose.
+        // An operator and `look_back` put the progress before its creation on purpose.
         if self.outcomes.is_backdated {
             return None;
         }
@@ -281,10 +281,10 @@ impl ScheduleProgress {
         // at-least-once run. The earlier time was wrong if other machines have outvoted it, or if
         // the step is too long for a suspension.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
-        // The record has followed the wrong clock if it began on that clock, and is not ahead of
+        // The progress has followed the wrong clock if it began on that clock, and is not ahead of
         // it.
         let has_followed_clock =
-            step.has_begun_record && !self.is_ahead(now.saturating_sub(step.ms));
+            step.has_begun_progress && !self.is_ahead(now.saturating_sub(step.ms));
         // An at-most-once schedule needs no proof, because it may lose a run.
         let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
         let shifted = created_at.saturating_add(step.ms);
@@ -295,7 +295,7 @@ impl ScheduleProgress {
         // `created_at` comes from the Raft leader's clock, which may itself be ahead, and may be
         // this machine's. An at-least-once schedule must not skip times in error, so it trusts
         // `created_at` only if two machines agree on `now`, or if it is over a year ahead of the
-        // record.
+        // progress.
         let is_trusted = is_confirmed
             || schedule.is_at_most_once
             || created_at.saturating_sub(self.last) > SUSPENSION_MAX_MS;
@@ -329,7 +329,7 @@ impl ScheduleProgress {
         Ok(self.upcoming.front().copied())
     }
 
-    /// Continues after a restore, which may have lost the record of any run up to `now`. An
+    /// Continues after a restore, which may have lost the outcome of any run up to `now`. An
     /// at-most-once schedule skips those times for good.
     pub(super) fn note_restore(&mut self, schedule: &Schedule, now: u64) {
         self.outcomes.restored_at = now;
@@ -426,13 +426,13 @@ impl ScheduleProgress {
         self.last
     }
 
-    /// Returns the distance by which the record is ahead of `now`, if that is too long to wait.
+    /// Returns the distance by which the progress is ahead of `now`, if that is too long to wait.
     pub(super) fn too_far_ahead_by(&self, now: u64) -> Option<u64> {
         self.last.checked_sub(now).filter(|distance| *distance > WAIT_MAX_MS)
     }
 
-    /// Returns whether the record keeps the schedule from running some of its coming times, so that
-    /// the `next` run is later than it should be. Times within the next minute do not count,
+    /// Returns whether the progress keeps the schedule from running some of its coming times, so
+    /// that the `next` run is later than it should be. Times within the next minute do not count,
     /// because the clocks of two leaders may differ a little.
     pub(super) fn omits_coming_times(schedule: &Schedule, next: Option<u64>, now: u64) -> bool {
         let expected = schedule.peek(now.saturating_add(LEAP_MS));
@@ -450,18 +450,18 @@ impl ScheduleProgress {
         format!("{MARKER}{}", words.join(" ")).into()
     }
 
-    /// Sets the record back to `now`, unless the clock is more likely to be wrong than the record,
-    /// or a time that must run at most once could be repeated.
+    /// Sets the progress back to `now`, unless the clock is more likely to be wrong than the
+    /// progress, or a time that must run at most once could be repeated.
     fn rewind(&mut self, is_at_most_once: bool, now: u64, is_confirmed: bool) {
         let is_in_gap = self.gap.contains(&now);
         let is_leap_recent = self.last.saturating_sub(self.gap.end) < RECENT_MS;
         // Either two machines agree on `now`, or `now` undoes a leap that this schedule has just
         // made.
-        let is_record_wrong = is_confirmed || (is_in_gap && is_leap_recent);
+        let is_progress_wrong = is_confirmed || (is_in_gap && is_leap_recent);
         // Within the gap, the rewinds omit every time that has run. Elsewhere a run could repeat.
         let may_repeat_run = is_at_most_once && !is_in_gap;
         // The caller has checked that `last` is after `now`.
-        if !is_record_wrong || may_repeat_run || self.last - now > AHEAD_MAX_MS {
+        if !is_progress_wrong || may_repeat_run || self.last - now > AHEAD_MAX_MS {
             return;
         }
 
@@ -504,7 +504,7 @@ impl ScheduleProgress {
     /// Moves forward to `time` without running anything, and records a leap as the gap.
     fn skip_to(&mut self, schedule: &Schedule, time: u64, outcome: ScheduleOutcome) {
         if self.gap.end == self.last {
-            // The record still stands at the end of the gap, so nothing has run since the last
+            // The progress still stands at the end of the gap, so nothing has run since the last
             // leap, and its gap grows.
             self.gap.end = self.last.max(time);
         } else if time.saturating_sub(self.last) >= LEAP_MS {
@@ -513,7 +513,7 @@ impl ScheduleProgress {
         self.advance(schedule, time, Fate::Decided(outcome));
     }
 
-    /// Moves the record forward to `time`, and enters the outcome of each due time on the way.
+    /// Moves the progress forward to `time`, and enters the outcome of each due time on the way.
     fn advance(&mut self, schedule: &Schedule, time: u64, fate: Fate) {
         // The outcome can change at the attempted time, the latest restore, a change and the bounds
         // of a rewind. All due times between two of these limits have the same outcome.
@@ -541,7 +541,7 @@ impl ScheduleProgress {
     fn enter_until(&mut self, schedule: &Schedule, limit: u64, fate: Fate) {
         let has_listed_times = self.upcoming.front().is_some_and(|due| *due <= limit);
         if !has_listed_times && self.rewinds.iter().any(|rewind| rewind.omits(limit)) {
-            // These times ran early, and setting the record back has removed their outcomes.
+            // These times ran early, and setting the progress back has removed their outcomes.
             if let Some(times) = schedule.times_between(self.last, limit) {
                 self.outcomes.enter(times, ScheduleOutcome::Unknown);
             }
@@ -556,7 +556,7 @@ impl ScheduleProgress {
             }
             Fate::Decided(ScheduleOutcome::Missed) if Mutant::DropsOutcome.active() => return,
             // These two outcomes claim that the job has not run. That may be untrue if a restore
-            // has lost the record of a run, if the time has had an attempt, or if it ran early.
+            // has lost the outcome of a run, if the time has had an attempt, or if it ran early.
             Fate::Decided(skipped @ (ScheduleOutcome::Missed | ScheduleOutcome::Paused)) => {
                 if limit <= self.outcomes.restored_at {
                     ScheduleOutcome::Unknown
@@ -574,7 +574,7 @@ impl ScheduleProgress {
     }
 
     /// Returns whether an at-least-once schedule may have run `time` before it was set back. Its
-    /// record does not say which of the times that it had passed were skipped.
+    /// progress does not say which of the times that it had passed were skipped.
     fn may_have_run_early(&self, schedule: &Schedule, time: u64) -> bool {
         !schedule.is_at_most_once && self.rewinds.iter().any(|rewind| time <= rewind.reached)
     }
@@ -666,7 +666,7 @@ impl ScheduleProgress {
         Ok(None)
     }
 
-    /// Returns whether the record is ahead of `now` by more than clocks normally differ.
+    /// Returns whether the progress is ahead of `now` by more than clocks normally differ.
     fn is_ahead(&self, now: u64) -> bool {
         self.last.saturating_sub(now) > LEAP_MS
     }
@@ -735,24 +735,24 @@ pub(super) fn listed_times(notes: &[u8]) -> Vec<u64> {
 }
 
 const MARKER: &str = "quorate:times ";
-/// The most times that the record lists, and so the most overdue times of an old schedule that are
-/// still run after a change.
+/// The most times that the progress lists, and so the most overdue times of an old schedule that
+/// are still run after a change.
 const UPCOMING_MAX: usize = 16;
 /// An at-most-once schedule with this many periods of early runs is not set back again.
 const REWINDS_MAX: usize = 16;
 /// A schedule is not asked for times after one that lies this far ahead.
 const HORIZON_MS: u64 = 366 * DAY_MS;
-/// The distance between the clock and the record from which one of them is suspect.
+/// The distance between the clock and the progress from which one of them is suspect.
 const LEAP_MS: u64 = 60_000;
 /// The time after a leap within which this machine's clock alone can cause a rewind, without a
 /// second machine that confirms it.
 const RECENT_MS: u64 = 3_600_000;
 /// A longer step of the clock is not the suspension of a machine.
 const SUSPENSION_MAX_MS: u64 = 366 * DAY_MS;
-/// If a record that cannot be set back is ahead by at most this, the schedule waits. Beyond that,
+/// If progress that cannot be set back is ahead by at most this, the schedule waits. Beyond that,
 /// the call fails.
 const WAIT_MAX_MS: u64 = 3_600_000;
-/// A record that is further ahead did not come from a clock, but from an edit or from damage, and
+/// Progress that is further ahead did not come from a clock, but from an edit or from damage, and
 /// is not set back.
 const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;
