@@ -15,9 +15,9 @@ use prost::Message as _;
 
 use super::CommandError;
 use crate::{
+    item::put_delimited,
     op::{Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Subject},
     proto::{self, grant_record, identity_record},
-    record::put_delimited,
 };
 
 /// Encodes an ACL as length-delimited entries. The result is never empty, so a protobuf message can

@@ -495,7 +495,7 @@ mod tests {
             let written = encode(&command, &mut BytesMut::new());
             assert_eq!(written.is_some(), is_quick, "{command:?}");
             let mut expected = BytesMut::new();
-            crate::record::put_delimited(&mut expected, &command.to_proto());
+            crate::item::put_delimited(&mut expected, &command.to_proto());
             assert_eq!(command.encode(), expected);
             assert_eq!(session_txn(&proto).is_some(), is_quick);
         }

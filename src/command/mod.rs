@@ -29,10 +29,10 @@ use thiserror::Error;
 use crate::{
     config::{Parameters, RecoveryWait},
     id::{LeaseId, NodeId, Origin, SecretHash, SessionId, StoreId, Zxid},
+    item::put_delimited,
     op::{Identities, Txn},
     path::Path,
     proto::{self, command_record::Kind},
-    record::put_delimited,
     release::Release,
 };
 

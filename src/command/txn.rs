@@ -22,13 +22,13 @@ use super::{
 use crate::{
     config::TXN_OPS_MAX,
     id::{LeaseId, Zxid},
+    item::put_delimited,
     op::{
         Acl, Check, ChildRange, Children, CreateMode, Field, Guard, Lifetime, List, NameRange, Op,
         Relation, Step, Txn, TxnBody,
     },
     path::{Path, PathPrefix},
     proto::{self, op_record, txn_record},
-    record::put_delimited,
     time::as_micros,
 };
 

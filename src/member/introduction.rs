@@ -21,9 +21,9 @@ use super::directory::{LOCATIONS_MAX, Location};
 use crate::{
     collections::CollectOrdered,
     id::{Lineage, NodeId},
+    item::put_delimited,
     node::Status,
     proto,
-    record::put_delimited,
     tcp::PROBE_BYTES_MAX,
 };
 

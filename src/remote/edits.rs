@@ -19,9 +19,9 @@ use super::{ServerPayload, ZnodeEntry};
 use crate::{
     cost::{self, Unit},
     id::Zxid,
+    item::put_delimited,
     op::Event,
     proto::EditRecord,
-    record::put_delimited,
 };
 
 /// The member's state for the watches of one connection that take edits.

@@ -7,7 +7,7 @@ use prost::{
 };
 
 use super::{FrameError, LogEntry};
-use crate::{config::MEMBERS_MAX, proto, record::put_delimited};
+use crate::{config::MEMBERS_MAX, item::put_delimited, proto};
 
 /// A Raft message between members. The fields without a comment are those of raft-rs's
 /// `eraftpb::Message`, and have the same meaning.

@@ -15,8 +15,8 @@ use prost::Message as _;
 use super::FrameError;
 use crate::{
     id::{Boot, Incarnation, NodeId, StoreId},
+    item::put_delimited,
     proto,
-    record::put_delimited,
     release::Release,
 };
 

@@ -15,7 +15,7 @@ const ROWS: [&[&str]; 16] = [
         "id",
         "time",
         "proto",
-        "record",
+        "item",
         "release",
         "collections",
         "mutant",

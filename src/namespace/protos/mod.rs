@@ -254,8 +254,8 @@ mod tests {
     use crate::{
         config::{Config, Limits},
         id::{ClusterId, NodeId},
+        item::put_delimited,
         namespace::{Namespace, snapshot::Encoder},
-        record::put_delimited,
     };
 
     /// Pins the bootstrap snapshot of three founders, including its digest. Release 0.1.0 wrote

@@ -13,11 +13,11 @@ use super::{path, stat_from_proto, stat_to_proto, text};
 use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
+    item::put_delimited,
     namespace::{ScanPage, znode::copy_bytes},
     op::{LimitName, OpError, Outcome, Reply, Rights, Stat},
     path::Path,
     proto::{self, outcome_record, reply_record},
-    record::put_delimited,
     time::as_micros,
 };
 

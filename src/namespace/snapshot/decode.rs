@@ -12,6 +12,7 @@ use prost::Message as _;
 
 use crate::{
     id::ClusterId,
+    item::put_delimited,
     namespace::{
         Namespace,
         snapshot::{
@@ -22,7 +23,6 @@ use crate::{
         tree::Tree,
     },
     proto::{self, snapshot_record::Kind},
-    record::put_delimited,
     release::Release,
 };
 

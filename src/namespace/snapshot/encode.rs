@@ -8,6 +8,7 @@ use prost::Message as _;
 use crate::{
     cost::{self, Unit},
     id::{ClusterId, LeaseId, Lineage, SessionId},
+    item::put_delimited,
     namespace::{
         Frozen,
         protos::{
@@ -18,7 +19,6 @@ use crate::{
         walk::Walk,
     },
     proto::{self, snapshot_record::Kind},
-    record::put_delimited,
 };
 
 /// An encoder that writes a frozen state chunk by chunk.

@@ -24,6 +24,7 @@ use testkit::length;
 
 use super::*;
 use crate::{
+    item::put_delimited,
     namespace::{
         restore::{CLOCK_JUMP_MAX, RESTORE_JUMP},
         session::Session,
@@ -31,7 +32,6 @@ use crate::{
         znode::{Value, Znode},
     },
     proto::{self, snapshot_record::Kind},
-    record::put_delimited,
     release::Release,
 };
 

@@ -29,10 +29,10 @@ use thiserror::Error;
 use crate::{
     collections::{CollectOrdered, SmallMap},
     id::{Incarnation, NodeId, StoreId},
+    item::put_delimited,
     mutant::Mutant,
     node::{cluster::membership::Membership, reporting::status::Ended},
     proto,
-    record::put_delimited,
     release::Release,
     wire::{DurablePromise, Hello, Opening, Openings, Pin, Refusal},
 };

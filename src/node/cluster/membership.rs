@@ -17,9 +17,9 @@ use crate::{
     config::MEMBERS_MAX,
     consensus::MembershipChange,
     id::{NodeId, StoreId},
+    item::put_delimited,
     node::reporting::status::MemberEntry,
     proto,
-    record::put_delimited,
     request::MembershipError,
     wire::SnapshotMeta,
 };

@@ -19,8 +19,8 @@ use bytes::Bytes;
 
 use crate::{
     id::{Boot, NodeId, StoreId},
+    item::put_delimited,
     node::ReplayBacklog,
-    record::put_delimited,
     request::Output,
     wire::{HardState, LogEntry, Pin},
 };

@@ -20,10 +20,10 @@ use crate::{
         txn_to_proto,
     },
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
+    item::put_delimited,
     op::{Detail, EventKind, Filter, Identities, Op, Step},
     path::Path,
     proto::{self, client_message_record, op_record, read_ask},
-    record::put_delimited,
     remote::Password,
     request::{
         AdminRequest, Caller, Claim, ClientLoad, Consistency, Read, ReadOp, Request, Seq, Watch,

@@ -24,11 +24,11 @@ use super::{
 use crate::{
     command::access::{quota_from_proto, quota_to_proto},
     id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
+    item::put_delimited,
     namespace::{ScanPage, reply_from_proto, reply_to_proto, stat_from_proto, stat_to_proto},
     op::{Content, Event, EventList, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
     proto::{self, found_record, server_message_record},
-    record::put_delimited,
     request::{
         Access, Attachment, ClaimStatus, Detach, ReadOutcome, RequestError, SubmitError, WatchEnd,
     },
