@@ -8,7 +8,7 @@
 mod groups;
 mod idle;
 mod locks;
-mod records;
+mod reports;
 mod schedules;
 mod table;
 mod turns;

@@ -1,7 +1,7 @@
-//! The values with a TTL, the short session and the records that `tests/stores/write_0_5.rs` left
+//! The values with a TTL, the short session and the reports that `tests/stores/write_0_5.rs` left
 //! behind.
 //!
-//! A *record* is a znode for operators: that of a session, a drain marker, or the recent runs of a
+//! A *report* is a znode for operators: that of a session, a drain marker, or the recent runs of a
 //! schedule. The writer has made the same writes in four rounds. The tests in `releases.rs` call
 //! these checks.
 

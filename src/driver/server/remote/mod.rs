@@ -142,7 +142,7 @@ struct Renewal {
 
 /// The reason why a client's request was not submitted.
 #[derive(Debug)]
-enum Rejection {
+enum SubmitRejection {
     /// The request changes the cluster, which only a superuser may do.
     NotSuperuser,
     /// The member has refused the request, and nothing has happened.
@@ -391,7 +391,7 @@ impl RemoteServer {
                 self.route_or_refuse(id, number, submitted, node, routes);
             }
             ClientPayload::Read(read) => {
-                let submitted = client.read(read, node).map(Some).map_err(Rejection::Refused);
+                let submitted = client.read(read, node).map(Some).map_err(SubmitRejection::Refused);
                 self.route_or_refuse(id, number, submitted, node, routes);
             }
             ClientPayload::Watch { watch, content, is_claim, takes_reports, .. } => {
@@ -456,7 +456,7 @@ impl RemoteServer {
         &mut self,
         id: ConnectionId,
         number: u64,
-        submitted: Result<Option<Ticket>, Rejection>,
+        submitted: Result<Option<Ticket>, SubmitRejection>,
         node: &Node,
         routes: &mut Routes,
     ) {
@@ -470,11 +470,13 @@ impl RemoteServer {
             }
             // A keep-alive is answered by `renewed`.
             Ok(None) => {}
-            Err(Rejection::NotSuperuser) => {
+            Err(SubmitRejection::NotSuperuser) => {
                 let right = Rights::ADMIN;
                 self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, node);
             }
-            Err(Rejection::Refused(error)) => self.send(id, number, ServerPayload::Refused(error)),
+            Err(SubmitRejection::Refused(error)) => {
+                self.send(id, number, ServerPayload::Refused(error))
+            }
         }
     }
 
@@ -588,7 +590,7 @@ impl RemoteClient {
         number: u64,
         request: Request,
         node: &mut Node,
-    ) -> Result<Option<Ticket>, Rejection> {
+    ) -> Result<Option<Ticket>, SubmitRejection> {
         let identities = self.identities.clone();
         let request = match request {
             Request::Txn { txn, .. } => Request::Txn { identities, txn },
@@ -629,7 +631,7 @@ impl RemoteClient {
             }
             // The remaining requests change the cluster.
             request if self.identities.is_super() => request,
-            _ => return Err(Rejection::NotSuperuser),
+            _ => return Err(SubmitRejection::NotSuperuser),
         };
         Ok(Some(Endpoint::submit(node, request)?))
     }
@@ -714,7 +716,7 @@ impl RemoteSession {
     }
 }
 
-impl From<SubmitError> for Rejection {
+impl From<SubmitError> for SubmitRejection {
     fn from(error: SubmitError) -> Self {
         Self::Refused(error)
     }

@@ -1,11 +1,11 @@
-//! The record of a session stays complete, although a service at rest saves work.
+//! The report of a session stays complete, although a service at rest saves work.
 //!
-//! A *record* is the znode below `/quorate/sessions` in which a service describes its jobs to
+//! A *report* is the znode below `/quorate/sessions` in which a service describes its jobs to
 //! operators. A line `failed` reports a failure. A line `held` has the age of a claim at a lock for
 //! which the service has had to wait. `World::run` takes seconds.
 //!
 //! A `World` is one member and its workers, in virtual time. `local` returns a service on the
-//! member, and `warm_services` one on the member and one on a worker, which both have a record.
+//! member, and `warm_services` one on the member and one on a worker, which both have a report.
 
 use std::{io, time::Duration};
 
@@ -27,10 +27,10 @@ fn the_failure_of_the_last_job_stays_in_the_record_for_a_minute() {
     }));
     // The job fails after 2 s, so this is within the minute.
     world.run(55);
-    assert!(records(&mut world).contains("\nfailed "));
-    // The minute is over, and the idle service has closed its session, which deletes the record.
+    assert!(reports(&mut world).contains("\nfailed "));
+    // The minute is over, and the idle service has closed its session, which deletes the report.
     world.run(45);
-    assert_eq!(records(&mut world), "");
+    assert_eq!(reports(&mut world), "");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
     for (busy, quiet) in [("/a", "/b"), ("/b", "/a")] {
         let mut world = World::new();
         let [service, other] = world.warm_services();
-        // Make the service wait once at each lock, so that its record lists both as contended.
+        // Make the service wait once at each lock, so that its report lists both as contended.
         for path in [busy, quiet] {
             let held = world.wait(other.write_lock(path).acquire()).unwrap();
             world.spawn(service.write_lock(path).acquire());
@@ -49,7 +49,7 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
             world.run(1);
         }
         let held = world.wait(service.write_lock(quiet).acquire()).unwrap();
-        // These are more claims than the 64 that a record can list. Each lasts less than a second,
+        // These are more claims than the 64 that a report can list. Each lasts less than a second,
         // so none is old enough to be listed and to displace the claim at `quiet`.
         for index in 0..100 {
             let service = service.clone();
@@ -62,12 +62,12 @@ fn brief_jobs_at_one_contended_lock_do_not_hide_the_holder_of_another() {
         }
         world.run(3);
         let line = format!("\nheld {} ", held.term().token().as_u64());
-        assert!(records(&mut world).contains(&line), "{quiet}");
+        assert!(reports(&mut world).contains(&line), "{quiet}");
     }
 }
 
-/// Returns the text of all records.
-fn records(world: &mut World) -> String {
+/// Returns the text of all reports.
+fn reports(world: &mut World) -> String {
     let reader = world.local();
     let mut text = String::new();
     for name in world.wait(reader.list("/quorate/sessions")).unwrap() {
