@@ -1,6 +1,5 @@
-//! The option that replaces the founders by an anchor, and the settings that follow from it.
-//!
-//! An *anchor* is one record with compare-and-set outside the cluster (docs/design/anchor.md).
+//! The option that replaces the founders by an anchor (docs/design/anchor.md), and the settings
+//! that follow from it.
 
 use std::{
     future::Future,
@@ -82,9 +81,9 @@ impl Builder {
     /// renewed the [anchor](Self::anchor)'s record for `wait`. Default: a
     /// [rescue](crate::Member::rescue) is needed.
     ///
-    /// **The cluster then depends on the anchor.** It pauses when an outage of the anchor has
-    /// lasted for `wait` less the limit on TTLs, and resumes by itself afterwards. That limit is
-    /// half of `wait`, and at most 30 s. With two or more replicas,
+    /// **The cluster then depends on the anchor.** In an outage of the anchor, it pauses once its
+    /// last renewal is as old as `wait` less the limit on TTLs, and resumes by itself afterwards.
+    /// That limit is half of `wait`, and at most 30 s. With two or more replicas,
     /// [`outlast_anchor_outage`](Self::outlast_anchor_outage) postpones that pause, and with it the
     /// recovery from the loss of all voters.
     ///
