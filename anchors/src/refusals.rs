@@ -1,8 +1,7 @@
-//! Tells a lost race from a server that refuses every write with the same response.
+//! Tells a lost race from a server that refuses every write with the same response
+//! (docs/design/anchor.md, "An object store").
 //!
-//! A write that has lost a race finds another version at the next read. A single refusal of an
-//! unchanged record proves nothing, because the winner's write may still have been in progress.
-//! Waiting for the second one also needs no further request, for which a call has no time.
+//! Waiting for a second refusal needs no further request, for which a call has no time.
 
 /// The latest refused write of an anchor, whose conditions have the type `C`.
 #[derive(Clone, Debug)]

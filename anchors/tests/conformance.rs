@@ -1,7 +1,4 @@
 //! The conformance check accepts correct anchors, and names the fault of others.
-//!
-//! `check` runs a sequence of named steps on anchors that share one record. Its arguments open
-//! another anchor, and delete the record. An error begins with the name of the failed step.
 
 use std::{future::pending, io, mem, sync::Arc};
 

@@ -1,13 +1,7 @@
 //! `KubernetesLease` against the API server that tests/deploy/test_anchors.py starts.
 //!
-//! The anchor keeps its record in an annotation of a Lease, and writes it with a PUT. Each test
-//! uses a Lease with a name of its own. `check` is the conformance check, whose arguments open an
-//! anchor and delete the record. The *manifest* is docs/deploy/anchored.yaml, whose role allows
-//! only the Lease `orders`.
-//!
-//! `Proxy` counts and delays round trips. Its `freeze` makes all open connections lose their bytes
-//! for good, and after `thaw` new ones work again. A member drops each call after 5 s. The delay
-//! `SLOW` is 3 s, so a handshake and a request do not fit into one call.
+//! Each test uses a Lease with a name of its own. The manifest is docs/deploy/anchored.yaml, whose
+//! role allows only the Lease `orders`.
 #![cfg(test)]
 
 mod proxy;

@@ -1,11 +1,8 @@
 //! A `Lifecycle` stops its servers, its jobs and its member in order, and shuts down only at the
 //! signal.
 //!
-//! `serve` adds a *server*, a task such as an HTTP server that gets a future which resolves when it
-//! must stop. `spawn` adds a task that runs a job. The *signal* stands for SIGTERM, and
-//! the *shutdown* is that of the member. `drain_timeout` is the time that the servers get to
-//! finish. `NEVER` is a time that no test reaches, so a test fails at `DEADLINE` if the code waits
-//! for it.
+//! The signal stands for SIGTERM. `NEVER` is a time that no test reaches, so a test fails at
+//! `DEADLINE` if the code waits for it.
 //!
 //! A task that fails causes no shutdown, because the process will restart and must remain a member.
 

@@ -1,13 +1,7 @@
 //! `PostgresRow` against the server that tests/deploy/test_anchors.py starts.
 //!
-//! The anchor keeps its record in the row with its name, in the table `quorate_anchors`.
-//! `Schema::create` gives each test a table and a user of its own. Each further `host` and `port`
-//! of a `Config` adds a server to try. Nothing listens at a `ports::socket_address`.
-//!
-//! `Proxy` counts and delays round trips. Its `freeze` makes connections lose their bytes for good,
-//! and after `thaw` new ones work again. A member drops each call after `CALL_TIMEOUT` (5 s), and
-//! `read_until` repeats a read in that way. The delay `SLOW` is 3 s, so a handshake and a query do
-//! not fit into one call.
+//! Each test has a `Schema` of its own. Each further `host` and `port` of a `Config` adds a server
+//! to try. Nothing listens at a `ports::socket_address`.
 #![cfg(test)]
 
 mod proxy;

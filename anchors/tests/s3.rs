@@ -1,13 +1,4 @@
 //! `BucketObject` against the S3 server that tests/deploy/test_anchors.py starts.
-//!
-//! `check` is the conformance check, whose arguments open an anchor and delete the record. At the
-//! start of its first call, an anchor *tests* with several round trips that the server enforces the
-//! conditions of writes.
-//!
-//! `Proxy` counts and delays round trips. Its `freeze` makes connections lose their bytes for good,
-//! and after `thaw` new ones work again. A member drops each call after `CALL_TIMEOUT` (5 s), and
-//! `read_until` repeats a read in that way. The delay `SLOW` is 3 s, so only one round trip fits
-//! into a call.
 #![cfg(test)]
 
 mod proxy;

@@ -1,13 +1,4 @@
 //! The check that a store is not a copy of a running member's (docs/design/instances.md, "Copies").
-//!
-//! Before its node starts, an instance probes the addresses that it has recorded for itself. These
-//! probes carry neither its id nor its addresses, so the original's cluster learns nothing from a
-//! copy. If no process answers with that id, the node starts, because the disk may have moved.
-//!
-//! A copy of a data directory has the member id of its *original*, and would vote in its place. A
-//! *probe* is one exchange of descriptions with the process at an address. A *lineage* identifies
-//! one history of the cluster, which tells the original from a member of another cluster with the
-//! same id.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -75,7 +66,6 @@ impl CopyCheck {
     /// Decides from the probes so far whether the store is a copy.
     pub(super) fn verdict(&self, peers: &Peers, directory: &Directory, now: Duration) -> Verdict {
         for address in &self.addresses {
-            // `may_share` is true unless the peer is known to have another lineage.
             let has_original = peers
                 .responders(address)
                 .any(|peer| peer.id == Some(self.store.id) && peer.may_share(directory.lineage()));

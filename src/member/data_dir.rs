@@ -1,13 +1,7 @@
-//! The data directory of an instance: its store, and the small files beside it.
+//! The data directory of an instance: its store, and the small files beside it
+//! (docs/design/storage.md, "Files").
 //!
 //! The directory may be shared with other programs, so only files with known names are touched.
-//!
-//! A store that can no longer be used is **set aside**: its files move to a subdirectory
-//! `set-aside-N`, where an operator can still find them.
-//!
-//! The *store* is the log and the snapshots of one member id. The constants at the end describe the
-//! small files. Some are for an instance with an *anchor*, the external record through which it
-//! finds its cluster.
 
 use std::{
     fmt, io,

@@ -1,9 +1,8 @@
 //! The addresses of the members, and the `MEMBERS` file that keeps them across restarts.
 //!
-//! Raft knows members only by id. The controller fills this directory from the *introductions* that
-//! instances exchange in their probes, and uses it to dial the members and to name them in
-//! messages. An introduction has the sender's own location, and *second-hand* reports of the
-//! others.
+//! Raft knows members only by id. The controller fills this directory from the introductions of its
+//! peers, and uses it to dial the members and to name them in messages. An introduction has the
+//! sender's own location, and *second-hand* reports of the others.
 
 use std::{fmt::Write as _, iter, time::Duration};
 
@@ -54,8 +53,7 @@ pub(super) struct Directory {
     locations: SmallMap<NodeId, Location>,
     /// For entries that are not members, the time when that was first noticed.
     unlisted_since: SmallMap<NodeId, Duration>,
-    /// The lineage of the cluster that this instance last belonged to, which identifies the history
-    /// of that cluster.
+    /// The lineage of the cluster that this instance last belonged to.
     lineage: Option<Lineage>,
     version: u64,
 }

@@ -2,16 +2,6 @@
 //!
 //! The rule for a bootstrap is that of [`BootstrapCheck`]. This module passes introductions to
 //! that check, and turns the check's reasons to wait into messages for the operator.
-//!
-//! The *founders* are the configured addresses of the instances that may bootstrap, and *seeds* are
-//! further addresses at which to look for members. An instance *probes* these addresses, which
-//! exchanges *introductions*: descriptions of the two processes. A *lineage* identifies one history
-//! of the cluster, and each bootstrap, restore or rescue starts a new one.
-//!
-//! A peer's `InstanceStage` says whether it is empty, is bootstrapping, only joins, or is a member
-//! with data. Its `succeeded` lists the clusters that its own has replaced in a rescue, and
-//! `descends_from` also covers a restore. The *listening period* is the time for which empty
-//! founders look for an existing cluster before they bootstrap.
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, time::Duration};
 

@@ -2,9 +2,6 @@
 //!
 //! These are the probes that an orchestrator sends, not those with which instances discover each
 //! other. Each check blocks its thread, so the async methods run it on a thread of its own.
-//!
-//! An *instance* is the process of a member, and its *controller* finds the cluster and starts the
-//! node. An *anchor* is the external record through which some clusters are found.
 
 use std::{
     sync::{

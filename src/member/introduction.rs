@@ -1,16 +1,8 @@
-//! The message that instances exchange in a probe, in both directions, and its encoding.
-//!
-//! An *instance* is a process that runs a `Member`, and a *probe* is one request and response by
-//! which instances find each other (docs/design/instances.md, "Probes"). A *lineage* identifies one
-//! history of a cluster, and each bootstrap, restore or rescue starts a new one. An *anchor* is an
-//! external record through which instances without founders find their cluster.
-//!
-//! The *directory* of an instance has the last known addresses of each member. An instance with an
-//! anchor *applies* to a cluster by adding its nonce to the *applicants* in the anchor's record.
+//! The message that instances exchange in a probe, in both directions, and its encoding
+//! (docs/design/instances.md, "Probes").
 //!
 //! Earlier releases read the same message, so some fields have older names on the wire: a *place*
-//! is a [`PeerEntry`], and an *opening* is a boot counter. The flag `leaves` says that an instance
-//! has asked to be removed.
+//! is a [`PeerEntry`], and an *opening* is a boot counter.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,10 +1,5 @@
-//! The states of an instance, and all transitions between them.
-//!
-//! docs/design/instances.md has the same transitions as a table.
-//!
-//! An *instance* is a process that runs a `Member`, and a *store* is the data of its node. A
-//! *rescue* starts a new cluster from one survivor's data after the loss of a quorum. A *lineage*
-//! identifies one history of a cluster.
+//! The states of an instance, and all transitions between them (docs/design/instances.md,
+//! "Lifecycle").
 
 use std::{mem, time::Duration};
 

@@ -1,12 +1,4 @@
 //! The addresses that an instance announces for itself (docs/design/instances.md, "Addresses").
-//!
-//! All instances have the same options, so an instance must find out which founder it is, if any.
-//! It claims a founder address while its own probes of that address reach itself. It learns its IP
-//! addresses from the connections of its probes.
-//!
-//! The *founders* are the configured addresses of the voters, and a *probe* is one request and
-//! response between two instances. The leader gives the vote of a founder to the instance that
-//! claims its address.
 
 use std::{
     net::{IpAddr, SocketAddr},

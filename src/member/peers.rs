@@ -1,13 +1,8 @@
 //! The results of probing addresses, and the latest introduction of each instance.
 //!
-//! An address is a `host:port`, whose name may resolve to several socket addresses. Each of those
-//! is probed, and their results are combined into one [`ProbeResult`]. A process is identified by
-//! its nonce, because an empty instance has no member id, and one that runs on a copied store has
-//! the id of the original.
-//!
-//! A *probe* is one request and response, in which two instances exchange *introductions*:
-//! descriptions of themselves and their cluster. The *nonce* is a random number that each process
-//! draws at its start. A *lineage* identifies one history of a cluster.
+//! Each socket address of a name is probed, and their results are combined into one
+//! [`ProbeResult`]. A process is identified by its nonce, because an empty instance has no member
+//! id, and one that runs on a copied store has the id of the original.
 
 use std::{net::SocketAddr, time::Duration};
 

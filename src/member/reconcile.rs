@@ -1,16 +1,7 @@
-//! The membership changes by which the leader makes the voters converge to the founders.
+//! The membership changes by which the leader makes the voters converge to the founders
+//! (docs/design/instances.md, "Reconciling the voters").
 //!
-//! These rules only choose a change. The node refuses any change that would cost the quorum. See
-//! docs/design/instances.md, "Reconciling the voters".
-//!
-//! A member **claims** a founder address while its own probes of that address reach itself. A dead
-//! member keeps its last claim. A **stand-in** is a voter without a claim, which votes in place of
-//! a missing founder.
-//!
-//! The **founders** are the configured addresses at which the voters should run. A **candidate** is
-//! a healthy learner whose claim the leader's own probes confirm. Two members **overlap** if they
-//! claim the same founder address or have the same network address, as a member and its replacement
-//! do.
+//! These rules only choose a change. The node refuses any change that would cost the quorum.
 
 use std::time::Duration;
 

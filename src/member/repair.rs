@@ -1,11 +1,5 @@
-//! The handshake that permits an instance to replace its damaged store.
-//!
-//! The damaged instance stops its node, and sends a challenge in its probes. A member that receives
-//! it performs a linearizable read, and then returns the challenge. That read proves that a leader
-//! has a quorum without the damaged store, so the store holds nothing that the cluster needs.
-//!
-//! A *probe* is the request and response in which instances exchange an [`Introduction`]. A
-//! *lineage* identifies one history of a cluster.
+//! The handshake that permits an instance to replace its damaged store (docs/design/instances.md,
+//! "Repairing a store").
 
 use std::time::Duration;
 

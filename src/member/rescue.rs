@@ -1,14 +1,7 @@
 //! The decision to start a new cluster from this instance's data after the loss of a quorum.
 //!
-//! A lost member cannot be told from a partitioned one, so an operator names the lost members. All
-//! others must respond, and only the one with the most recent log may proceed. It then waits until
-//! every lease of the old cluster has expired.
-//!
 //! This file is for clusters with founders (docs/design/instances.md, "Rescue"). `succession.rs`
 //! then starts the new cluster. `anchor/rescue.rs` has the rules for a cluster with an anchor.
-//!
-//! Survivors learn of each other from the *introductions* in their probes. A *lineage* identifies
-//! one history of a cluster, and the rescue starts a new one.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
@@ -314,7 +307,6 @@ impl SurvivorView<'_> {
                 InstanceStage::Joining => is_listed,
                 InstanceStage::Empty | InstanceStage::Bootstrapping => false,
             };
-            // `may_share` is false only if the peer is known to have another lineage.
             if belongs && peer.may_share(Some(self.status.lineage)) {
                 Some((id, peer))
             } else {

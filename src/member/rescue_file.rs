@@ -1,12 +1,9 @@
-//! Rescue requests through the file `RESCUE`, and their outcome in `RESCUE.result`.
+//! Rescue requests through the file `RESCUE`, and their outcome in `RESCUE.result`
+//! (docs/design/storage.md, "Files").
 //!
 //! `quorate rescue` writes the request into the data directory, and polls for the outcome.
 //!
 //! A request is removed before it is acted on, so it can never take effect at a later time.
-//!
-//! A *rescue* starts a new cluster from a survivor's data after the loss of a quorum. The request
-//! lists the members that the operator declares *lost*. The result has three parts, one per line:
-//! `pending`, `done` or `refused`, the request, and an explanation.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,11 +1,7 @@
 //! A request for a rescue, and the callers that wait for its outcome.
 //!
-//! Both kinds of rescue use it: that of a cluster with founders (`rescue.rs`), and that of a
-//! cluster with an anchor (`anchor/rescue.rs`).
-//!
-//! A *rescue* is an operator's request to start a new cluster after the loss of a quorum. Its
-//! arguments are the lost members in the first kind, and whether an empty tree is allowed in the
-//! second.
+//! Both kinds of rescue use it. The arguments are the lost members in a cluster with founders
+//! (`rescue.rs`), and whether an empty tree is allowed in one with an anchor (`anchor/rescue.rs`).
 
 use crossbeam_channel::Sender;
 

@@ -3,11 +3,6 @@
 //! It gives the instance its turns, and passes their output to the driver, the transport and the
 //! anchor. While the controller is idle, the thread sleeps for longer, and the node's thread wakes
 //! it when the status changes.
-//!
-//! The `Instance` carries out the decisions of its *controller*, which finds the cluster and
-//! manages the membership. The *anchor* is the external record through which some clusters are
-//! found. Their nodes can also need it in order to serve: a new leader for its *permit*, and one of
-//! two voters for the *tie-break* that lets it go on alone.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

@@ -1,13 +1,8 @@
-//! The `SESSION` file, with which a restarted instance closes the session of its predecessor
-//! (docs/design/instances.md, "Reclaiming a session").
+//! The `SESSION` file, with which a restarted instance closes the session of its predecessor, the
+//! previous process in the same data directory (docs/design/instances.md, "Reclaiming a session").
 //!
 //! Invariant: the file is written only under its lock, and that lock is held for as long as
 //! a job can run in the recorded session.
-//!
-//! The *predecessor* here is the previous process in the same data directory. Closing its session
-//! releases its locks before their TTL has passed, which is safe only if the predecessor is dead.
-//! The proof is that this process holds the same file lock that the predecessor held. The file has:
-//! the identity of that lock, and the key of the session.
 
 use std::{
     fs::File,

@@ -1,8 +1,4 @@
 //! The configuration of an instance, as the controller needs it.
-//!
-//! An *instance* is a process that runs a `Member`. It finds its cluster at the addresses of the
-//! *founders*, which bootstrap it and vote, or through an *anchor*, which is one record outside the
-//! cluster.
 
 use std::{
     collections::BTreeSet,

@@ -1,12 +1,10 @@
-//! The start of a new cluster from the data of a survivor.
+//! The start of a new cluster from the data of a survivor, which is the last step of a rescue
+//! (docs/design/instances.md, "Rescue").
 //!
 //! The survivor's state is first written to the file `RESCUED`. Every later step can be repeated
 //! after a crash: the old store is set aside, a new one is bootstrapped from the file, and the new
 //! cluster records the lineage that it replaces, which makes the other survivors join it. Then the
 //! file is removed.
-//!
-//! This is the last step of a *rescue*, which an operator requests after the loss of a quorum. A
-//! *lineage* identifies one history of a cluster, and the new cluster gets a new one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

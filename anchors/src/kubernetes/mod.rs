@@ -1,7 +1,4 @@
 //! An anchor in an annotation of a Kubernetes Lease.
-//!
-//! A `Link` keeps a connection, here a kube `Client`, between calls. It discards the connection
-//! after an error or a dropped call, and connects again in a task that outlives a dropped call.
 
 mod client;
 

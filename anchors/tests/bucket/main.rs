@@ -1,9 +1,4 @@
 //! `BucketObject` against stores in memory, in simulated time. `s3.rs` uses a real server.
-//!
-//! A `Store` is a mock, and each `Habit` is a behavior or a bug of a real store. Before its first
-//! call, the anchor *tests the store*: it makes conditional writes to the object `PROBE`, which the
-//! store must refuse. Two of these writes *race* for the same version. `check` is the conformance
-//! check for anchors. A record has at most 16,384 bytes.
 #![cfg(test)]
 #![cfg(feature = "object-store")]
 

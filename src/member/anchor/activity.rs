@@ -1,13 +1,8 @@
 //! The wall-clock time at which jobs could last run, which the record carries from one cluster to
 //! the next (docs/design/schedules.md, "A lost tree").
 //!
-//! The *record* is the content of the anchor, and outlives the tree of a cluster. Its *active time*
-//! tells a cluster that starts with an empty tree when the *downtime* began, for which its
-//! schedules then report their due times as unknown.
-//!
-//! No rule of the protocol depends on that time. If it is too early, schedules report runs as
-//! unknown although they have taken place. If it is too late, it hides a loss. In doubt, the
-//! earlier time is therefore kept.
+//! No rule of the protocol depends on that time. One that is too late would hide a loss, so in
+//! doubt the earlier time is kept.
 
 use std::time::Duration;
 

@@ -1,12 +1,6 @@
 //! The inputs and the outputs of a turn of the [`Protocol`](super::Protocol).
 //!
-//! In each turn, the controller passes in the `Facts`, and carries out the resulting `Decision`. A
-//! cluster has *ended* once it has a successor or is *closed*, which means that its last member has
-//! stopped in an orderly way.
-//!
-//! The *record* is the content of the external anchor. It names a cluster by its *lineage*, which
-//! each founding draws anew, and lists the lineages of its predecessors. The steps for permits,
-//! offers and suspensions belong to docs/design/recovery.md, tie-break.md and stopping.md.
+//! In each turn, the controller passes in the `Facts`, and carries out the resulting `Decision`.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -90,7 +84,8 @@ pub(in crate::member) enum Successor {
     CaughtUp,
 }
 
-/// The data of a cluster that has ended, which this instance keeps until it is a member again.
+/// The data of a cluster that has been replaced or closed, which this instance keeps until it is a
+/// member again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::member) struct KeptData {
     /// The record that describes the cluster. It is closed if this instance was the last member.
@@ -117,16 +112,14 @@ pub(in crate::member) enum Step {
     /// Ask the leading node for a [`PermitRequest`], which says what the next renewal of the record
     /// must contain so that the node may serve. Pass that to the protocol.
     RequestPermit(PermitNeeds),
-    /// Tell the node with this boot that it has won the *offer* in the record, which is the
-    /// permission for one of two voters to go on without the other.
+    /// Tell the node with this boot that it has won the offer in the record.
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once it has confirmed that.
     Suspend,
     /// Let the suspended node serve until this time, for which the record has been renewed.
     ServeUntil(Duration),
-    /// Let the suspended node promote its successor, which becomes its *partner*: the other of two
-    /// voters.
+    /// Let the suspended node promote its successor, which becomes its partner.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,

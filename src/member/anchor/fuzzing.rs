@@ -1,7 +1,4 @@
-//! The fuzz target for the record of an anchor.
-//!
-//! The record is the text that instances keep in an external store, so anything may be found there.
-//! `record.rs` has its format.
+//! The fuzz target for the record, which is kept outside the cluster and so may be any text.
 
 use std::time::Duration;
 

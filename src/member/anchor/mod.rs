@@ -1,10 +1,6 @@
 //! Clusters without founders, whose instances find each other through an external record
 //! (docs/design/anchor.md).
 //!
-//! The record names the running cluster, whose members *renew* it by writing it again. An instance
-//! may *found* a cluster only by replacing a record that names no running one. With *automatic
-//! recovery*, that includes a record that has not been renewed for long enough.
-//!
 //! - `record.rs` has the content of the anchor, and its text format.
 //! - `register.rs` schedules the reads and writes, and keeps their latest result.
 //! - `protocol.rs` decides whether to join, found, renew or stop. `facts.rs` has its inputs and
@@ -22,9 +18,6 @@
 //! - `protocol/positions.rs` and `activity.rs` carry the schedules to the next cluster.
 //! - `votes.rs` chooses the voters.
 //! - `task.rs` makes the calls to the application's [`Anchor`]. No other file here does I/O.
-//!
-//! An *offer* in the record permits one of two voters to go on without the other. The *position* of
-//! a schedule says how far it has run.
 
 mod activity;
 mod facts;

@@ -3,34 +3,11 @@
 //! A read may be stale, so every decision is either a compare-and-set, or follows from a fact that
 //! stays true once any record has stated it.
 //!
-//! The terms of this file and its submodules:
-//!
-//! - The *record* is the content of the external anchor. It names a cluster by its *lineage*, which
-//!   each founding draws anew. It is *vacant* if it is blank, closed or rescuing, and a new cluster
-//!   may then be *founded* in its place once the record's *wait* has passed.
-//! - A *renewal* is a write that shows that the cluster is alive, and restarts that wait.
-//! - A *mark* changes the state to rescuing. An operator's *rescue* writes one, and with *automatic
-//!   recovery* so does any instance that sees no renewal for long enough.
-//! - An *applicant* is a process that has written its nonce to the record in order to join.
-//! - A member *retires* by stopping its node. It then has *kept data* for a later founding.
-//! - The last voter *idles* while it waits for a successor: it serves only remote clients, and
-//!   the record has a shorter wait.
-//!
 //! Each turn first brings the state up to date in the `track_*` methods, and then makes one
 //! decision, by the instance's [`InstanceStanding`].
 //!
-//! In a node's `Status`, `working_leader()` is the leader unless that seems unable to commit,
-//! `recovery` is `Some` under automatic recovery, and `tie` is `Some` while this member is one of
-//! two voters and has lost the other. `self.register` allows one write of the record after each
-//! read, and drops any other. A later turn then decides again.
-//!
-//! The record also has an *offer*, which one of two voters can claim in order to go on alone, an
-//! *invitation*, which pauses the renewals for new applicants, and the *position* of each schedule,
-//! which says how far that has run. A *closed* record is that of a cluster whose last member has
-//! stopped in an orderly way, and a *blank* one stands in for a missing record. `RecordRelation`
-//! says whether the record describes this instance's cluster as running (`Current`) or marked
-//! (`Rescuing`), as closed or succeeded (`Replaced`), or names a predecessor or no cluster
-//! (`Outdated`), or a cluster that knows nothing of this one (`Unrelated`).
+//! `self.register` allows one write of the record after each read, and drops any other. A later
+//! turn then decides again.
 
 mod departure;
 mod founding;
@@ -131,8 +108,7 @@ pub(in crate::member) struct Protocol {
     /// The last turn at which this instance was idling. The node's status may show that state for a
     /// moment longer.
     idled_at: Option<Duration>,
-    /// The latest *survey*, which has the positions of all schedules, and the cluster from whose
-    /// tree it was taken.
+    /// The latest survey of the schedules, and the cluster from whose tree it was taken.
     survey: Option<(Lineage, Survey)>,
     /// An operator's request that this instance has received.
     rescue: Option<AnchoredRescue>,
@@ -240,8 +216,6 @@ impl Protocol {
         self.track_departure(facts);
         self.track_idling(facts);
         self.track_leadership(facts);
-        // During an outage of the anchor, voters *promise* the leader not to mark the record for a
-        // while (see `outage`).
         self.track_promises(facts);
         self.estimate_recovery(facts);
         self.advance_rescue(facts);

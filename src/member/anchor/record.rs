@@ -1,9 +1,4 @@
 //! The record in an anchor, and its text format (docs/design/anchor.md, "The record").
-//!
-//! The *anchor* is one text with compare-and-set outside the cluster. It names a cluster by its
-//! *lineage*, which each founding draws anew. A process is named by its random *nonce*. A *rescue*
-//! or an *automatic recovery* replaces a dead cluster, and begins with a *mark*, which is the state
-//! `Rescuing`.
 
 use std::time::Duration;
 
@@ -46,8 +41,8 @@ pub(crate) struct Record {
     pub(crate) applicants: Vec<u64>,
     /// `None` if any process may add itself to `applicants`.
     pub(crate) invitation: Option<Invitation>,
-    /// A random number that changes with every write, except one that only adds an applicant or an
-    /// address. A change shows that the cluster is alive, and restarts the wait.
+    /// A random number that changes with every write, except those that do not show a live cluster,
+    /// such as an application. A change restarts the wait.
     pub(crate) renewal: u64,
     /// A random number that changes with every write, so that no text is written twice. It does not
     /// name a process.
@@ -78,8 +73,7 @@ pub(crate) struct Offer {
 }
 
 /// A pause of the renewals, in which only the invited processes may add themselves to the
-/// applicants. Without the pause, an applicant's compare-and-set at a slow anchor would lose
-/// against every renewal, or would make a renewal fail and cost the leader its permit to serve.
+/// applicants (docs/design/anchor.md, "Invitations").
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Invitation {
     /// The longest time for which the renewals pause, in whole seconds.

@@ -3,12 +3,8 @@
 //! [`AnchorReply`].
 //!
 //! One call is in flight at a time. Each read allows one write, so the interval of the reads also
-//! limits the writes. A *turn* is one round of the caller's decisions, which `next_call` ends.
-//!
-//! The *anchor* stores one *record* outside the cluster. A *renewal* is a write that changes the
-//! record's `renewal` number, and shows that the cluster is alive. A cluster may be replaced once
-//! its record has not been renewed for a *wait*, so this file also measures the time without a
-//! renewal.
+//! limits the writes. `next_call` ends each turn of the caller. This file also measures the time
+//! for which the record has not been renewed.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -216,10 +212,10 @@ impl Register {
     /// Like [`replace`](Self::replace), but keeps the record's `renewal`. The write therefore does
     /// not restart the wait, and is no sign that the cluster is alive.
     pub(super) fn amend(&mut self, record: Record) -> bool {
-        // An *invitation* in the record pauses the renewals for a new instance. A record without
-        // one may be that of a cluster on release 0.7, which never pauses. The longest delay after
-        // a lost race must then span that cluster's read and write. Otherwise a renewal would fall
-        // between this instance's read and its write in every try.
+        // A record without an invitation may be that of a cluster on release 0.7, which never
+        // pauses its renewals. The longest delay after a lost race must then span that cluster's
+        // read and write. Otherwise a renewal would fall between this instance's read and its write
+        // in every try.
         let mut retry_slot = RETRY_SLOT;
         if record.invitation.is_none() {
             retry_slot = retry_slot.max(self.call_time() * 2 / RETRY_SLOTS as u32);
@@ -240,16 +236,14 @@ impl Register {
         if let Some(lineage) = record.lineage() {
             record.commit = record.commit.max(self.latest_commit(lineage));
         }
-        // The record has a *position* for each schedule, which says how far it has run. A position
-        // is *exact*, or known to be current, only while the schedule cannot run. A cluster may run
-        // its schedules at any time after its founding, except while it is idle. An idle voter
-        // that serves remote clients has put the positions in doubt itself.
+        // The position of a schedule is exact only while the schedule cannot run. A cluster may run
+        // its schedules at any time after its founding, except while it is idle. An idle voter that
+        // serves remote clients has put the positions in doubt itself.
         let was_founding = self.record().is_some_and(|old| old.state == State::Founding);
         let may_have_moved = match record.state {
             State::Running => record.idle.is_none(),
-            // A *mark*, the record that announces a rescue, copies the positions of the record that
-            // it replaces. A founding record may still call them exact, although its cluster has
-            // started and run schedules.
+            // A mark copies the positions of the record that it replaces. A founding record may
+            // still call them exact, although its cluster has started and run schedules.
             State::Rescuing { .. } => was_founding,
             State::Blank | State::Founding | State::Closed => false,
         };

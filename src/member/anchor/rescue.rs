@@ -1,12 +1,7 @@
 //! An operator's request to replace a dead cluster (docs/design/anchor.md, "Rescue").
 //!
-//! The instance that gets the request only checks it, and marks the record. The instance with the
-//! best data then founds the next cluster, by the same steps as when the record names no living
-//! cluster for any other reason.
-//!
-//! The *record* is the content of the external anchor, which a living cluster *renews* at
-//! intervals. It names that cluster by its *lineage*. The *mark* changes its state to `Rescuing`,
-//! with a wait in which the old leases expire.
+//! The instance that gets the request only checks it, and marks the record. `protocol/founding.rs`
+//! then founds the next cluster.
 
 use std::time::Duration;
 

@@ -3,8 +3,7 @@
 //! The controller's thread leaves each call in a mailbox through an [`AnchorTask`]. The future
 //! makes the call, and passes the reply to a callback. A new call cancels the one that is running.
 //!
-//! An anchor is the application's access to one external record, and each call reads or replaces
-//! that record. Its methods are async and may need the application's runtime, so the member's own
+//! The anchor's methods are async and may need the application's runtime, so the member's own
 //! threads cannot run them.
 
 use std::{

@@ -3,10 +3,6 @@
 //!
 //! These rules only choose a change. The node refuses any change that would cost the quorum. A
 //! cluster with founders uses the rules of `reconcile.rs` instead.
-//!
-//! A cluster with an *anchor*, which is an external record, has no fixed voters, so any healthy
-//! instance may vote. The anchor can also *break a tie*: it lets one of two voters go on alone when
-//! the other is lost.
 
 use std::time::Duration;
 
@@ -22,8 +18,7 @@ pub(in crate::member) struct ClusterView {
     /// The instances that ask to be added, and are not members yet.
     pub(in crate::member) applicants: Vec<NodeId>,
     /// Whether two voters would survive the loss of either. That needs a working anchor, the rules
-    /// of release 0.8, and an *offer* in the anchor's record: a number that only one voter can
-    /// claim, in order to go on alone.
+    /// of release 0.8, and an open offer in the record.
     pub(in crate::member) breaks_ties: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The options of an instance, and its startup.
 //!
-//! An *instance* is a process that runs a [`Member`]. `Builder::start` creates its parts: the
-//! transport, the `Controller` that decides, the `Instance` that owns the data directory, the
-//! driver that runs one node after another, and the thread that gives the `Instance` its turns.
-//! Each field of the builder is documented at the method that sets it.
+//! `Builder::start` creates the parts of a [`Member`]: the transport, the `Controller` that
+//! decides, the `Instance` that owns the data directory, the driver that runs one node after
+//! another, and the thread that gives the `Instance` its turns. Each field of the builder is
+//! documented at the method that sets it.
 
 mod anchor;
 mod announcement;

@@ -1,15 +1,5 @@
-//! The controller's side of a cluster with an anchor: it gives the [`Protocol`] its facts, and
-//! turns its decisions into actions.
-//!
-//! An *anchor* is one external *record* that names the running cluster by its *lineage*
-//! (docs/design/anchor.md). A new instance *applies* by writing the random *nonce* of its process
-//! to that record. A member that finds the nonce in its own anchor says so in a probe, which proves
-//! that both have the same anchor, and not a copy of the record.
-//!
-//! An *introduction* is an instance's description of itself in a probe, and its `anchored` part
-//! concerns the anchor. The *directory* has the addresses of the members. An instance is
-//! `Verifying` while it checks that its store is no copy of a running member's, before its node
-//! starts.
+//! The controller's side of a cluster with an anchor (docs/design/anchor.md): it gives the
+//! [`Protocol`] its facts, and turns its decisions into actions.
 
 use std::{collections::BTreeSet, time::Duration};
 

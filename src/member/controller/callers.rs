@@ -1,12 +1,6 @@
 //! The clusters that an instance without data may join (docs/design/instances.md, "Callers").
 //!
-//! A cluster keeps calling the addresses of its former members, which other environments reuse. A
-//! call therefore shows that a cluster exists, but not that this instance belongs to it.
-//!
-//! A *call* is a probe that another instance has sent. The *founders* and *seeds* are the
-//! configured addresses of the cluster, and a *lineage* identifies one history of a cluster. A
-//! *stranger* is a member of a cluster that the configuration does not lead to. An instance with an
-//! *anchor* finds its cluster in that external record, and needs none of these rules.
+//! An instance with an anchor finds its cluster in the record, and needs none of these rules.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -3,11 +3,6 @@
 //! Each turn starts a new [`TurnReport`] from the latest introductions. Its warnings are for the
 //! operator. Its conflict goes to the node, where it makes a sole voter refuse clients
 //! (docs/design/identity.md, "Configured peers").
-//!
-//! An *introduction* is a peer's description of itself in a probe. A *lineage* identifies one
-//! history of a cluster. A restore or a *rescue* starts a new one, whose *predecessor* is the old
-//! cluster. Members of release 0.2 send no lineage. `peer.may_share(lineage)`, which asks whether
-//! the peer may have that lineage, is therefore true unless both lineages are known and differ.
 
 use std::time::Duration;
 

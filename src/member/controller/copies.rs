@@ -1,13 +1,5 @@
 //! The defense of a running cluster against copies of its members (docs/design/instances.md,
 //! "Copies").
-//!
-//! A restarted member and a copy of its directory introduce themselves alike. The difference is
-//! that the original of a copy still answers at its known address.
-//!
-//! A *call* is a probe that another process has sent, with its *introduction*. A process is
-//! identified by its random *nonce*, because a copy has the member id of its original. A *suspect*
-//! is a caller that may be a restarted member or a copy, and is ignored until a probe of the known
-//! address decides. The controller's `directory` has the known address of each member id.
 
 use std::{mem, net::IpAddr, time::Duration};
 
@@ -66,7 +58,6 @@ impl Controller {
     /// Returns whether `peer` uses the id of a member that may still run in another process.
     /// If `peer` is a response, `asked` is the address that was probed.
     pub(super) fn may_be_copy(&self, peer: &Introduction, asked: Option<&str>) -> bool {
-        // `may_share` is true unless the peer is known to have another lineage.
         let is_of_cluster = self.lifecycle.is_member() && peer.may_share(self.lineage());
         let Some(id) = peer.id.filter(|id| Some(*id) != self.id()) else { return false };
         let Some(known) = self.directory.get(id) else { return false };

@@ -2,14 +2,6 @@
 //!
 //! A probe carries the [`Introduction`] of its sender, and the response that of its receiver. This
 //! file builds the introduction of this instance, and learns addresses from those of its peers.
-//!
-//! Each process has a random *nonce*, by which it recognizes a probe of itself. A *lineage*
-//! identifies one history of a cluster. The *directory* has the addresses of the members. A learner
-//! *parks* the other learners, which means that it neither dials nor probes them.
-//!
-//! An instance is *verifying* while it checks that its store is not a *copy* of the store of a
-//! running member, its *original*. `discovery::report` passes an introduction to the check that
-//! decides whether empty founders may bootstrap.
 
 use std::{
     collections::BTreeSet,
@@ -213,7 +205,6 @@ impl Controller {
     }
 
     /// Returns whether `peer` may be a member of this instance's cluster, or an applicant to it.
-    /// `may_share` is true unless both lineages are known and differ.
     fn is_of_own_cluster(&self, peer: &Introduction) -> bool {
         match (&self.anchor, &peer.anchored) {
             (None, None) => peer.may_share(self.lineage()),

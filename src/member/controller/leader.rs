@@ -3,19 +3,6 @@
 //! This file observes the members, and makes sure that one membership change is in flight at a
 //! time. The rules that choose the change are in `reconcile.rs` for a cluster with founders, and in
 //! `anchor/votes.rs` for one with an anchor.
-//!
-//! The *founders* are the configured addresses of the voters, and a member *claims* the one that
-//! leads to it. A *stand-in* is a voter without a claim. An *anchor* is an external record that
-//! replaces the founders. A member is *synced* if it responds to the leader and has caught up. A
-//! learner applies the same rules to its own status, to predict its promotion.
-//!
-//! An *introduction* is a peer's description of itself in a probe. A claim is *verified* for as
-//! long as probes of that address have reached the member. `may_share` is true of a peer unless it
-//! is known to have another lineage.
-//!
-//! The `name` of a member's `Location` is its founder address if it has one, and otherwise its own
-//! address. A member *leaves* once it has asked to be removed, and an *applicant* is an instance
-//! that asks to be added.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -67,7 +54,7 @@ impl LeaderState {
     }
 
     /// Returns whether no change is in progress or delayed, all members are synced, and no learner
-    /// is *unsteady*: demoted twice in short succession, and yet to earn its vote back.
+    /// is unsteady.
     pub(super) fn is_idle(&self) -> bool {
         self.barrier.is_none()
             && self.pending.is_none()

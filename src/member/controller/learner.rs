@@ -1,12 +1,4 @@
 //! The choice of the peers that a learner connects to (docs/design/instances.md, "Connections").
-//!
-//! A learner dials the voters and parks the other learners: it keeps their addresses, but sends
-//! them nothing. This keeps the number of connections linear in the number of learners. The
-//! leader's probes tell each learner of new and unreachable members instead.
-//!
-//! A *probe* is one exchange of introductions between two instances, which carry the addresses that
-//! each knows. An *anchor* is the external record through which some clusters are found and
-//! recovered.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,17 +1,8 @@
 //! The choice of the addresses that an instance probes and dials, and of the probe intervals
 //! (docs/design/instances.md, "Probes").
 //!
-//! A probe is one exchange of introductions. A dialed address has a lasting connection, which
-//! carries the frames of the node.
-//!
-//! A learner *parks* the other learners: it keeps their addresses, but neither dials nor probes
-//! them. The *directory* has the addresses of the members, and for a while those of former members.
-//! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
-//! that replaces them.
-//!
-//! `may_share` is true of a peer unless it is known to have another lineage. An instance is
-//! `Verifying` while it checks that its store is no copy of a running member's, its *original*, and
-//! `Active` once its node is a member.
+//! A probe is one exchange, whereas a dialed address has a lasting connection, which carries the
+//! frames of the node.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 

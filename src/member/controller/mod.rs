@@ -6,15 +6,6 @@
 //!
 //! This file has the controller's state, its inputs and the order of a turn. The submodules have
 //! the steps of a turn.
-//!
-//! Terms that the submodules share:
-//!
-//! - An *instance* is a process that runs a `Member`, and a *store* is the data of its node.
-//! - A *probe* is one request and response, in which two instances exchange *introductions*.
-//! - A *lineage* identifies one history of a cluster. Each bootstrap, restore and *rescue* (the
-//!   start from a survivor's data after the loss of a quorum) begins a new one.
-//! - An *anchor* is an external *record* that replaces the configured founders. The [`Protocol`]
-//!   decides on it (docs/design/anchor.md).
 
 mod anchored;
 mod callers;
@@ -104,15 +95,15 @@ pub(super) enum Action {
     /// Tell the node that the record has been renewed for this request, so that it may serve for a
     /// limited time (docs/design/recovery.md).
     GrantPermit(PermitRequest),
-    /// Tell the node with this boot that it has won the *offer* in the record, which permits one of
-    /// two voters to go on without the other (docs/design/tie-break.md).
+    /// Tell the node with this boot that it has won the offer in the record
+    /// (docs/design/tie-break.md).
     BreakTie { offer: OfferId, boot_nonce: u64 },
     /// Ask the node of the last voter to serve nothing while it waits for a successor, and tell the
     /// protocol once the node has stopped serving. Repeated until then.
     Suspend,
     /// Let the suspended node serve until this time.
     ServeUntil(Duration),
-    /// Let the suspended node promote a second voter, its *partner*.
+    /// Let the suspended node promote a second voter, its partner.
     AllowPartner,
     /// Let the node serve again.
     Unsuspend,
@@ -193,8 +184,8 @@ struct LocalNode {
     /// about to promote. From then on, its readiness does not wait for a promotion.
     has_had_lasting_role: bool,
     /// The number of voters before a stand-in was removed, until the cluster has that many again.
-    /// A stand-in is a voter without a founder address. While this is set, the leader may give the
-    /// vacant vote to any healthy learner, instead of keeping it for a founder.
+    /// While this is set, the leader may give the vacant vote to any healthy learner, instead of
+    /// keeping it for a founder.
     voters_with_stand_in: Option<usize>,
     leader: LeaderState,
     /// The requests of instances with damaged stores for proof of a quorum.
@@ -580,8 +571,6 @@ impl Controller {
             Some(status) => self.update_status(status, now),
             None => false,
         };
-        // A *suspect* is a process that has sent a probe, and may run on a copy of a member's
-        // store.
         self.review_suspects(now);
         self.update_own_location(now);
         self.advance_lifecycle(now);

@@ -3,10 +3,6 @@
 //!
 //! [`StopRequest`] runs the steps of `Member::may_stop`. This file tells it which of the other
 //! voters are up, from the controller's probes and connections.
-//!
-//! A voter must obtain the cluster's *permission to stop*, which only one voter has at a time. A
-//! *probe* is one exchange of introductions between two instances, and the leader's introduction
-//! says which members are *synced*: responsive and caught up.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

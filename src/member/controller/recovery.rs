@@ -1,10 +1,5 @@
 //! The controller's side of automatic recovery: its reports, and the handover by a leader that
 //! cannot use the anchor (docs/design/recovery.md).
-//!
-//! With automatic recovery, the leader serves only while it holds a *permit*, which it gets by
-//! renewing the external *record* in the *anchor*. Without one, its *gate* is closed. A record that
-//! is not renewed for the *cluster wait* is *marked*, and the cluster is then replaced. The cluster
-//! wait is replicated, and follows the *own wait* of the leader, which is its `recover_after`.
 
 use std::time::Duration;
 
@@ -28,9 +23,8 @@ impl Controller {
             anchor.is_marked() || anchor.handover_due_since(now).is_some();
 
         // `Waiting::Anchor` means that the gate is closed. The last voter also closes its gate
-        // while it *idles*: it is stopping, and waits for a successor to take its tree. The anchor
-        // is not to blame then, or just afterwards, when the latest status may still show the
-        // closed gate.
+        // while it idles. The anchor is not to blame then, or just afterwards, when the latest
+        // status may still show the closed gate.
         let is_gated = self.status().is_some_and(|status| status.waiting == Some(Waiting::Anchor));
         if anchor.is_idling() || (is_gated && anchor.has_just_idled(now)) {
             self.report.waiting = Some(IDLE.to_owned());

@@ -10,16 +10,6 @@
 //! | `Discovering` | joins or bootstraps, as the peers allow | does what the record says |
 //! | `Bootstrapping`, `Joining` | ends if peers show another cluster | ends if the record does |
 //! | `Active` | retires if isolated beside a successor | retires if the record has a successor |
-//!
-//! The *founders* are the configured addresses of the voters, and an *anchor* is an external record
-//! that replaces them. A *lineage* identifies one history of a cluster.
-//! `LifecycleEvent::Superseded` stops the node and sets its store aside, after which the instance
-//! looks for its cluster again.
-//!
-//! The *bootstrap check* decides whether empty founders may start a cluster. It returns a
-//! `BootstrapWait` with its objection if they may not. A *stranger* is a member of a cluster that
-//! the configuration does not lead to. A node is *isolated* while the voters that it reaches are no
-//! quorum.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
 //! The recent history of the process of each member, from which the leader of a cluster with an
 //! anchor judges whether a learner should get a vote (docs/design/anchor.md, "Votes").
 //!
-//! In such a cluster, a voter that falls behind is demoted, and promoted again once it has caught
-//! up. A learner is *unsteady* if it has been demoted twice in short succession. It stays so until
-//! it has kept up for [`PROBATION`], which is a minute.
+//! A learner is *unsteady* if it has been demoted twice in short succession. It stays so until it
+//! has kept up for [`PROBATION`].
 
 use std::time::Duration;
 

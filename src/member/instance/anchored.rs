@@ -1,18 +1,5 @@
 //! The steps that an instance with an anchor takes in its data directory (docs/design/anchor.md,
 //! "Files").
-//!
-//! An *anchor* is an external *record* that names the running cluster by its *lineage*, the id of
-//! one history from its founding on. The controller's `Protocol` decides on that record, and needs
-//! three files:
-//!
-//! - `ANCHORED` is empty, and tells `quorate rescue` that the instance has an anchor.
-//! - `FOUNDING` has the *intent*: the lineage of a cluster that this instance has tried to found.
-//! - `SURVIVOR` has the *kept data*: the record and the tree of a cluster that has been replaced.
-//!   A cluster has *closed* if its last instance has stopped in an orderly way. That instance keeps
-//!   the record without the tree, so that a restart can finish the closing.
-//!
-//! The *position* of a schedule says how far it has run. A *survey* collects the positions from the
-//! tree, so that the record can carry them to the next cluster.
 
 use std::time::Duration;
 

@@ -1,23 +1,11 @@
 //! The [`Instance`], which carries out the controller's decisions on the data directory and the
 //! node.
 //!
-//! An *instance* is a process that runs a `Member`. Its `Controller` decides without I/O, and
-//! returns [`Action`]s, each of which is documented there. A *store* is the log and the snapshot of
-//! one node. An *anchor* is an external record through which instances without founders find their
-//! cluster (docs/design/anchor.md).
-//!
 //! The caller provides the threads and the sockets: `runtime.rs` in production, and the simulator
 //! in tests. Each turn collects the results of earlier calls to the node, runs the controller, and
 //! returns the work for the transport. `stores.rs` opens and replaces the store. For an instance
 //! with an anchor, `anchored.rs` has the files, `start.rs` defers the first calls, and `surveys.rs`
 //! reads the positions of the schedules.
-//!
-//! The *position* of a schedule says how far it has run. A *survey* collects the positions of all
-//! schedules from the node's tree, so that the anchor's record can carry them to the next cluster.
-//! The last voter of a cluster with an anchor is *suspended* while it waits for a successor: it
-//! serves nothing. Once promoted, that successor is its *partner*, the other of two voters. A
-//! *report* has the conclusions of one turn of the controller: the reason why the instance waits,
-//! and its warnings.
 
 mod anchored;
 #[cfg(feature = "metrics")]
@@ -347,8 +335,6 @@ impl Instance {
                 let own_wait = self.controller.lock().settings().recover_after();
                 self.tell_node(move |node| node.grant_permit(&request, own_wait));
             }
-            // The *offer* in the record permits one of two voters to go on alone, and the node with
-            // this boot has won it.
             Action::BreakTie { offer, boot_nonce } => {
                 self.tell_node(move |node| node.win_offer(offer, boot_nonce));
                 #[cfg(feature = "metrics")]

@@ -1,9 +1,5 @@
 //! The deferral of the application's calls while an instance with an anchor starts
 //! (docs/design/anchor.md, "The start of a process").
-//!
-//! Finding or founding a cluster through an anchor can take longer than the request timeout. An
-//! application that exits on that timeout would restart before each founding, so its calls wait in
-//! the mailbox, and their timeouts count from the end of the longest ordinary start.
 
 use std::time::Duration;
 

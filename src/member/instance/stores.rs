@@ -1,10 +1,5 @@
-//! Opening, creating and replacing the store of an instance, and starting a node on it.
-//!
-//! A *store* is the log and the snapshot of one member id. It is *blank* until it has the data of a
-//! cluster. A store that cannot be used any longer is *set aside*, which moves it to a
-//! subdirectory, and the instance then joins again under a new id. The file `JOINS` records that
-//! the instance has met a cluster, and so must never bootstrap one. `data_dir.rs` describes the
-//! other small files, and docs/design/instances.md the rules.
+//! Opening, creating and replacing the store of an instance, and starting a node on it
+//! (docs/design/instances.md, "Lifecycle").
 
 use std::{path::PathBuf, time::Duration};
 

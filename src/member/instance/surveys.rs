@@ -1,10 +1,6 @@
 //! The reading of the schedules' positions from the node, for the anchor's record
 //! (docs/design/schedules.md, "A lost tree").
 //!
-//! A cluster with an *anchor* loses its tree when all instances stop. The anchor's external record
-//! therefore carries the *position* of each schedule, which says how far it has run, to the next
-//! cluster. A *survey* collects those positions from the tree.
-//!
 //! The node only hands over a view of its tree, so its own thread does none of this work.
 
 use super::{Instance, finished};
@@ -72,8 +68,8 @@ impl Instance {
         // A view that was requested earlier is older, and must not replace this final survey.
         self.calls.surveys.view = None;
         let mut survey = self.survey(&state.view);
-        // A position is *exact* if its schedule cannot have run beyond it. Unless `is_complete` is
-        // set, the view may lack a committed entry, which could have recorded such a run.
+        // Unless `is_complete` is set, the view may lack a committed entry, which could have
+        // recorded a run beyond the position.
         for position in &mut survey.positions {
             position.is_exact &= state.is_complete;
         }

@@ -4,19 +4,7 @@
 //! the peers and the anchor. Tests stage a crash by creating the next process on the same disk, and
 //! by putting files there that the crash would have left.
 //!
-//! With an anchor, the file `FOUNDING` holds the *intent*, which is the lineage that the instance
-//! has tried to found. A member of a replaced cluster *retires*, and writes its *kept data* to
-//! `SURVIVOR`. A store that is *set aside* moves to a directory `set-aside-N`.
-//!
-//! A store exists if its file `MANIFEST` does. A directory `set-aside-N` with the file `REMOVED`
-//! has the store of a member that has left or closed its cluster, and is deleted when the next such
-//! store is set aside. `ANCHORED` marks the directory of an instance with an anchor, and `REPAIRS`
-//! has a line for each replaced damaged store. Without an anchor, `RESCUE` is an operator's request
-//! for a rescue, and `RESCUED` holds the state from which the rescued cluster starts.
-//!
-//! The last instance *closes* its cluster when it stops, which it writes to the record. `Patience`
-//! is the time that the stop may take. The record's `wait` is the time before a new cluster may
-//! replace it, and `generations` counts the lineages whose data a rescue may use.
+//! A store exists if its file `MANIFEST` does. `data_dir.rs` describes the other files.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
@@ -534,7 +522,7 @@ fn a_warning_of_the_controller_appears_in_the_status_of_the_node() {
     assert!(process.status().warnings[0].contains("split brain"));
 }
 
-/// An *objection* is a sign that a cluster exists already, here a caller that wants to join one.
+/// The objection here is a caller that wants to join an existing cluster.
 #[test]
 fn an_objection_keeps_the_node_from_completing_its_bootstrap() {
     let network = MemoryNetwork::new();

@@ -1,13 +1,6 @@
 //! Tests of real instances with an anchor. The protocol's scenarios are in `sim::anchored`.
 //!
-//! The *anchor* is one external *record*, through which instances without founders find or *found*
-//! their cluster. Each founding raises the zxid by 2^40. `drop` ends a member without leaving its
-//! cluster, which stands for a crash.
-//!
-//! These are real members on loopback. A `World` has the options and the temporary directory that
-//! the instances share, and `World::new(&[])` lists no founders. `ready` waits until members are
-//! ready, and `members` returns the numbers of voters and of all members. `until` polls a condition
-//! until it yields a value, or fails with its description.
+//! `drop` ends a member without leaving its cluster, which stands for a crash.
 
 use std::{collections::BTreeSet, io, sync::atomic::AtomicBool};
 
@@ -231,7 +224,7 @@ fn the_survivor_of_two_voters_keeps_its_cluster_and_its_lock() {
             pair.push(builder(&world, dir, &anchor).start().unwrap());
             ready(&[pair.last().unwrap()]);
         }
-        // A tie-break needs an *offer* in the record, which both voters confirm in their log. The
+        // A tie-break needs an offer in the record, which both voters confirm in their log. The
         // write of the lock follows that confirmation, so the survivor can claim the offer.
         let survivor = pair.remove(survivor);
         let lock = survivor.lock("/lock").acquire().wait().unwrap();

@@ -2,13 +2,7 @@
 //!
 //! A drop waits for the member's jobs to end, which would deadlock on the thread that must poll
 //! them. Most tests therefore run on a runtime with one thread, and fail by hanging. Jobs report
-//! their progress on the channel `steps`. A job's *notice* is the time that it gets to finish after
-//! it has been asked to stop.
-//!
-//! A `World` has the options and the temporary directory that real instances share, and `InMemory`
-//! is their anchor. `members` returns the numbers of voters and of all members. `until` polls a
-//! condition until it yields a value. `DEADLINE` is a generous timeout, and `NEVER` a time that no
-//! test reaches. The *patience* is the time that leaving the cluster may take.
+//! their progress on the channel `steps`.
 
 use futures_util::FutureExt as _;
 use testkit::log::LogCapture;

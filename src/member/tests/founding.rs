@@ -1,14 +1,7 @@
 //! The bootstrap check over real sockets, for instances and for hosts on a `TcpTransport`.
 //!
-//! Empty founders first *listen* for signs of an existing cluster, because a second one would be a
-//! split brain. `name_of` returns a host name that resolves to the given addresses, and `point`
-//! changes them, as DNS would.
-//!
-//! `addresses` reserves free ports on loopback. A `World` has the founders and the temporary
-//! directory that instances share, and `start(dir, address)` starts one in a subdirectory. The
-//! founders of `World::new` skip the listening (`found_at_once`). `until_ok` retries a call until
-//! it succeeds, or fails with its description. `patient` sets timeouts that a busy machine does not
-//! reach.
+//! `name_of` returns a host name that resolves to the given addresses, and `point` changes them, as
+//! DNS would.
 
 use std::fs;
 

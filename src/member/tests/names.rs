@@ -1,8 +1,4 @@
 //! Remote clients that know their cluster by a name with several addresses.
-//!
-//! `name_of` returns a host name that resolves to the given addresses, in order. `addresses`
-//! reserves free ports, and a `World` starts real members with the given founders. `until_ok`
-//! retries a call until it succeeds.
 #![expect(clippy::disallowed_types, reason = "a listener stands for a frozen process")]
 
 use std::net::TcpListener;

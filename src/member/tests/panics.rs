@@ -1,8 +1,5 @@
 //! A panic on a thread or in a task of a member stops that member (docs/design/run-loop.md,
 //! "Panics").
-//!
-//! `addresses` reserves free ports. A `World` has the founders that real instances share, and
-//! `start(dir, address)` starts one. `until` polls a condition until it yields a value.
 
 use std::{fmt, io, sync::atomic::AtomicBool};
 

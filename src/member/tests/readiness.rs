@@ -1,10 +1,6 @@
 //! `Member::health` of instances that lag, have a full disk, or do not respond.
 //!
 //! A *probe* here is a call of `health` or `may_stop`, as an orchestrator would make it.
-//!
-//! `may_stop` gives one voter at a time the permission to stop. `ready` waits until members are
-//! ready, and `until` and `until_ok` poll a condition until it holds. `patient` sets timeouts that
-//! a busy machine does not reach.
 
 use super::*;
 use crate::{member::builder::InProcess, node::NotReady, tcp::Streams, wal::MemoryFs};

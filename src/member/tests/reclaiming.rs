@@ -1,11 +1,4 @@
-//! Tests of `Builder::reclaim_session`.
-//!
-//! With that option, a member records the key of its session in a locked file. After a crash, the
-//! next process closes that session instead of waiting for it to expire.
-//!
-//! `addresses` reserves free ports. A `World` has the founders and the temporary directory that
-//! real instances share, and `start(dir, address)` starts one in a subdirectory. `until` polls a
-//! condition until it yields a value. The text of an `expect` says why the call must succeed.
+//! Tests of `Builder::reclaim_session` (docs/design/instances.md, "Reclaiming a session").
 
 use super::*;
 use crate::{member::session_file::SessionFile, platform};

@@ -1,14 +1,6 @@
 //! Recovery from lost votes, damaged stores and a lost quorum, with real sockets and files.
 //!
-//! A *rescue* starts a new cluster from a survivor's data. An operator requests it with
-//! `Member::rescue`, or with a file `RESCUE` that has the addresses of the lost members. Most
-//! instances here use their address as the name of their directory.
-//!
-//! `addresses` reserves free ports. A `World` has the founders and the temporary directory that
-//! instances share, and `start(dir, address)` starts one. Founders skip listening for an existing
-//! cluster unless `is_new` is cleared. `until` polls a condition until it yields a value. A store
-//! that is replaced moves to the directory `set-aside-1`, and `REPAIRS` has a line for each
-//! replacement.
+//! Most instances here use their address as the name of their directory.
 
 use std::{fs, path::PathBuf};
 

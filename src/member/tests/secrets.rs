@@ -1,8 +1,6 @@
 //! Secrets stay out of `Debug` output, and away from the other users of the machine.
 //!
-//! `addresses` reserves free ports, and a `World` starts real members with the given founders.
-//! `DEADLINE` is a generous timeout, and `NEVER` a TTL that no test reaches. The hash of a password
-//! counts as a secret too.
+//! The hash of a password counts as a secret too.
 
 use std::{fmt::Debug, sync::Arc};
 

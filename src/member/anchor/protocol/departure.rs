@@ -1,10 +1,5 @@
 //! The times of an orderly stop: how long the last voter waits for a successor, and how long the
 //! process stays for one (docs/design/stopping.md, "Waiting for a successor").
-//!
-//! In a cluster with an anchor, the tree lives only as long as its instances. A *successor* is
-//! another instance that can take it over. If none comes, the last voter *closes* the cluster,
-//! which it writes to the anchor's *record*. While it waits, it *idles*: the record has a shorter
-//! wait. The *rank* of an instance orders the data from which a recovery could continue.
 
 use std::time::Duration;
 

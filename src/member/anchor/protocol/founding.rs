@@ -1,17 +1,7 @@
 //! The founding of a cluster in place of a vacant record, and the waits before it
 //! (docs/design/anchor.md, "The rules").
 //!
-//! The *record* is the content of the external anchor, and names a cluster by its random *lineage*.
-//! It is *vacant* if it is blank, closed by the last member, or *marked* as rescuing, by an
-//! operator or by automatic recovery. An *idle* record, whose last voter is stopping, can be
-//! replaced too, and the functions here then treat it as vacant. The *founder* is the instance
-//! whose compare-and-set replaces the record, after the record's *wait* has let the old leases
-//! expire. The founder saves the new lineage as its *intent* first, so that it recognizes its own
-//! record after a crash.
-//!
-//! *Kept data* is the state that an instance has saved from a cluster that has ended. The *rank* of
-//! an instance's data is higher the more recent that data is, and `None` without usable data.
-//! `with_drift` lengthens a wait so that it has passed on every machine's clock.
+//! An idle record can be replaced too, and the functions here then treat it as vacant.
 
 use std::{iter, time::Duration};
 

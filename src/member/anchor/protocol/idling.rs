@@ -191,9 +191,8 @@ impl Protocol {
     ) -> Option<Step> {
         let has_successor = member.successor == Successor::CaughtUp;
         let has_line = self.has_own_line(member.status);
-        // The successor is this voter's *partner* once it votes too. The line stays until the
-        // partner could claim the offer. If this instance were killed earlier, and the line were
-        // gone, the successor would have to wait for a full recovery.
+        // The line stays until the successor could claim the offer. If this instance were killed
+        // earlier, and the line were gone, the successor would have to wait for a full recovery.
         let needs_line = !member.status.partner_can_claim && !Mutant::ResumesUnpaired.active();
         if let Some(permit) = self.idling.permit() {
             if permit.is_ending {

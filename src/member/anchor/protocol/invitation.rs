@@ -1,8 +1,5 @@
 //! The writes of instances that do not renew the record, and the room that a cluster leaves for
 //! them (docs/design/anchor.md, "Invitations").
-//!
-//! At a slow anchor, such a write would either lose against every renewal, or win and cost the
-//! leader its permit. The cluster therefore names the processes that may write, and waits for them.
 
 use std::time::Duration;
 

@@ -1,11 +1,5 @@
 //! The voters as a stand-in for the anchor: the wait that a voter counts from its last promise, and
 //! the reports on how long an outage or a recovery can last (docs/design/outage.md).
-//!
-//! With automatic recovery, a cluster is replaced once the *record* in its external anchor has not
-//! been renewed for a *wait*. The first step is a *mark* in that record. To outlast an outage of
-//! the anchor, the leader writes a long wait, and *lists* its voters with the usual short one. It
-//! can then go on serving while each listed voter keeps *promising* not to mark the record within
-//! that short wait.
 
 use std::time::Duration;
 

@@ -1,14 +1,8 @@
 //! The positions of the schedules in the records that this instance writes
 //! (docs/design/schedules.md, "A lost tree").
 //!
-//! The *record* is the content of the external anchor, and outlives the tree of a cluster. It
-//! carries the *position* of each schedule, which says how far that schedule has run, and has a
-//! limited number of *places* for them. A *lineage* identifies one cluster from its founding on.
-//!
-//! A member that renews the record takes the positions from a *survey*, which is a reading of all
-//! schedules in its tree. Any other write copies those of the record that it replaces, and never of
-//! an earlier record: an older release, which drops the positions, may have run the schedules
-//! since.
+//! Invariant: a write takes its positions from a survey, or from the record that it replaces, and
+//! never from an earlier record.
 
 use std::collections::BTreeSet;
 

@@ -1,21 +1,8 @@
 //! The replacement of a cluster whose leader has stopped renewing the record
 //! (docs/design/recovery.md, "The rules").
 //!
-//! The *record* is the content of the external anchor. A cluster with automatic recovery has a
-//! replicated *cluster wait*, and its leader serves only on a *permit* from a recent renewal. If
-//! renewals stop, any instance may *mark* the record as rescuing, shortly before that wait has
-//! passed. The instance with the best *rank*, which is the most recent data, then founds the next
-//! cluster. Both steps obey the wait in the record, whatever the instance's own wait is.
-//!
-//! An *idle* record, whose last voter is stopping, is replaced in the same way without a
-//! mark.
-//!
-//! `own_wait` is this instance's `recover_after`. In a node's `Status`, `recovery` is the cluster
-//! wait, and `working_leader()` is the leader unless that seems unable to commit. The
-//! `RecordRelation` says whether the record describes this member's cluster as running (`Current`),
-//! has marked it (`Rescuing`), is blank or names a predecessor (`Outdated`), shows that it has
-//! closed or has a successor (`Replaced`), or names a cluster that knows nothing of it
-//! (`Unrelated`). The option `never_found` forbids a cluster with an empty tree.
+//! The mark and the founding obey the wait in the record, whatever the instance's own wait is. An
+//! idle record is replaced in the same way, but without a mark.
 
 use std::time::Duration;
 
@@ -55,7 +42,6 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<Decision> {
         let status = member.status;
-        // A *tenure* is the time in which this node leads, and renews the record for its permits.
         let leads = self.renewals.has_tenure();
         match relation {
             RecordRelation::Current | RecordRelation::Rescuing if leads => {
@@ -163,7 +149,6 @@ impl Protocol {
         facts: &Facts<'_>,
     ) -> Option<String> {
         let has_data = self.own_rank(record, facts).is_some();
-        // `with_drift` adds a margin, so that the wait has passed on every machine's clock.
         let wait = with_drift(record.idle_wait().unwrap_or(MARK_WAIT));
         if self.is_founder_at_work(facts.now) && record.is_automatic_mark() {
             return Some(

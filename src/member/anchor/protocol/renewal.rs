@@ -3,15 +3,6 @@
 //!
 //! A renewal has four steps: a read of the record, a [`PermitRequest`] from the node, a write, and
 //! the return of that request as granted.
-//!
-//! The *record* is the content of the external anchor, and a *call* is one read or write of it. A
-//! *permit* lets the leader serve for a limited time after a renewal. That time is derived from the
-//! replicated *cluster wait*, after which other instances may replace a cluster that does not
-//! renew. A leader sets the cluster wait to its *own wait*. During an outage of the anchor, the
-//! voters that the record *lists* can *extend* a permit (docs/design/outage.md).
-//!
-//! An *invitation* in the record pauses the renewals, so that a new instance can write its
-//! application. To *mark* the record is to begin the replacement of its cluster.
 
 use std::time::Duration;
 
@@ -60,10 +51,9 @@ struct Tenure {
     reported_until: Option<Duration>,
     /// Whether the record lists the voters, and another member has got a vote since.
     has_unlisted_voter: bool,
-    /// The last time at which the record had no *commit*, the position of the latest committed
-    /// entry that its writers have known of. A leader normally learns that it has been deposed from
-    /// the higher term of the commit in the record. A later leader on release 0.7 writes no commit,
-    /// so a record without one leaves that in doubt.
+    /// The last time at which the record had no `commit`. A leader normally learns that it has been
+    /// deposed from the higher term of the commit in the record. A later leader on release 0.7
+    /// writes no commit, so a record without one leaves that in doubt.
     doubted_at: Option<Duration>,
 }
 

@@ -1,8 +1,5 @@
 //! The conditions under which a restarted member starts its node (docs/design/anchor.md,
 //! "Restarts").
-//!
-//! The cluster may have been replaced while the member was down. The member therefore needs either
-//! a successful write of its own, or a quorum that runs without it.
 
 use super::{OVERDUE, Protocol, READING, blank_record, idling::is_idle_by};
 use crate::{

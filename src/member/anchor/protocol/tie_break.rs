@@ -1,18 +1,9 @@
 //! The record's part in a tie-break: the leader's offer, and the claim of a voter that has lost its
 //! partner (docs/design/tie-break.md, "The rules").
 //!
-//! The *record* is the content of the external anchor. A quorum of two voters needs both, so a
-//! voter that has lost its *partner* is in a *tie*. The leader keeps an open *offer* in the record.
-//! A voter in a tie *claims* it by writing its boot nonce there, and the one whose write succeeds
-//! goes on alone. A *mark* in the record begins the replacement of the whole cluster.
-//!
 //! Each offer has at most one winner. A write may contain an existing offer only by copying it from
 //! the record that the write replaces. Every write is a compare-and-set, so such a copy cannot
 //! erase a claim that was made in between.
-//!
-//! In a node's `Status`, `tie` is the offer that the node wants to claim, `synced` has the peers
-//! that keep up with a leader, and `release` is the release to which the whole cluster has
-//! upgraded.
 
 use std::time::Duration;
 

@@ -2,10 +2,6 @@
 //!
 //! Most tests add or change one line of `TEXT` and parse the result. If writing that record gives
 //! `TEXT` again, the parser has ignored the line.
-//!
-//! `Record::new` takes the state, the lineages and the zxid. `wait` is the time without a renewal
-//! after which a new cluster may replace the record. `applicants` has the random nonces of the
-//! processes that ask to join. A record must be smaller than `BYTES_MAX`, which is 16 KiB.
 
 use super::*;
 
@@ -168,8 +164,8 @@ fn a_cluster_is_replaced_only_by_a_record_that_names_it() {
 #[test]
 fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missing() {
     // The line `idle` says that the last voter has stopped serving, and has a wait in seconds and
-    // that voter's id. A *position* says how far a schedule has run, and is the Base64 form of an
-    // 8-byte key and its data. `?` marks it as inexact: the schedule may have run further.
+    // that voter's id. A position is the Base64 form of an 8-byte key and its data. `?` marks it as
+    // inexact: the schedule may have run further.
     let text =
         TEXT.replace("nonce 5", "nonce 5\nidle 3 7") + "\nschedules AAAAAAAAAAFh ?AAAAAAAAAAJi";
     let record = Record::parse(&text, "orders").unwrap();
@@ -184,8 +180,8 @@ fn the_idle_wait_and_the_positions_are_optional_and_damaged_ones_count_as_missin
     }
 }
 
-/// A *position* says how far a schedule has run, and the record has `PLACES` places for them. The
-/// history here is the longest list of predecessors, and a zxid with many digits.
+/// The record has `PLACES` places for positions. The history here is the longest list of
+/// predecessors, and a zxid with many digits.
 #[test]
 fn all_places_fit_beside_a_long_history_and_longer_positions_are_left_out() {
     let mut record = Record::new(State::Running, lineages(&[1; 99]), u64::MAX >> 4);

@@ -1,12 +1,7 @@
 //! The time in the record at which jobs could last run (docs/design/schedules.md, "A lost tree").
 //!
-//! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds. Other
-//! times are seconds of the wall clock, which the tests set independently.
-//!
-//! The recorded time tells a new cluster when the downtime before its founding began. It stands
-//! still during the *startup* of an instance, whose schedules may not have reported that downtime
-//! yet. The startup ends 15 s after the first schedule has started, or after five minutes without
-//! one.
+//! Times other than the argument of `run` are seconds of the wall clock, which the tests set
+//! independently.
 
 use super::*;
 use crate::client::state::services::ScheduleCounts;

@@ -1,14 +1,6 @@
 //! Calls to the anchor that are slow, fail or lose a race.
 //!
-//! Most tests drive a `Register`, which schedules the reads and writes, at explicit times in
-//! seconds. `Register::new` takes the cluster's name and a seed for random values.
-//! `next_call(interval, now)` returns the planned write, or else a read if the last one is
-//! `interval` old. A call times out after 5 s.
-//!
-//! Each read allows one write, which `replace` and `amend` plan. `replace` renews the record, and
-//! `amend` does not. A write *loses a race* if the record has changed since it was read, and then
-//! gets `Replaced(false)`. The *reading* is the latest known content of the anchor, and its
-//! `unrenewed_for` is the time for which the anchor has worked without a renewal.
+//! Most tests drive a `Register` directly, at explicit times in seconds.
 
 use super::{
     super::{record::Invitation, register::Register},
@@ -152,9 +144,9 @@ fn a_foreign_text_is_reported_and_voids_the_earlier_record() {
     assert!(!register.replace(record()));
 }
 
-/// A record with an *invitation* belongs to a cluster that pauses its renewals for the write of a
-/// new instance. Without one, the retries must spread over a read and a write of the cluster, or
-/// they could lose against every renewal.
+/// A record with an invitation belongs to a cluster that pauses its renewals for the write of a new
+/// instance. Without one, the retries must spread over a read and a write of the cluster, or they
+/// could lose against every renewal.
 #[test]
 fn only_an_uninvited_amendment_waits_for_up_to_two_calls_after_a_lost_race() {
     let invitation = Invitation { pause: at(9), nonces: Vec::new() };

@@ -1,16 +1,7 @@
 //! Invitations, with which a cluster pauses its renewals for the write of a new instance
 //! (docs/design/anchor.md, "Invitations").
 //!
-//! A *newcomer* has no data, and *applies* by writing its random nonce to the record. An invitation
-//! has a pause and the nonces of the processes that may apply. Without one, any process may apply.
 //! `NONCE` is the nonce of the tested instance, and 9 that of some other process.
-//!
-//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
-//! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and
-//! its record has that state and a wait in seconds. `voter_with_leader(Some(1))` is the leader.
-//! `under_setting(1)` is a leader with automatic recovery, which serves only on the permit that
-//! each renewal gives it. Before a renewal, the protocol returns `Step::RequestPermit`, and the
-//! node answers with a *request*, which says what to write and how long the permit is to last.
 
 use super::{
     super::record::{Invitation, Offer},
@@ -146,7 +137,7 @@ fn a_process_that_asks_during_a_renewal_is_not_invited_without_a_reserve() {
 
 #[test]
 fn a_newcomer_with_a_slow_call_waits_for_its_name_if_the_cluster_is_known_to_invite() {
-    // A call of more than 500 ms is slow. Invitations and the *offer* for tie-breaks both came with
+    // A call of more than 500 ms is slow. Invitations and the offer for tie-breaks both came with
     // release 0.8, so an offer in the record shows that the cluster invites. A slow newcomer then
     // waits until an invitation names its nonce.
     for (has_offer, milliseconds, applies) in

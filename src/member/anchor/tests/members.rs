@@ -1,18 +1,4 @@
 //! The decisions of an instance whose store has the data of a member.
-//!
-//! A member is *isolated* once it has been without a quorum for longer than an election takes. A
-//! record is *unrelated* if it lists neither the member's cluster nor one of its predecessors. Its
-//! `generations` count the lineages whose data a rescue may use.
-//!
-//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
-//! the last `Step` that the protocol has asked for. `voter_with_leader(leader)` is member 1 of the
-//! cluster `OLD`, at the address `own:1`, so it leads if `leader` is `Some(1)`. `OTHER` is the
-//! lineage of another cluster. `hear_leader(lineage)` lets a peer report a leader of that cluster,
-//! and `request_rescue(false)` starts a rescue that allows no empty tree.
-//!
-//! The record's `renewal` changes with each renewal, and its `nonce` with each write.
-//! An *applicant* is a process that has written its own nonce to the record in order to join.
-//! `NONCE` is that of the tested instance. To *retire* is to stop the node and keep its data.
 
 use super::*;
 use crate::{member::introduction::InstanceStage, namespace::RESTORE_JUMP};
@@ -205,11 +191,10 @@ fn a_founder_starts_above_both_the_recorded_zxid_and_its_own() {
 fn the_last_voter_waits_for_a_successor_before_it_closes_the_cluster() {
     let short = Patience::exactly(Duration::from_secs(8));
     let long = Patience::exactly(Duration::from_secs(100));
-    // The *patience* is the time that a stop may take. By default, the ordinary one is 40 s, and
-    // the longest, which applies if there is a successor, 300 s. `exactly` sets both. The voter
-    // waits for half of the ordinary patience but at most 20 s if there is no successor, for three
-    // quarters of it if one is waiting to join, and for three quarters of the longest if one has
-    // joined.
+    // By default, the ordinary patience is 40 s, and the longest, which applies if there is a
+    // successor, 300 s. `exactly` sets both. The voter waits for half of the ordinary patience but
+    // at most 20 s if there is no successor, for three quarters of it if one is waiting to join,
+    // and for three quarters of the longest if one has joined.
     for (patience, successor, wait) in [
         (Patience::DEFAULT, Successor::Missing, 20),
         (Patience::DEFAULT, Successor::Waiting, 30),

@@ -1,18 +1,9 @@
-//! Decisions of the anchor's protocol that depend on exact sequences of replies.
+//! Decisions of the anchor's protocol that depend on exact sequences of replies
+//! (docs/design/anchor.md).
 //!
 //! A test drives the `Protocol` of one `Instance` in virtual time, where `run(n)` takes `n`
 //! seconds. It plays the node, the peers and the other writers of the anchor by changing the
 //! instance's fields between turns. The submodules add helpers to `Instance`.
-//!
-//! The terms are those of docs/design/anchor.md:
-//!
-//! - The *record* is the content of the anchor, and names a cluster by its *lineage*. A living
-//!   cluster *renews* it every 5 s.
-//! - A *mark* sets its state to `Rescuing`. A new cluster may be *founded* in place of a blank,
-//!   closed or marked record once the record's *wait* has passed, plus a margin for clock drift.
-//! - A *newcomer* has no data, and *applies* by writing its *nonce* to the record.
-//! - A member *retires* by stopping its node, and is then a *survivor* with *kept data*.
-//! - A founder saves its new lineage as its *intent* before it writes the record.
 //!
 //! The cluster's name is `a`. The instance has the address `own:1`, and as a member the id 1. Its
 //! data and the first record both have the zxid 7.

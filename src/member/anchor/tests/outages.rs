@@ -1,18 +1,7 @@
 //! Outages of the anchor in a cluster with automatic recovery (docs/design/outage.md).
 //!
-//! The leader serves on a *permit* from its last renewal, and *hands over* to another voter if it
-//! cannot renew. To outlast an outage, a record has two waits: a long one for any instance, and a
-//! short one for the voters that it *lists*. Those extend the permit by *promising* not to mark the
-//! record within the short wait.
-//!
 //! A test plays the node's part in a renewal: it answers `Step::RequestPermit` by passing
 //! `permit_request()` to the protocol, whose permit lasts 10 s.
-//!
-//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
-//! `n` seconds, and both return the last `Step` that the protocol has asked for.
-//! `under_setting(leader)` is voter 1 of the cluster `OLD`, with a `recover_after` of 20 s
-//! (`RecoveryWait::MIN`). It leads if `leader` is 1, and has no leader if that is 0. `permits`
-//! counts the permits that it has granted to its node.
 
 use super::*;
 use crate::{

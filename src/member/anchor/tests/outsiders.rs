@@ -1,21 +1,4 @@
 //! The decisions of an instance that is not a member: to join a cluster, or to found one.
-//!
-//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
-//! `n` seconds, and both return the last `Step` that the protocol has asked for.
-//! `Instance::new(state, wait)` has the address `own:1` and no node. Its record names the cluster
-//! `OLD` in that state, with the seconds to wait before a new cluster may replace it. `OTHER` is
-//! another lineage, and succeeds `OLD` if the record lists it first. `hear_leader(lineage)` lets a
-//! peer report a leader of that cluster. If `stale_record` is set, reads return that in place of
-//! the record.
-//!
-//! A *newcomer* has no data, and *applies* by writing its nonce, `NONCE`, to the record.
-//! `set_proven_cluster` reports that a member has found that nonce in its own anchor, which proves
-//! that both use the same one.
-//!
-//! A member *retires* by stopping its node, and keeps its data. `keep_data(state)` gives the
-//! instance such data of `OLD`. The state is `Closed` if it was the last member. A founder saves
-//! its new lineage as its *intent* before it writes the record. `set_anchor_files(None, Some(OLD))`
-//! stands for a restart with the intent `OLD`.
 
 use super::*;
 
@@ -132,7 +115,6 @@ fn the_intent_is_saved_with_the_first_write_and_not_before() {
 }
 
 /// If the founder stopped while the record names its founding, later instances would need a rescue.
-/// `Patience` is the time that a stop may take.
 #[test]
 fn a_founder_that_leaves_stops_only_if_no_later_instance_would_wait_for_it() {
     for (state, stops) in [(State::Founding, false), (State::Running, true)] {

@@ -1,14 +1,6 @@
 //! Permits, and the choice of the founder in an automatic recovery (docs/design/recovery.md).
 //!
-//! The *cluster wait*, or *setting*, is the replicated `recover_after`, here 20 s. The leader
-//! serves only on a *permit*, which a renewal gives it for half of that time. Without renewals, any
-//! instance marks the record 5 s before the cluster wait ends, which with the margin for clock
-//! drift is after about 16 s. That *automatic mark* has the remaining 5 s as its wait.
-//!
-//! `Instance` runs the anchor's protocol in virtual time: `run(n)` takes `n` seconds, and returns
-//! the last `Step` that the protocol has asked for. `Instance::new(state, wait)` has no node, and
-//! its record names the cluster `OLD` in that state, with a wait in seconds. `OTHER` is the lineage
-//! of an unrelated cluster. To *retire* is to stop the node and keep its data.
+//! The cluster wait is 20 s here, so a permit lasts 10 s, and a mark is due after about 16 s.
 
 use super::*;
 use crate::{

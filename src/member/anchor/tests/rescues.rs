@@ -1,18 +1,4 @@
 //! The checks and the outcomes of an operator's rescue (docs/design/anchor.md, "Rescue").
-//!
-//! A rescue ignores renewals in its first 5 s and reports of a leader in its first 10 s, because
-//! both can still arrive after the cluster has died. It marks a record that has not been renewed
-//! for 15 s, and then waits 30 s for the old leases. It times out after 40 s without a mark, or
-//! 120 s in all.
-//!
-//! `Instance` runs the anchor's protocol in virtual time, and `run(n)` takes `n` seconds.
-//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` in that state.
-//! The record must stay the same for `wait` seconds before a cluster may be founded in its place.
-//! `OTHER` is another lineage, and succeeds `OLD` if the record lists it first. `Record::new` takes
-//! the state, the lineages and the zxid, which starts at 7 and grows by 2^40 with a founding.
-//! `keep_data` gives the instance the data of `OLD`, kept while the cluster was in the given state.
-//! `hear_leader` lets a peer report that member 2 leads. A record is *vacant* if it is marked,
-//! blank or closed.
 
 use crossbeam_channel::Receiver;
 

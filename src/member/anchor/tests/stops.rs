@@ -1,27 +1,5 @@
 //! The stop of the last instance (docs/design/stopping.md), a slow founder, and the positions of
 //! the schedules in the record.
-//!
-//! The last voter waits for a *successor* to take its tree, within the *patience* of its stop.
-//! Meanwhile it *idles*: its node is suspended, and the record has a short idle wait after which
-//! another instance may found without a mark. A successor that gets a vote is its *partner*. The
-//! patience is the time that a stop may take: 40 s by default, or 300 s for a successor that has
-//! joined. If none comes, the voter *retires*, which stops its node, and *closes* the record. A
-//! partner can go on alone by claiming the record's *offer* for a tie-break. Idling needs the rules
-//! of release 0.8.
-//!
-//! A *position* says how far a schedule has run, and comes from a *survey* of the tree. It is
-//! *exact* only if the schedule cannot have run since, and otherwise *in doubt*.
-//!
-//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
-//! `n` seconds, and both return the last `Step` that the protocol has asked for.
-//! `Instance::new(state, wait)` has no node, and its record names the cluster `OLD` at zxid 7, with
-//! that state and a wait in seconds. `voter_with_leader(leader)` is member 1 of `OLD`, and `OTHER`
-//! is another lineage. `set_suspended(ttl)` is the node's confirmation of `Step::Suspend`, with the
-//! longest TTL of its leases. `is_awaited` is whether a successor needs the process to stay.
-//!
-//! `keep_data` gives an instance without a node the data of `OLD`. `hear` makes a peer report the
-//! given state in every turn, until `peer` is cleared. `founds_within(n)` runs for `n` seconds, and
-//! returns whether the last step was a founding.
 
 use super::*;
 use crate::{

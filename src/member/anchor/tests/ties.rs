@@ -1,14 +1,4 @@
 //! The record's part in a tie-break (docs/design/tie-break.md).
-//!
-//! One of two voters is in a *tie* when it has lost the other, its *partner*. The leader keeps an
-//! open *offer* in the record. A voter in a tie *claims* the offer that its node has confirmed,
-//! `status.tie`, by writing its boot nonce as the winner, and then goes on alone. An offer with a
-//! winner is *spent*. Tie-breaks need the rules of release 0.8.
-//!
-//! `Instance` runs the anchor's protocol in virtual time. `turn()` takes 100 ms and `run(n)` takes
-//! `n` seconds, and both return the last `Step` that the protocol has asked for. The instance is
-//! voter 1 of the cluster `OLD`, so it leads if its `leader` is `Some(1)`. `OTHER` is another
-//! lineage, and `OfferId::MAX` the id of another offer.
 
 use super::*;
 use crate::{

@@ -1,17 +1,4 @@
 //! The addresses that an instance announces for itself, and those that it learns and passes on.
-//!
-//! An instance *claims* a founder address if its probe of that address has reached the instance
-//! itself. Such a probe is the *proof* of the claim. The instance learns its IP addresses from the
-//! field `seen` of responses, which is the source address that the peer saw, and from the local end
-//! of its probes, which is always 10.0.0.9 here.
-//!
-//! `controller()` is that of the running member 1, with the founders `a:1` and `b:1` and the
-//! port 1. `empty(settings)` has no store. `hear`, `hear_itself` and `miss` end a probe of an
-//! address with a peer's response, with the instance's own, or with a failure. `call` delivers a
-//! peer's probe. `member(n, lineage)` is what member `n` at `b:1` says of itself, and `entry(n,
-//! address)` what a peer says of that member. `OWN` is the lineage of the instance's cluster, and
-//! `at(n)` is second `n`. `node_started` takes the member id, the boot counter, the purpose and the
-//! time.
 
 use std::net::SocketAddr;
 

@@ -1,15 +1,4 @@
 //! The controller of an instance with an anchor (docs/design/anchor.md).
-//!
-//! The anchor's *record* replaces the founders. A newcomer *applies* by writing its nonce there,
-//! and a member that finds it answers with `lists_caller`. The leader keeps three voters.
-//!
-//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::anchored(addresses,
-//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
-//! Member 2 leads, unless `leading` makes member 1 the leader. `run(n)` takes turns for `n` seconds
-//! and returns the actions, and `next_change(n)` returns the first membership change within that
-//! time. `call` delivers a peer's probe, and `member(n, lineage)` is what member `n` says of itself
-//! in one. `OWN` is the lineage of the cluster, and `at(n)` is `n` seconds. A member is *synced* if
-//! it responds to the leader and has caught up. `Patience` is the time that a stop may take.
 
 use super::{harness::anchored_settings, *};
 use crate::member::{

@@ -1,19 +1,4 @@
 //! Which peers an instance dials and probes, how often, and when its controller may sleep.
-//!
-//! A learner *parks* another learner: it knows the address, but does not connect until one of them
-//! needs the other. An *idle* controller takes no turns until its next probe is due.
-//!
-//! A healthy member is probed every 10 s. An address without a healthy member is probed every
-//! 1.5 s, or every 300 ms if it is a founder's, where an empty instance might otherwise bootstrap.
-//!
-//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
-//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
-//! The founders are `a:1`, `b:1` and `c:1`. Member 2 leads, unless `leading` makes member 1 the
-//! leader. `turn()` takes 100 ms and `run(n)` takes `n` seconds, and both return the actions.
-//! `hear` and `miss` end a probe with a response or a failure, and `call` and `call_from` deliver a
-//! peer's probe. `member(n, OWN)` is what member `n` of this cluster says of itself, and `entry(n,
-//! address)` what a peer says of that member. A member is *synced* if it responds to the leader and
-//! has caught up.
 
 use super::{harness::probes, *};
 use crate::{

@@ -1,10 +1,4 @@
 //! A controller among scripted peers, which answer its probes at once.
-//!
-//! An `Introduction` is what a process says of itself in a probe. The helpers of the parent module
-//! are used here: `hear` and `miss` end a probe with a response or a failure, `call` delivers a
-//! peer's probe, and `member(n, OWN)` is the introduction of member `n` of this cluster. `id(n)` is
-//! a member id, and `at(n)` is second `n`. A member is *synced* if it responds to the leader and
-//! has caught up.
 
 use super::*;
 use crate::{

@@ -1,16 +1,5 @@
-//! Processes that use the id of a member: its copies, and the member itself after a move.
-//!
-//! A restarted member first *checks* its store: it probes its own former addresses for an original.
-//! A peer that is called under a known id from a new address treats the caller as a *suspect*. The
-//! suspect is a copy if the old address still answers afterwards, and has moved if the old address
-//! is silent.
-//!
-//! The controller is that of member 1, whose process has the nonce 1, and the founders include
-//! `a:1` and `b:1`. `hear` and `miss` end a probe of an address with a response or a failure, and
-//! `call` delivers a peer's probe from 10.0.0.7. `member(n, lineage)` is what member `n` at `b:1`
-//! says of itself in a probe. `OWN` is the lineage of the instance's cluster, and `at(n)` is second
-//! `n`. `store_found` returns whether the node must wait for the check. A `Harness` answers the
-//! probes by itself, and its `run(n)` takes `n` seconds.
+//! Processes that use the id of a member: its copies, and the member itself after a move
+//! (docs/design/instances.md, "Copies").
 
 use std::net::SocketAddr;
 

@@ -1,19 +1,6 @@
 //! The decisions of an instance without data: which cluster it joins, and when it bootstraps one.
 //!
-//! Such an instance trusts only a cluster that it has reached at a configured address, or that it
-//! has belonged to. Once it has *met* any cluster, it saves that fact and never bootstraps. A
-//! member without a lineage runs an old release. Empty founders listen for 3 s before they
-//! bootstrap.
-//!
-//! `empty(settings())` is the controller of such an instance, with the founders `a:1` and `b:1`,
-//! and `controller()` that of the running member 1. `hear` and `hear_itself` end a probe of an
-//! address with a peer's response or with the instance's own, and `call` delivers a peer's probe.
-//! `member(n, lineage)` is what member `n` at `b:1` says of itself, and `entry(n, address)` what a
-//! peer says of that member. `OWN` and `OTHER` are lineages, and `at(n)` is second `n`.
-//! `hear_empty_founders` lets both founders answer as empty, with `a:1` as the instance itself, and
-//! `bootstraps` also takes a turn. `store_absent` takes whether the instance has met a cluster, and
-//! the time from which it may look for one. `node_started` takes the member id, the boot counter,
-//! the purpose and the time.
+//! A member without a lineage runs an old release.
 
 use super::*;
 use crate::member::anchor::Patience;

@@ -1,17 +1,4 @@
 //! The membership changes that a leader requests, and a learner's expectation of them.
-//!
-//! Votes belong to the members at the founder addresses, here `a:1`, `b:1` and `c:1`. A *stand-in*
-//! is a voter at another address, such as `x:1`. A member is *synced* if it responds to the leader
-//! and has caught up.
-//!
-//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
-//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
-//! Member 2 leads, unless `leading` makes member 1 the leader. `run(n)` takes `n` seconds, and
-//! `next_change(n)` returns the first change within that time. `change_finished` reports whether
-//! that change has succeeded. `call` delivers a peer's probe, and `hear` a response. `OWN` is the
-//! lineage of the cluster, and `at(n)` is `n` seconds. `MemberEntry::new(false, None)` is a
-//! learner. `is_idle(None)` is whether the controller may sleep instead of taking its regular
-//! turns.
 
 use super::*;
 use crate::{driver::probes::stopping::Remainder, release::Release};

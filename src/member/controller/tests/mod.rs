@@ -1,24 +1,10 @@
-//! Decisions of the controller that depend on exact sequences of statuses and probes.
+//! Decisions of the controller that depend on exact sequences of statuses and probes
+//! (docs/design/instances.md).
 //!
 //! The tests run one `Controller` without I/O, in virtual time. They either pass it each input by
 //! hand, or use a `Harness`, which answers its probes. The controller is member 1 with the nonce 1.
 //! An address such as `a:1` is a host and a port. `a`, `b` and `c` are founders, and other names
 //! are not. Member 9 is usually a stranger or a newcomer.
-//!
-//! The terms are those of docs/design/instances.md:
-//!
-//! - In a *probe*, two instances exchange *introductions*. `hear` and `miss` end a probe that the
-//!   controller has sent, and `call` delivers one from a peer, the *caller*.
-//! - A *nonce* identifies a process, and a *lineage* one history of a cluster.
-//! - A *successor* is the cluster that has replaced another in a rescue.
-//! - A *copy* runs on a copy of the directory of a member, its *original*. Of two locations of one
-//!   member, that with the higher `boot` is newer.
-//!
-//! `turn(status, links, now)` takes a new status of the node, if there is one, and the state of the
-//! connections. `node_started` takes the member id, the boot counter, the purpose and the time.
-//! `store_absent` takes whether the instance has met a cluster, and the time from which it may look
-//! for one. `Waiting::Voters` names the voters whose absence prevents a quorum, and `succeeded` has
-//! the clusters that the sender's cluster has replaced in a rescue.
 
 mod addresses;
 mod anchors;
@@ -291,8 +277,8 @@ fn bootstraps(controller: &mut Controller, now: Duration) -> bool {
     actions.iter().any(|action| matches!(action, Action::Bootstrap(..)))
 }
 
-/// An *objection* is a sign that a cluster exists already, here a caller that wants to join one.
-/// Empty founders listen for one for 3 s before they bootstrap.
+/// The objection here is a caller that wants to join an existing cluster. Empty founders listen for
+/// one for 3 s before they bootstrap.
 #[test]
 fn an_objection_suspends_a_bootstrap_that_has_begun() {
     let mut controller = Controller::new(settings());

@@ -1,16 +1,4 @@
 //! The repair of a damaged store, and the rescue of a cluster with founders.
-//!
-//! An instance gives up a damaged store only with proof that the cluster works without it. It sends
-//! a random *challenge*, which a member returns after a read has confirmed a quorum.
-//!
-//! A *rescue* starts a new cluster from a survivor's data. It first probes the members for 5 s, and
-//! then waits for the longest TTL so that the old leases expire.
-//!
-//! A `Harness` runs the controller of member 1 among scripted peers. `Harness::new(addresses,
-//! voters)` takes the addresses of the members from id 1 on, and how many of the first are voters.
-//! Member 2 leads at first. `run(n)` takes turns for `n` seconds and returns the actions, and
-//! `call_from` delivers a peer's probe and returns the response. `OWN` is the lineage of the
-//! cluster, `OTHER` that of another, and `at(n)` is `n` seconds.
 
 use crossbeam_channel::Receiver;
 

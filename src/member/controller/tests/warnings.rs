@@ -1,12 +1,6 @@
 //! The warnings about other clusters and about the founders.
 //!
 //! A member of an old release names no lineage, and one with only seeds names no founders.
-//!
-//! A `Harness` runs the controller of member 1 among scripted peers, and `run(n)` takes `n`
-//! seconds. Its constructors take the addresses of the members from id 1 on, and how many of the
-//! first are voters. `hear` delivers the response to a probe of an address, and `call` a peer's own
-//! probe. `member(n, lineage)` is what member `n` says of itself in either. `OWN` is the lineage of
-//! the cluster, and `OTHER` that of another.
 
 use super::*;
 
