@@ -1,8 +1,6 @@
 //! Longer election timeouts while votes take long (docs/design/elections.md, "Slow voters").
 //!
-//! A voter makes its vote durable before it responds. If that takes longer than the election
-//! timeout, every candidate gives up before its votes arrive, and no leader is ever elected. The
-//! timeout is lengthened by not passing some ticks on to raft.
+//! The timeout is lengthened by not passing some ticks on to raft.
 
 /// The additional time that a node without a leader waits in a term. The node replaces this with a
 /// new value whenever it knows a leader.

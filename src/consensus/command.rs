@@ -2,14 +2,6 @@
 //!
 //! raft reports most rejections with one generic error, or not at all. Here each cause has its own
 //! error and is checked before calling raft (L6 in docs/design/raft.md, "Hazards").
-//!
-//! A *barrier* is a write of a term, a vote or a snapshot. While one is in flight, consensus is
-//! *blocked*, and raft must get no input. An *offer* is an entry in the anchor's record, with which
-//! one of two voters may go on alone, and a *confirmation* is a membership entry that names an
-//! offer (see `tie_break`). Ids such as C3 refer to the table of hazards.
-//!
-//! `raw` is raft's state machine. `Consensus::call` runs a closure on it, and returns `None` if
-//! consensus has *ended*, that is, stopped for good after a fault or a panic of raft.
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -346,7 +338,7 @@ impl Consensus {
             return Err(CampaignError::Leads);
         }
         // Excluded are a node that may have lost acknowledged entries, a learner, and a sole voter
-        // whose log ends before the latest commit in the anchor's record (the *floor*).
+        // whose log ends before the floor.
         if !self.may_vote || !self.raw.raft.promotable() || self.is_sole_voter_below_floor() {
             return Err(CampaignError::MayNotVote);
         }

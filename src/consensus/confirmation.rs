@@ -1,10 +1,6 @@
 //! The content of a membership entry: a change, a confirmation for a tie-break, or both
 //! (docs/design/tie-break.md, "The rules").
 //!
-//! In a *tie-break*, one of two voters goes on without the other. It must first win the *offer* in
-//! the anchor's record, with a compare-and-set. A *confirmation* is the log entry that states which
-//! two processes may try that for which offer.
-//!
 //! A confirmation travels in a membership entry because raft then orders it like a change of the
 //! voters: a leader proposes such an entry only after it has applied all earlier ones.
 

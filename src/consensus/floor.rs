@@ -1,5 +1,5 @@
-//! The *floor*: the latest commit that is stored outside the cluster, in the anchor's record. A log
-//! that ends before it must not lead (docs/design/tie-break.md, "Copies and rollbacks").
+//! The floor, below which a log must not lead: the latest commit that the anchor's record names
+//! (docs/design/tie-break.md, "Copies and rollbacks").
 //!
 //! Raft elects only a member that has every committed entry, so this rule prevents no election
 //! between intact stores. It stops copied and rolled-back stores, which describe an earlier

@@ -1,10 +1,9 @@
 //! Additional time for the steps that take a round trip and a sync of the disk
 //! (docs/design/elections.md, "Long links").
 //!
-//! raft limits a vote, a leader's first quorum check and a leadership transfer to an election
-//! timeout, which may be too short for them on a long link. The timeout is a setting of the whole
-//! cluster, and so cannot be raised on one member. Instead, raft's election timer
-//! (`election_elapsed`), which measures all three, is held at zero for a *grace period*.
+//! The election timeout is a setting of the whole cluster, and so cannot be raised on one member.
+//! Instead, raft's election timer (`election_elapsed`), which measures all these steps, is held at
+//! zero for a *grace period*.
 
 use crate::id::NodeId;
 

@@ -1,13 +1,8 @@
 //! Measures in ticks how far a member's log is behind the leader's (docs/design/membership.md,
 //! "Keeping a quorum").
 //!
-//! The number of missing entries is no measure of health. Even a healthy member lacks the entries
-//! of the last round trip and commit, and under load those are many. A member *keeps up* if the
-//! oldest entry that it lacks is younger than a few election timeouts.
-//!
-//! This file also keeps `needed_after`, the log index up to which even the slowest member has all
-//! entries. The leader sends it to its followers, so that they retain the later entries for that
-//! member too (docs/design/snapshots.md, "The log in memory").
+//! This file also keeps `needed_after`, the index after which the slowest member lacks entries
+//! (docs/design/snapshots.md, "The log in memory").
 
 use std::collections::VecDeque;
 

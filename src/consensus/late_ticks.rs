@@ -1,8 +1,4 @@
 //! Elections on a loop that misses ticks (docs/design/elections.md, "Slow loops").
-//!
-//! raft counts time in ticks, so a busy loop that ticks late would stretch every timeout. A leader
-//! makes up for missed ticks by sending its heartbeats at once. A follower adds them to its
-//! election timer, but only once it is sure that the leader was silent during that time.
 
 use super::{Consensus, RaftRole};
 use crate::mutant::Mutant;

@@ -1,9 +1,5 @@
-//! Cluster membership and single-server changes, evaluated deterministically on every member.
-//!
-//! A change is checked before it is proposed, and again when it is applied, against the membership
-//! that results from the log. Only the second check is authoritative. Each change affects one
-//! member. Joint consensus is not used, because raft-rs may never leave a joint configuration if
-//! the leader steps down during the change.
+//! Cluster membership and single-server changes, evaluated deterministically on every member
+//! (docs/design/membership.md, "The path of a change").
 
 use bytes::Bytes;
 use prost::Message as _;

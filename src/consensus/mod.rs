@@ -1,17 +1,15 @@
-//! A sans-IO wrapper that isolates raft-rs from the rest of the crate.
+//! A sans-IO wrapper that isolates raft-rs from the rest of the crate (docs/design/raft.md).
 //!
 //! **Feed in messages and ticks, drain until there is no output, and persist each write in order.**
 //!
-//! This is the only module that uses `raft::`. raft 0.7 trusts its peers, its caller and its
-//! storage. This module validates all peer input, and meets the requirements on caller and storage
-//! listed in docs/design/raft.md, "Hazards". It must not depend on znodes, sessions, stores, frames
-//! or time. Ids such as C3 or H20 in the comments refer to the rows of the table in that section.
+//! This module must not depend on znodes, sessions, stores, frames or time. Ids such as C3 or H20
+//! in its comments refer to the rows of docs/design/raft.md, "Hazards".
 //!
 //! In all files of this module:
 //!
 //! - "raft" is the library, and "the node" is the member that runs this instance of it.
-//! - A *barrier* is a write of a term, a vote or a snapshot. The node is *blocked* until that write
-//!   is durable.
+//! - The barriers are the writes of a term, a vote or a snapshot
+//!   (docs/design/run-loop.md, "Writes behind the loop").
 //! - A node has a *truncated tail* if recovery has cut damaged entries from the end of its log. It
 //!   may have acknowledged those entries.
 //! - `tick_*` methods run once per tick, `note_*` methods inspect a valid message before raft does,
@@ -137,8 +135,7 @@ pub(crate) struct Consensus {
     log_ends: LogEnds,
     /// The reduced limits on appends in flight, for peers that have lost one.
     windows: Windows,
-    /// The large probes that must not be repeated yet. A probe is the append by which a leader
-    /// searches for the index at which a peer's log matches its own.
+    /// The large probes of peers' logs that must not be repeated yet.
     recent_probes: RecentProbes,
     /// The peers whose links have recently lost many pieces of a split frame. They get fewer
     /// appends.

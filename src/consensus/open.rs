@@ -2,10 +2,6 @@
 //!
 //! raft assumes that its initial state is durable (H5 in docs/design/raft.md, "Hazards"), so the
 //! log must have been synced during recovery. raft also panics if that state is inconsistent (C1).
-//!
-//! The *tail* is the part of the log that is kept in memory. The *hard state* is the term, the vote
-//! and the commit index. Terms and indexes must be below `NUMBER_END`, so that raft's arithmetic
-//! cannot overflow.
 
 use raft::ReadOnlyOption;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};

@@ -2,13 +2,7 @@
 //! a crash (docs/design/run-loop.md, "The contract").
 //!
 //! Each of raft's `Ready`s becomes a [`RaftBatch`]. Messages that depend on the batch's write are
-//! held back, and [`Consensus::persisted`] returns them once that write is durable. A write of a
-//! term, a vote or a snapshot is a barrier: raft gets no input until it is durable.
-//!
-//! Consensus is *blocked* while a barrier is in flight. `Consensus::call` runs a closure on raft's
-//! state machine, and returns `None` if consensus has *ended*, that is, stopped for good after a
-//! fault or a panic of raft. A snapshot is *staged* once its data is on disk, before raft learns of
-//! it.
+//! held back, and [`Consensus::persisted`] returns them once that write is durable.
 
 use std::mem;
 

@@ -1,10 +1,5 @@
 //! Limits the copies of a large append to a peer that is being probed (docs/design/raft.md, "Lost
 //! appends").
-//!
-//! A probe is the single append that a leader sends while it searches for the index at which a
-//! peer's log matches its own. raft repeats the probe for every response to a heartbeat. Heartbeats
-//! queue behind a large append, so their responses arrive in a burst, and the copies would occupy
-//! the link many times as long as the original.
 
 use raft::{
     ProgressState,

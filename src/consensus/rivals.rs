@@ -1,8 +1,6 @@
 //! Keeps voters from campaigning at the same time (docs/design/elections.md, "Split votes").
 //!
-//! raft grants pre-votes to any number of candidates, so voters that start within a round trip of
-//! each other all become candidates. On a long link, randomized timeouts rarely keep them that far
-//! apart.
+//! On a long link, randomized timeouts rarely keep two campaigns a round trip apart.
 
 use std::collections::BTreeSet;
 

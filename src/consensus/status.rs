@@ -1,8 +1,4 @@
 //! Read-only accessors for the consensus state.
-//!
-//! A *barrier* is a write of a term, a vote or a snapshot, and raft gets no input until it is
-//! durable. The *tail* is the end of the log, which is kept in memory. A snapshot is *staged* once
-//! its data is on disk, before raft learns of it.
 
 use std::fmt;
 

@@ -1,10 +1,5 @@
 //! Early elections after the connection from the leader has closed (docs/design/elections.md, "A
 //! closed connection").
-//!
-//! A closed connection suggests that the leader's process has died. A follower with this
-//! *suspicion* does not wait for its election timeout. The remaining voters, the *successors*,
-//! campaign one after another, in the order of their ids. Each campaign starts with a pre-vote, so
-//! a false suspicion on a minority does not depose the leader.
 
 use raft::eraftpb::MessageType;
 

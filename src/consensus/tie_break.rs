@@ -1,25 +1,11 @@
 //! The rules by which one of two voters goes on alone (docs/design/tie-break.md, "The rules").
 //!
-//! Two voters both have every committed entry, so either may continue without the other, its
-//! *partner*, provided that the partner does not do the same. The steps are:
+//! This file decides which process may use a win, and when. The code that runs the node claims the
+//! offer, and reports a win here. The winner *overrules* its partner: it tells raft that the
+//! partner is a learner, and elects itself. It then commits the partner's demotion.
 //!
-//! - The leader keeps an *offer*, a random number, in the anchor's record. It commits a
-//!   *confirmation*, a membership entry that names the offer and the processes of both voters. The
-//!   confirmation is *in force* on a member from when that member applies it, until the next
-//!   confirmation or change of the voters.
-//! - A named process that has lost its partner *claims* the offer with a compare-and-set on the
-//!   record, so at most one process *wins* it. The code that runs the node makes that write, and
-//!   reports a win here.
-//! - The winner *overrules* its partner: it tells raft that the partner is a learner, and elects
-//!   itself. It then commits the partner's demotion.
-//!
-//! This file decides which process may use a win, and when. No rule here depends on time, so a
-//! wrong suspicion only demotes a healthy voter.
-//!
-//! None of this state is saved. A confirmation names processes, so it is void after a restart.
-//!
-//! A *process* is one run of a member, which its random *boot nonce* identifies. `raw` is raft's
-//! state machine, and `Consensus::call` runs a closure on it.
+//! None of this state is saved. No rule here depends on time, so a wrong suspicion only demotes a
+//! healthy voter.
 
 use bytes::Bytes;
 use raft::{

@@ -1,9 +1,8 @@
 //! Deterministic election timeouts, which make runs reproducible (H20 in
 //! docs/design/raft.md, "Hazards").
 //!
-//! raft-rs takes its timeouts from the thread-local random generator, so the consensus module
-//! overwrites them after every call. Within a term, the timeouts of different ids are spread apart,
-//! because voters that time out together split the vote.
+//! Within a term, the timeouts of different ids are spread apart, because voters that time out
+//! together split the vote.
 
 /// Returns the election timeout in ticks for `id` in `term` and `role`, in the range `election..2 *
 /// election`. `election` is the configured timeout in ticks, and `role` is the number of raft's

@@ -1,13 +1,10 @@
 //! Validation of peer messages before they reach raft (docs/design/raft.md, "Hazards").
 //!
-//! raft 0.7 trusts its input: some messages make it panic, and others make it violate safety.
 //! `validate` is a pure, total function of the local state and the message. The frame's checksum,
 //! cluster, sender and receiver have already been checked by `wire` and `node`.
 //!
-//! Ids such as H1 or P5 refer to the rows of the table of hazards. A node has a *truncated tail* if
-//! recovery has cut damaged entries, which it may have acknowledged, from the end of its log. In a
-//! message, `index` and `log_term` name the entry before those of an append, or the last entry of a
-//! candidate.
+//! In a message, `index` and `log_term` name the entry before those of an append, or the last entry
+//! of a candidate.
 
 use raft::eraftpb::MessageType;
 

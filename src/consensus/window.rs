@@ -1,9 +1,5 @@
 //! The number of appends in flight to a peer that has lost one (docs/design/raft.md, "Lost
 //! appends").
-//!
-//! After a loss, raft refills its whole append window at once. A transport with a short queue drops
-//! most of that burst, so the peer would never catch up under load. The window is therefore reduced
-//! after a loss and grows again with each acknowledgement, as TCP's congestion window does.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +26,7 @@ pub(super) struct AppendWindow {
 }
 
 impl Consensus {
-    /// Sets the *congested* peers. A frame that exceeds the size limit of the transport is split
-    /// into pieces, and the links to these peers have recently lost many pieces of one.
+    /// Sets the peers whose links are congested.
     pub(crate) fn set_congested(&mut self, peers: BTreeSet<NodeId>) {
         self.congested = peers;
     }

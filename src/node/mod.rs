@@ -40,15 +40,7 @@
 //! [`recipes`] has a lock and an election that run on such a loop.
 
 // This file has the fields of `Node` and its simplest methods. Each submodule adds the methods of
-// one concern. They share these terms:
-//
-// - A *bare* node runs on the application's own loop, and a *hosted* one inside a `Host`.
-// - A *drain* is the series of calls of `Node::ready` until it returns `None`.
-// - A *boot* is one opening of the member's store.
-// - A *flow* is a group of requests that gets one fair share of the node's capacity: those of a
-//   session, or the sessionless ones of one sender.
-// - A member is *quarantined* while its state is known to differ from that of most voters. It then
-//   neither votes nor serves, until it has received the state of a peer.
+// one concern.
 
 mod admission;
 mod cluster;

@@ -1,7 +1,4 @@
 //! The claims that an endpoint tracks for their holders (docs/design/claims.md).
-//!
-//! An endpoint is the node or the link that serves a client. It reports the removal of a claim
-//! before any later renewal of the session, so that a renewal never extends a lock that is gone.
 
 #![cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only hosted recipes have claims"))]
 

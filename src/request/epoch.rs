@@ -1,10 +1,4 @@
 //! The two parts of an attachment's epoch (docs/design/remote.md, rule 6).
-//!
-//! Each attachment of a session needs a higher epoch than the previous one, which it then ends.
-//!
-//! The upper part identifies the *holder*, which is the client that uses the session. The lower
-//! part counts a remote holder's attempts to attach, as after a failover. Such an attempt leaves
-//! the upper part unchanged, so it cannot take the session back from a later holder.
 
 /// Returns the upper part of an epoch.
 pub(crate) fn holder(epoch: u64) -> u64 {

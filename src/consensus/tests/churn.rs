@@ -2,12 +2,7 @@
 //! truncated log tails and snapshot transfers. Members must never disagree, and the cluster must
 //! make progress once the faults end.
 //!
-//! A `Cluster` has members with disks in memory. Its `cut` has the links that drop all messages,
-//! and `needed` the snapshot transfers that leaders have requested. `persist` completes a number of
-//! a member's pending writes. `draw.below(n)` is a random number from 0 to `n - 1`.
-//!
-//! A member whose *tail is cut* has lost its last entry in a crash. It may have acknowledged that
-//! entry, so it must not vote until it has caught up.
+//! A member whose tail is cut has lost its last entry in a crash.
 
 use testkit::length;
 

@@ -1,14 +1,4 @@
 //! The limits and errors of the node's commands, and a node that has stopped.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. The messages are
-//! `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`.
-//!
-//! A read is identified by a *context* of 16 bytes, which may be used only once. A *hazard* is a
-//! way in which raft-rs misbehaves (docs/design/raft.md, "Hazards").
 
 use testkit::log::LogCapture;
 

@@ -1,23 +1,7 @@
 //! Hazards C: the contract between raft-rs and its caller, and the wrapper's rules for writes,
 //! reads and snapshots.
 //!
-//! A *barrier* is a write of a term, a vote or a snapshot. Terms, indexes and ids must be below
-//! 2^62. The arguments of `HardState::new` are the term, the vote and the commit index. A barrier
-//! is *out* until `persisted` is called. A snapshot is *staged* once its data has arrived.
-//! A *hazard* is a way in which raft-rs panics or misbehaves. docs/design/raft.md lists them, and
-//! docs/design/storage.md the storage rules.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. `founding(voters, learners)` is a log
-//! with only a snapshot at index 1 in term 1, and `nothing` an empty one.
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. A snapshot is `meta(index, term, voters, learners)`, and
-//! `expect_snapshot` takes the index and the term of one whose data has arrived. In a `Cluster`,
-//! the first leader has term 2 and an empty entry at index 2, `cut` has the links that drop
-//! messages, and `settle` delivers all others.
+//! The arguments of `HardState::new` are the term, the vote and the commit index.
 
 use super::*;
 

@@ -1,16 +1,4 @@
-//! The timing of elections and leadership transfers (docs/design/elections.md). The election
-//! timeout is 10 ticks.
-//!
-//! A node's actual timeout is randomized between 10 and 20 ticks. *Backoff* lengthens a candidacy
-//! after a vote has arrived too late to count. A voter *gives way* to a rival that requests its
-//! pre-vote, by restarting its own timer.
-//!
-//! `follower` is node 1 of the voters 1 to 3, which follows node 2 in term 2. `candidate` requests
-//! votes in term 3, and `leader` leads in that term. `founding(voters, learners)` is a log that
-//! ends at index 1 in term 1. `flush` drains a node and persists its writes. The messages are
-//! `message(kind, term)`, `heartbeat(term, commit)`,
-//! `vote_request(kind, term, last index, last term)` and
-//! `append(term, (previous index, previous term), commit, entries)`.
+//! The timing of elections and leadership transfers (docs/design/elections.md).
 
 use super::*;
 

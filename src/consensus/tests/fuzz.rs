@@ -1,11 +1,6 @@
 //! Random and mutated messages in every role, and runs on a network with loss and delay.
 //!
 //! All runs have fixed seeds. A panic counts as a failure even if `Consensus` catches it.
-//!
-//! `follower`, `pre_candidate`, `candidate` and `leader` return node 1 of the voters 1 to 3 in that
-//! role. `flush` drains a node and persists its writes. `draw.below(n)` is a random number from 0
-//! to `n - 1`. Terms and indexes must be below 2^62. A snapshot is *staged* once its data has
-//! arrived, which `expect_snapshot` reports.
 
 use std::{cell::Cell, sync::Once};
 

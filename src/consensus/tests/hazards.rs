@@ -1,19 +1,4 @@
 //! The hazards whose ids begin with H: cases in which raft-rs misbehaves without a panic.
-//!
-//! docs/design/raft.md lists the hazards by their ids. A read is identified by its *context* of 16
-//! bytes, which heartbeats and their responses carry.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
-//! their way from follower to leader, in the terms 2 and 3. `founding(voters, learners)` is a log
-//! with only a snapshot at index 1 in term 1, and `nothing` an empty one.
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
-//! the candidate's last entry. A snapshot is `meta(index, term, voters, learners)`, and
-//! `expect_snapshot` takes the index and the term of one whose data has arrived.
 
 use super::*;
 

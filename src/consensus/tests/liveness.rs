@@ -1,22 +1,4 @@
 //! Hazards L: loss of liveness. Also tests the membership from joining to removal.
-//!
-//! docs/design/raft.md lists the hazards by their ids. A *probe* is the single append that raft
-//! sends to a peer whose position it does not know, and repeats for each heartbeat response.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. The election timeout is 10 ticks, and
-//! a heartbeat is sent every 2.
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. A snapshot is `meta(index, term, voters, learners)`, and
-//! `expect_snapshot` takes the index and the term of one whose data has arrived.
-//!
-//! `Cluster::new` takes the voters and the learners. `settle` delivers all messages, and
-//! `tick_all(n)` does so after each of `n` ticks. `isolate` cuts a member off until `cut` is
-//! cleared. `needed` has the snapshots that leaders have requested, as (leader, receiver,
-//! metadata), and `stage` transfers the data of one.
 
 use super::*;
 

@@ -1,17 +1,15 @@
 //! Tests of `Consensus`, the wrapper around raft-rs, and the fixtures that they share.
 //!
-//! A *hazard* is a way in which raft-rs panics or misbehaves. "Hazard C3" and the like refer to
-//! docs/design/raft.md, "Hazards", and "Storage rule" to docs/design/storage.md, "Rules".
+//! "Hazard C3" and the like refer to docs/design/raft.md, "Hazards", and "Storage rule" to
+//! docs/design/storage.md, "Rules".
 //!
 //! Many tests take node 1 in one role (`follower`, `pre_candidate`, `candidate` or `leader`), and
 //! feed it handmade messages from the members 2 and 3. Others use a small in-memory `Cluster`. A
 //! founder starts with a snapshot at index 1 in term 1, so its first entry has index 2, and the
-//! first leader has term 2. Each new leader appends an empty entry. The election timeout is 10
-//! ticks.
+//! first leader has term 2. Each new leader appends an empty entry. A heartbeat is sent every 2
+//! ticks, and the election timeout is randomized between 10 and 20.
 //!
-//! A *barrier* is a write of a term, a vote or a snapshot, during which the node takes no input. It
-//! is *out* until `persisted` is called, which returns the messages that were held for the write. A
-//! snapshot is *staged* once its data has arrived, which happens outside raft.
+//! A write is *out* until `persisted` is called, which returns the messages that were held for it.
 
 mod churn;
 mod commands;

@@ -1,18 +1,5 @@
 //! Hazards P: peer input on which raft 0.7 panics. Validation must reject it first; `Panicked`
 //! would mean that only the final `catch_unwind` stopped it.
-//!
-//! docs/design/raft.md lists the hazards by their ids. Terms and indexes must be below 2^62.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
-//! their way from follower to leader, in the terms 2 and 3.
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
-//! the candidate's last entry. A snapshot is `meta(index, term, voters, learners)`, and
-//! `expect_snapshot` takes the index and the term of one whose data has arrived.
 
 use super::*;
 

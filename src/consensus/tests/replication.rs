@@ -1,17 +1,8 @@
 //! The leader's view of its peers: windows of appends (docs/design/raft.md, "Lost appends"), lag,
 //! and the promises in their messages.
 //!
-//! A *window* is the number of appends that may be unacknowledged, at most 16 here. A peer *keeps
-//! up* if it lacks only recent entries. A *promise* is the term, the vote and the last index that a
-//! message shows its sender to have on disk.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. Only member 2 has responded to that
-//! leader. The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
-//! the candidate's last entry.
+//! A window has at most 16 appends here. Only member 2 has responded to the `leader` of the
+//! fixtures.
 
 use super::*;
 use crate::wire::DurablePromise;

@@ -1,15 +1,5 @@
 //! The validation of each field of a message before raft-rs sees it, in the tests whose names begin
 //! with `v_`.
-//!
-//! `follower` is node 1 of the voters 1 to 3. It follows node 2 in term 2, and has the entries 2 to
-//! 5, committed up to 4. `leader` is that node as the leader of term 3, with its own empty entry 6
-//! committed. `flush` drains a node and persists its writes. `pre_candidate` and `candidate` are on
-//! their way from follower to leader, in the terms 2 and 3.
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
-//! the candidate's last entry. `meta` describes a snapshot.
 
 use super::*;
 

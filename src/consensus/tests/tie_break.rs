@@ -1,14 +1,5 @@
-//! The cases of a tie-break that need an exact order of messages. `sim::anchored::ties` has a model
-//! with random ones.
-//!
-//! Each of two voters is the other's *partner*. The leader commits a *confirmation* of an *offer*,
-//! a number in the anchor's record. A voter that has lost its partner may *claim* the offer, and
-//! the one that *wins* it goes on alone (docs/design/tie-break.md, "The rules"). A process is named
-//! by its member id and its boot nonce, which are equal here.
-//!
-//! `Cluster::new` takes the voters and the learners. `cut` has the links that drop messages, as
-//! (sender, receiver), and `settle` delivers all others. `flush` drains a node and persists its
-//! writes. `break_tie` makes a winner the leader, and returns the partner that it goes on without.
+//! The cases of a tie-break that need an exact order of messages (docs/design/tie-break.md, "The
+//! rules"). `sim::anchored::ties` has a model with random ones.
 
 use super::*;
 

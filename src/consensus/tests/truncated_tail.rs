@@ -1,15 +1,5 @@
-//! A node whose recovery has truncated entries that it may have acknowledged.
-//!
-//! Such a node may not vote until it has a durable commit of a term after its *opening term*, the
-//! one in which it started. Before that, the old leader may still count an acknowledgement that the
-//! node has lost. "Storage rule S5" is in docs/design/storage.md, "Rules".
-//!
-//! The messages are `message(kind, term)`, `heartbeat(term, commit)` and
-//! `append(term, (previous index, previous term), commit, entries)`, with `entry(index, term)` or
-//! `entries(first, last, term)`. `vote_request` takes a kind, a term, and the index and the term of
-//! the candidate's last entry. `flush` drains a node and persists its writes, and `persisted`
-//! completes only the oldest write. A *barrier* is a write of a term, a vote or a snapshot, during
-//! which the node takes no input.
+//! A node whose recovery has truncated entries that it may have acknowledged (rule S5 in
+//! docs/design/storage.md, "Rules").
 
 use super::*;
 

@@ -1,7 +1,5 @@
 //! The rule for starting a cluster (docs/design/identity.md, "The bootstrap check").
 //!
-//! Its *approval* is the permission to bootstrap.
-//!
 //! Invariant: there is no approval until every founder has answered as exactly one empty process,
 //! and none while a known process reports a cluster's data or other founders. Asserted in `decide`.
 //!
@@ -11,15 +9,7 @@
 //! in their probes.
 //!
 //! An *answer* is the response of a process that the owner has asked. A *contact* is a report from
-//! any process, asked or not. An *objection* is a report other than `ReportedState::Empty`. It
-//! delays the bootstrap for one *listening period*, except that `ReportedState::Data` forbids the
-//! bootstrap for good unless this is a restore.
-//!
-//! Each founder has a *name* in the configuration, which can resolve to several addresses. A
-//! process is *empty* if it has no data of a cluster. All times are durations since a start that
-//! the owner chooses.
-//!
-//! The `Mutant` conditions are deliberate bugs that only tests enable.
+//! any process, asked or not. All times are durations since a start that the owner chooses.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

@@ -1,15 +1,8 @@
 //! The clusters that an empty server may join (docs/design/identity.md, "Callers").
 //!
-//! A server is a process with a fixed number. One that *heals* (`Config::heals`) takes a new member
-//! id after it has lost its store, and *applies* to a cluster by itself: it says in a probe that it
-//! waits to be added. Its address may have belonged to a server of another cluster with the same
-//! number, so it does not apply merely because of a *call*, a frame that it has not asked for. The
-//! server must have *reached* the cluster: a member of that cluster has answered a probe at an
-//! address from the server's own configuration.
-//!
-//! A *probe* is a frame that names the sender's cluster by its lineage, and asks for that of the
-//! receiver. The lineage is `Lineage::NONE` if the sender is *empty*: it has no data of a cluster.
-//! A `Hello` lists its sender's *pins*, the stores that it has recorded for its peers.
+//! The address of a self-healing server may have belonged to a server of another cluster. The
+//! server therefore asks to join only a cluster that it has *reached*: a member of that cluster has
+//! answered a probe at an address from the server's own configuration.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -1,15 +1,5 @@
 //! Comparison of the cluster with the members in the configuration (docs/design/identity.md,
 //! "Configured peers").
-//!
-//! A leader or sole voter probes each configured peer that is not a member. A *probe* carries the
-//! sender's lineage, which identifies its *history*, and asks for that of the receiver. The
-//! response shows whether the peer is an *applicant*, which is empty and waits to be added, or
-//! belongs to a second cluster, which is a *conflict*. A *predecessor* is the lineage of a cluster
-//! from whose backup this one was restored.
-//!
-//! With `Config::id_modulus`, each process is a *server* with a fixed number, which takes a new
-//! member id when it loses its store (see `numbered`). The *owner* of a node is the `Member` that
-//! runs it.
 
 use std::{collections::BTreeSet, fmt};
 

@@ -1,9 +1,4 @@
 //! The facts about the rest of the node on which the admission of peers depends.
-//!
-//! Here, a *probe* is not the probe of a `Member`, but a `PeerProbe`: a frame with the lineage of
-//! its sender, which identifies the history of its cluster. With `Config::id_modulus`, each process
-//! is a numbered *server*, and all member ids that are equal modulo `id_modulus` belong to one
-//! server (see `numbered`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

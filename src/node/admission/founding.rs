@@ -1,21 +1,8 @@
 //! The node's side of the bootstrap check (docs/design/identity.md, "The bootstrap check").
 //!
-//! A *founder* is configured to bootstrap a new cluster with the other founders. Until it has done
-//! so, it probes every member that it knows of, and passes the answers and all other contacts to
-//! the [`BootstrapCheck`]. It agrees to a bootstrap only while the check gives it an *approval*.
-//! The agreement itself is in `identity::founding`.
-//!
-//! A process is *empty* if it has no data of a cluster. Its probes then have `Lineage::NONE`. It
-//! has *met* a cluster once a process with data has contacted it, and can only join from then on. A
-//! *presence* is a probe that a transport exchanges by itself, with every address of a member's
-//! name. The *owner* of a node is the `Member` that runs it. A *pin* is the store that a member has
-//! recorded for a peer. A numbered *server* keeps its number when it takes a new member id, and
-//! *heals* if it does so by itself after losing its store.
-//!
-//! Founders normally *listen* for an existing cluster for a few seconds. The option `found_at_once`
-//! skips that search, and `never_found` forbids a bootstrap. A founder that restores a backup
-//! does not wait for another cluster that has no leader, because that may be the remainder of the
-//! cluster that the restore replaces. The restore then *supersedes* that cluster.
+//! Until a founder has bootstrapped its cluster, it probes every member that it knows of, and
+//! passes the answers and all other contacts to the [`BootstrapCheck`]. It agrees to a bootstrap
+//! only while the check gives it an approval. The agreement itself is in `identity::founding`.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 
@@ -390,10 +377,9 @@ impl Admission {
         self.log_new_objection(cx.config, previous_wait.as_ref());
 
         if !cx.config.found_at_once {
-            // A peer *confirms* that it has seen this founder agree to the bootstrap. The peer may
-            // have done so long before this founder has finished listening, and have met a cluster
-            // since. A confirmation therefore counts only while the peer keeps sending.
-            // `found_at_once` skips the listening, and so leaves no such gap.
+            // A peer may have confirmed long before this founder has finished listening, and have
+            // met a cluster since. A confirmation therefore counts only while the peer keeps
+            // sending. `found_at_once` skips the listening, and so leaves no such gap.
             for founder in self.identity.awaited_founders() {
                 if !cx.is_responsive(founder) {
                     self.identity.withdraw_confirmation(founder);

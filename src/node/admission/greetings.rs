@@ -1,9 +1,7 @@
 //! The exchange of `Hello` messages (docs/design/identity.md, "Greetings").
 //!
-//! A *boot* is one run of a member on its store, and a *pin* is the store and boot that a member
-//! has durably recorded for a peer. A `Hello` describes the sender's boot and lists its pins. Peers
-//! need it to accept a new boot, founders use it to agree on the bootstrap, and it tells an empty
-//! process that a cluster exists.
+//! Peers need a `Hello` to accept a new boot, founders use it to agree on the bootstrap, and it
+//! tells an empty process that a cluster exists.
 
 use std::collections::BTreeSet;
 

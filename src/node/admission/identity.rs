@@ -1,22 +1,8 @@
-//! Verification of the identity of members and their stores (docs/design/identity.md).
+//! Verification of the identity of members and their stores (docs/design/identity.md, "Stores" and
+//! "Greetings").
 //!
-//! A *boot* is one run of a member on its store, with a counter and a random nonce. An
-//! *incarnation* is a store together with one of its boots. A boot *descends* from the earlier
-//! boots of which its store has a pin.
-//!
-//! Each member durably records (*pins*) the store and latest boot of every peer. A different store
-//! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
-//! not descend from the known boots, or lacks a term, vote or entry that an earlier boot has
-//! confirmed (a [`DurablePromise`]). The `Hello` message carries the data for both checks, so peers
-//! ignore a new boot until they receive it. These pins are local. The store that the leader records
-//! for a member in the log takes precedence over them.
-//!
-//! A founder does not participate in Raft until it has seen that all founders have durably pinned
-//! each other (`founding`).
-//!
-//! The pins and a few flags about this store are kept in the *local record*. The node takes the
-//! local record when it has changed, and reports when the write is durable. Most changes need a
-//! *barrier*: the node does nothing else until that write is durable.
+//! The pins and a few flags about this store make up the local record. The node takes the local
+//! record when it has changed, and reports when the write is durable. Most changes need a barrier.
 
 mod founding;
 
@@ -561,7 +547,8 @@ impl StoreIdentity {
         self.pinned_store(id) == Some(store) || self.introduced_stores.get(&id) == Some(&store)
     }
 
-    /// Checks that a new boot descends from all known boots, and has kept their promises.
+    /// Checks that a new boot descends from all known boots, which means that its store has
+    /// recorded them, and has kept their promises.
     fn check_new_boot(
         &mut self,
         from: NodeId,

@@ -6,23 +6,8 @@
 //! on each frame, [`Action`]s that the node carries out in order, and the local record, which the
 //! node persists. `node::cluster::admitting` connects the admission to the node.
 //!
-//! These words are used in all of its files:
-//!
-//! | word | meaning |
-//! |---|---|
-//! | boot | One run of a member on its store. It has a counter and a random nonce. |
-//! | incarnation | A store together with one of its boots. |
-//! | pin | The incarnation that this member has durably recorded for a peer. |
-//! | local record | The durable state of the admission: the pins and a few flags. |
-//! | barrier | A write during which the node does nothing else. |
-//! | founder | A member that is configured to bootstrap a new cluster with the other founders. |
-//! | empty | Without the state of a cluster: a founder before its bootstrap, or a joiner. |
-//! | joiner | A member that waits to be added to a cluster, and for its first snapshot. |
-//! | probe | A `PeerProbe`, with which any two processes exchange their lineages. |
-//! | server | A process with a fixed number. It *heals* a lost store under a new member id. |
-//!
-//! These pins are local to each member. The leader also pins each member's store in the log
-//! (`Command::PinStore`), which is replicated.
+//! A member without the state of a cluster is either a founder before its bootstrap, or a *joiner*,
+//! which waits to be added to a cluster and for its first snapshot.
 //!
 //! Start reading at `verdict`, which applies the rules of the other files to one frame:
 //!

@@ -1,17 +1,8 @@
 //! The replacement of the member id of a numbered server (docs/design/identity.md, "Servers that
 //! lose their store").
 //!
-//! A *server* is a process with a fixed number, which is its member id modulo `Config::id_modulus`.
-//! A server that has lost its store keeps its number, and takes a new member id. It answers a frame
-//! for another of its ids with a *probe*, a frame that describes its sender, from which the leader
-//! learns the current id. The leader adds that id as a learner, and promotes it if the server
-//! should vote.
-//!
-//! Those changes are made by *the policy* in `driver::numbered`, which runs if `Config::heals` is
-//! set. This file supplies its facts. An *address* is the name that the transport has for a member:
-//! its server's number or its id. An *observer* is a server that is meant to stay a learner, and an
-//! *applicant* is an empty server that waits to be added. A transport is *numbered* if its
-//! addresses are the servers' numbers. A process is *empty* if it has no data of a cluster.
+//! The policy in `driver::numbered` changes the membership, if `Config::heals` is set. This file
+//! supplies its facts: the id under which each server answers now, and the learners to promote.
 
 use std::collections::BTreeSet;
 
@@ -201,8 +192,7 @@ impl Context<'_> {
     /// Returns `true` if an operator has added the server of `id` as an observer, although a
     /// configuration may list it as a voter.
     pub(in crate::node) fn was_added_as_observer(&self, id: NodeId) -> bool {
-        // Such a server is first added under a *marker*, a special id that is derived from its
-        // number. Its real id later replaces the marker, which stays among the removed ids for
+        // The server's real id later replaces its marker, which stays among the removed ids for
         // good.
         let marker = self.config.id_modulus.and_then(|modulus| observer_marker(id, modulus));
         marker.is_some_and(|marker| {

@@ -1,17 +1,9 @@
 //! Contact with other clusters of the same name (docs/design/identity.md, "Two clusters with one
 //! name").
 //!
-//! A frame names its cluster only by an id that is derived from the name. A restored cluster, a
-//! copy of this cluster's volumes or the cluster of another environment may have the same name and
-//! the same member ids. Only their lineages tell them apart. A *probe* carries the sender's lineage
-//! and asks for that of the receiver, so a member probes an unknown sender before it follows that
+//! A frame names its cluster only by an id that is derived from the name, so only their lineages
+//! tell two such clusters apart. A member therefore probes an unknown sender before it follows that
 //! sender or stops for its rejection.
-//!
-//! A *stranger* is a process of such another cluster. An *outsider* is any id that this member's
-//! log has never listed. An *empty* member has no data and no lineage, and *applies* to a cluster
-//! by saying in a probe that it waits to be added. A *pin* is the store that this member has
-//! recorded for a peer. A *server* that *heals* joins by itself, but only a cluster that it has
-//! *reached* at a configured address (see `callers`).
 
 use std::collections::BTreeSet;
 
@@ -182,7 +174,7 @@ impl Admission {
 
     /// Marks the store of a sole voter as unusable if another cluster has removed its id.
     ///
-    /// A server with a fixed number starts under its *first id*, and gets a new id whenever it
+    /// A server with a fixed number starts under its first id, and gets a new id whenever it
     /// replaces a lost store. The other cluster has removed the first id in such a replacement. The
     /// server has since lost its store again, and has founded a second cluster under that id.
     pub(super) fn mark_if_second_cluster(&mut self, cx: &Context<'_>, ended: &Ended) {

@@ -3,11 +3,8 @@
 //! [`Admission::check_address`] runs when a frame arrives. The node may then hold the frame back
 //! to restore the order of its sender, and calls [`Admission::check_frame`] when it is due.
 //!
-//! A *boot* is one run of a member on its store, with a counter and a random nonce. A *pin* is the
-//! store and boot that this member has recorded for a peer. A *probe* carries the lineage of its
-//! sender. This member *refuses* a frame by returning an error. It may also send a *rejection*
-//! (`Body::Refused`), which can make the sender stop. A numbered *server* keeps its address when it
-//! takes a new member id (see `numbered`).
+//! This member *refuses* a frame by returning an error. It may also send a rejection
+//! (`Body::Refused`), which can make the sender stop.
 
 use std::collections::BTreeSet;
 

@@ -3,12 +3,6 @@
 //!
 //! This file decides nothing. It describes the node in a [`Context`], and carries out the
 //! [`Action`]s that the admission returns. The path of a frame is in `peers`.
-//!
-//! The *owner* of a node is the `Member` that runs it. A *conflict* is a configured peer that
-//! belongs to another cluster with the same name. A *presence* is a member's description of itself,
-//! which a transport exchanges with every address of a peer's name, and *findings* are the results
-//! of that exchange. A numbered *server* is a process that keeps its number when it takes a new
-//! member id. The *approval* is the permission to bootstrap a cluster.
 
 use std::collections::BTreeSet;
 #[cfg(feature = "driver")]

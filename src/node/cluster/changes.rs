@@ -1,13 +1,5 @@
-//! Membership changes, which can be requested on any member.
-//!
-//! Only the leader proposes a change. Any other member forwards the request, and responds when it
-//! applies the entry or receives the leader's rejection. As with a command outside a session, the
-//! leader deduplicates the frame, and the change is sent to another leader only once it is certain
-//! that the first will never propose it (docs/design/requests.md, "Commands outside a session"). A
-//! change that is already in effect is rejected.
-//!
-//! The *context* of a change is an id that travels with it into the log entry or the rejection, so
-//! that the requesting member recognizes the outcome.
+//! Membership changes, which can be requested on any member (docs/design/membership.md, "The path
+//! of a change").
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,7 @@
-//! Tracking of full disks. Each member announces when its disk is full, in a `Hello` (a greeting)
-//! to every peer, and a leader with a full disk transfers its leadership to a voter with free
-//! space.
+//! Tracking of full disks. Each member announces in its greetings when its disk is full, and a
+//! leader with a full disk transfers its leadership to a voter with free space.
 //!
-//! This file also reports writes that take too long, which *block* the node.
-//!
-//! A disk is *full* once it is so nearly full that writes which grow the tree are rejected, and
-//! *out of space* once the log cannot grow at all. A member is *quarantined* while its state
-//! differs from that of most voters, and then neither votes nor serves.
+//! This file also reports the writes that hang.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,15 +1,5 @@
-//! Tracking of which peers are responsive.
-//!
-//! A peer is *responsive* if a frame of it has been accepted within an election timeout, and
-//! *silent* otherwise. On the leader, it *keeps up* if it also lacks no entry that is older than a
-//! few election timeouts.
-//!
-//! The leader uses this to check membership changes. A change that leaves no quorum of voters that
-//! keep up would halt the cluster, possibly permanently.
-//!
-//! A frame that exceeds the transport's size limit is *split* into *pieces*. A member is
-//! *quarantined* while its state differs from that of most voters, and then neither votes nor
-//! serves.
+//! Tracking of which peers are responsive, by which the leader checks membership changes
+//! (docs/design/membership.md, "Keeping a quorum").
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,6 @@
 //!
 //! Every member derives it from the applied entries, and each snapshot contains it. Raft keeps its
 //! own copy of the voters and learners, but knows neither the stores nor the removed ids.
-//!
-//! A member's *store* is the random id of its data directory. It is unknown until the leader has
-//! seen the member and logged it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

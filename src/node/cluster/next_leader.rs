@@ -1,7 +1,5 @@
 //! The choice of the voter to which a leader hands over (docs/design/membership.md, "Leadership
 //! transfer").
-//!
-//! A voter is *synced* if it responds to the leader and lacks only recent entries.
 
 use std::collections::BTreeSet;
 

@@ -1,13 +1,10 @@
 //! Addressing by server number, for a transport that does not follow changes of member ids
 //! (docs/design/identity.md, "Servers that lose their store").
 //!
-//! A *server* is a process with a fixed number. If it loses its store, it rejoins under a new
-//! member id that equals its number modulo `Config::id_modulus`. The new id is the *successor* of
-//! the old one. An *address* is the name that the transport has for a member: the number, or else
-//! the id.
-//!
-//! A frame names member ids, and travels between addresses. [`Addressing`] translates between the
-//! two. `admission::numbered` finds out which id a server has now.
+//! A frame names member ids, and travels between *addresses*. An address is the name that the
+//! transport has for a member: its server's number, or else its id. [`Addressing`] translates
+//! between the two. `admission::numbered` finds out which id a server has now. A server's new id is
+//! the *successor* of its old one.
 
 #[cfg(feature = "driver")]
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,13 +1,7 @@
 //! Holds back the appends and forwarded commands that have overtaken earlier ones
 //! (docs/design/frames.md, "Order").
 //!
-//! A frame that follows a gap has no effect, and makes its sender repeat all that is in flight. On
-//! a link that reorders frames, the repetition would have another gap. Such a frame therefore waits
-//! briefly for its predecessors. Its position is the log index of an append, or the number of a
-//! forwarded request. Each member numbers the requests that it forwards consecutively.
-//!
-//! A *split* frame is one that travels in pieces (see `fragments`). A *link tick* is the node's
-//! tick or 50 ms, whichever is longer.
+//! The position of a frame is the log index of an append, or the number of a forwarded request.
 //!
 //! Invariant: frames are only delayed or dropped, as the network may do, and are bounded in number
 //! and size. The first frame of each sender is bounded in age, and the others wait only for it.

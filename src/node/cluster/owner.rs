@@ -1,8 +1,8 @@
 //! The input from the *owner* of a node: the `Member` that runs it, and chooses the voters of its
 //! cluster.
 //!
-//! The owner knows things that the node cannot: the results of its discovery probes and, if it has
-//! an *anchor*, the contents of that external record (docs/design/anchor.md).
+//! The owner knows things that the node cannot: the results of its discovery probes, and the
+//! contents of the anchor's record (docs/design/anchor.md).
 
 use std::time::Duration;
 
@@ -58,9 +58,8 @@ pub(crate) struct OwnerReport {
     pub(crate) suspends_bootstrap: bool,
     /// Whether the leader seems to have stopped renewing the anchor's record.
     pub(crate) is_record_stale: bool,
-    /// The latest committed log entry that the anchor's record has named, and the record's *offer*.
-    /// A candidate whose log ends before that entry gets no vote. The offer is the number that one
-    /// of two voters must claim to win a tie-break.
+    /// The latest committed log entry that the anchor's record has named, and the record's offer. A
+    /// candidate whose log ends before that entry gets no vote.
     pub(crate) recorded: Recorded,
 }
 

@@ -2,10 +2,6 @@
 //!
 //! A frame is reassembled (`fragments`), decoded, put back in its sender's order (`order`) and
 //! checked by the node's admission. Only then is its body dispatched.
-//!
-//! The admission verifies the sender's store and its *boot*, which is one run of that member. A
-//! *quarantined* member has a diverged state, and handles only the frames that replace it. A
-//! snapshot is *staged* once its data is on this member's disk, before Raft learns of it.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -165,7 +161,7 @@ impl Node {
             // store. This member must not form a quorum with that process before a tie-break (see
             // `ties`).
             Body::Raft(message) if self.ignores_for_tie(from, &message) => Ok(()),
-            // A sole voter is *suspended* while it waits for an instance to take over, and its
+            // A sole voter is suspended while it waits for an instance to take over, and its
             // cluster must not serve meanwhile. Another leader would serve, so this member gives no
             // vote (see `replication::suspension`).
             Body::Raft(message) if self.withholds_vote(&message) => Ok(()),

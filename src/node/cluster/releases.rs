@@ -1,14 +1,8 @@
-//! Tracking of the release that each member runs, and activation of a release's rules.
+//! Tracking of the release that each member runs, and activation of a release's rules
+//! (docs/design/releases.md, "Rules in force").
 //!
-//! The *rules* of a release are its version of the replicated state machine. They take effect at
-//! one log entry, and only once every member supports them. Unless it is restored or has an
-//! anchor, a cluster starts with the rules of the first release. If all founders support newer
-//! rules, the leader activates them with its first entry.
-//!
-//! In a running cluster, the leader activates newer rules at an administrator's request, or once
-//! all members have supported them for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The
-//! upgrade can be rolled back until then. A release that does not change the state machine has the
-//! rules of its predecessor, so there is nothing to activate, and it can always be rolled back.
+//! A release that does not change the state machine has the rules of its predecessor, so there is
+//! nothing to activate, and it can always be rolled back.
 
 use std::collections::BTreeSet;
 

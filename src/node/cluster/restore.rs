@@ -1,10 +1,4 @@
 //! The wait of a restored cluster for its voters (docs/design/identity.md, "Restored clusters").
-//!
-//! Each restore of a backup starts a separate cluster. At most one of them can gain a majority of
-//! the configured voters, so only that one may serve clients. It is *in service* from then on.
-//!
-//! The replicated `awaited_voters` is `None` in a cluster that is in service. Otherwise it is the
-//! required number of voters, or 0 if no leader has logged one yet.
 
 use crate::{
     mutant::Mutant,

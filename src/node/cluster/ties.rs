@@ -1,15 +1,8 @@
 //! The node's part in a tie-break (docs/design/tie-break.md, "Noticing a loss").
 //!
-//! Each of two voters is the *partner* of the other. One may go on alone if it wins the *offer*, a
-//! random number in the anchor's record, with a compare-and-set. The leader *confirms* each offer
-//! in a log entry that names the processes of both voters, and only those may claim it.
-//!
 //! The node notices that its partner is lost, and reports that *tie* in its status. The `Member`
 //! that owns the node then claims the offer, and reports a win. The rules that make this safe are
 //! in `consensus`. The times here affect only how soon a claim is made.
-//!
-//! A *process* is one boot of a member, identified by the boot's nonce. A member is *quarantined*
-//! while its state differs from that of most voters, and then neither votes nor serves.
 
 use crate::{
     consensus::{OfferId, Partner, Process},

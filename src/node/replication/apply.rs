@@ -2,10 +2,6 @@
 //!
 //! Every member applies every command, but only the member to which a request was submitted
 //! responds to it. Outputs are in log order, and a transaction's events precede its reply.
-//!
-//! A session is *attached* to the member that serves it, and each new attachment has a higher
-//! *epoch*. Its commands have sequence numbers. A *plain* command has none, and its *origin* names
-//! the member, the boot and the ticket under which it was submitted.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -56,9 +52,8 @@ impl Node {
         if self.consensus.leader().is_some() {
             self.following.leader_known_tick = self.clock.tick;
         }
-        // A member is *recovering*, and withholds its vote, after a damaged tail was truncated from
-        // its log. Once it has caught up, the durable flag is cleared, so that it also votes after
-        // its next start.
+        // Once a member with a truncated log has caught up, the durable flag is cleared, so that it
+        // also votes after its next start.
         if self.admission.is_recovering() && self.consensus.may_vote() {
             self.admission.set_recovering(false);
         }

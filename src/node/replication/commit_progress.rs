@@ -2,9 +2,8 @@
 //! "Noticing a loss").
 //!
 //! Raft keeps a leader for as long as a quorum answers its heartbeats, which members with full
-//! disks do. The commit of such a leader is *overdue*, and it must not count as a sign that the
-//! cluster is alive. It would otherwise keep renewing the anchor's record, and so prevent a
-//! tie-break or a recovery.
+//! disks do. Such a leader must not count as a sign that the cluster is alive. It would otherwise
+//! keep renewing the anchor's record, and so prevent a tie-break or a recovery.
 
 use crate::node::Node;
 

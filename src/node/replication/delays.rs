@@ -1,9 +1,6 @@
 //! The recent delays of a leader's loop (docs/design/sessions.md, "Slow loops").
 //!
-//! A *delay* is a gap of two or more ticks between two readings of the clock. The leader takes no
-//! keep-alives in that time, but the time counts towards the replicated clock, on which leases
-//! expire. Expiries are postponed by the length of the recent delays, so that healthy sessions
-//! survive them.
+//! A *delay* is a gap of two or more ticks between two readings of the clock.
 
 use std::collections::VecDeque;
 

@@ -7,9 +7,6 @@
 //! After a divergence, a member's state is replaced by a copy from a peer, which can be ahead of
 //! the log. An entry that such a copy already includes is *covered*, and is not applied to the tree
 //! again.
-//!
-//! The budget limits the work of one drain. `Spent` is a reading of the counter of that work, and
-//! not of a clock.
 
 use std::{collections::VecDeque, iter, mem};
 

@@ -1,14 +1,10 @@
 //! The gate, which stops a leader before another cluster may replace its own
 //! (docs/design/recovery.md, "The gate").
 //!
-//! With automatic recovery, any instance may found a new cluster once the *record* in the anchor, a
-//! store outside the cluster, has not been renewed for a certain *wait*. The *cluster wait* is the
-//! replicated value of that wait. It includes the zxid at which it was set.
-//!
-//! With a cluster wait, a leader proposes commands and confirms reads only while it has a *permit*,
-//! which it gets by renewing the record (`permits.rs`). It can also inherit one, or extend it
-//! (`promises.rs`). The gate is also closed while a new cluster wait is not applied yet, while the
-//! node is suspended without a permit (`suspension.rs`), and while a rescue may be under way.
+//! With automatic recovery, the gate is open only while the leader has a permit, which it gets from
+//! a renewal of the record (`permits.rs`), or inherits or extends (`promises.rs`). The gate is also
+//! closed while a new cluster wait is not applied yet, while the node is suspended without a permit
+//! (`suspension.rs`), and while a rescue may be under way.
 
 use std::time::Duration;
 

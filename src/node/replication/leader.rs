@@ -1,20 +1,9 @@
-//! The leader's duties: proposing entries, the replicated clock, keep-alives and expiry.
+//! The leader's duties: proposing entries, the replicated clock, keep-alives and expiry
+//! (docs/design/sessions.md, "Keep-alives" and "Replicated time").
 //!
 //! The leader collects its own and forwarded commands in a buffer, and proposes them in batches. It
 //! holds keep-alives back until the next *renewal*, a periodic entry with the newest keep-alive of
 //! each lease and the expiries that are due.
-//!
-//! Time advances through the log (docs/design/sessions.md, "Replicated time"). An entry carries the
-//! time that no earlier proposal of this leader in this term has carried. A dropped proposal loses
-//! its time, and a leader's first tick does not count. The replicated clock may therefore run slow,
-//! but never fast.
-//!
-//! A *deadline* is the time on that clock at which a session, a lease, a TTL znode or an empty
-//! container expires. To *pin* a member is to record the id of its store in the log. Under
-//! automatic recovery, the *gate* keeps a leader from serving unless it has recently renewed the
-//! anchor's record. The *pace* holds back the commands of clients while a slow follower catches up,
-//! but not the *urgent* ones, such as keep-alives. A *read round* confirms the leadership for a
-//! batch of linearizable reads.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -50,8 +39,7 @@ pub(crate) struct Leadership {
     has_ticked: bool,
     /// Elapsed time that has not been proposed yet.
     pub(crate) unproposed_us: u64,
-    /// The recent *delays* of the loop: gaps of two or more ticks between readings of the clock.
-    /// Expiries are postponed by their length.
+    /// The recent delays of the loop. Expiries are postponed by their length.
     delays: Delays,
     pub(super) gate: Gate,
     /// The time since this leader's first commit in its term, or `None` before that commit.

@@ -1,8 +1,5 @@
 //! The applied log, and the part of it that stays in memory (docs/design/snapshots.md, "The log in
 //! memory").
-//!
-//! Lagging members are served only from memory. Every member therefore keeps a *tail* of applied
-//! entries, and a member that needs older entries gets a snapshot.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! The longest TTL that a member knows of.
 //!
-//! A cluster that replaces this one, after a rescue from a lost quorum or an automatic recovery,
-//! waits that long, so that all leases of this cluster have expired.
+//! A cluster that replaces this one, after a rescue or a recovery, waits that long, so that all
+//! leases of this cluster have expired.
 
 use std::time::Duration;
 

@@ -1,18 +1,7 @@
 //! The pace at which a leader proposes the commands of clients (docs/design/flow-control.md, "The
 //! slowest member").
 //!
-//! A member learns from the log that the leases of its clients are renewed, so a follower that
-//! falls behind loses its leases. The leader therefore keeps a window of unacknowledged entries for
-//! each follower that serves clients, and stops proposing while such a window is full. That carries
-//! the follower through a burst.
-//!
-//! Under a lasting load that only a quorum can take, the writes would time out instead. A follower
-//! may therefore hold up a backlog of writes only for a limited time, which its [`Holdup`] counts.
-//!
-//! A follower is *close* if it lacks only entries that may still be on their way. The *queue time*
-//! is the time for which the data of a full window may wait in the network. Positions in bytes
-//! count from the beginning of the leader's term. A *renewal* is the leader's periodic entry with
-//! keep-alives, which no window holds back.
+//! Positions in bytes count from the beginning of the leader's term.
 
 use std::{
     collections::{BTreeSet, VecDeque},

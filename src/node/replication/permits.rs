@@ -1,26 +1,12 @@
 //! The exchange in which a `Member` renews the anchor's record for its leading node
 //! (docs/design/recovery.md, "The rules"; docs/design/outage.md, "The rules").
 //!
-//! With automatic recovery, any instance may found a new cluster once the *record* in the anchor, a
-//! store outside the cluster, has not been renewed for the record's wait. A renewal therefore gives
-//! the leader a *permit* to serve for only so long that all leases end within that wait.
-//!
 //! The `Member` takes a [`PermitRequest`] from the node, writes the record, and then returns the
 //! request as granted. A node that hangs or waits for its disk issues no request, so its cluster
 //! can be replaced.
 //!
-//! Three waits appear here:
-//!
-//! - The *cluster wait* is replicated, and binds every member. It includes the zxid at which it was
-//!   set, so that an old permit does not become valid again if the wait is changed back.
-//! - The *own wait* is the option `recover_after` of this instance. A leader changes the cluster
-//!   wait to its own.
-//! - The *record's wait* is at least the cluster wait. If it is longer, the record may *list* the
-//!   voters with a shorter one. Their promises not to begin a recovery then *extend* the permit
-//!   while the anchor is unreachable (`promises.rs`).
-//!
-//! A member is *quarantined* while its state differs from that of most voters, and then neither
-//! votes nor serves.
+//! A cluster wait includes the zxid at which it was set, so that an old permit does not become
+//! valid again if the wait is changed back. The wait in the record is at least the cluster wait.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,18 +1,7 @@
 //! The inheritance and the extension of a leader's permit (docs/design/outage.md, "The rules").
 //!
-//! With automatic recovery, a leader serves only while it has a *permit*, which it gets by a
-//! *renewal* of the record in the anchor, a store outside the cluster. The *cluster wait* is the
-//! replicated time after which an instance may begin a recovery, by writing a *mark* into a record
-//! that was not renewed.
-//!
-//! A renewal can *list* the voters, and make all other instances wait longer. A listed voter makes
-//! a *promise* by counting its wait for a recovery again from zero. While all listed voters do so,
-//! the permit can be extended without the anchor.
-//!
-//! The leader asks for promises, and tells how long its permit lasts, in its responses to *read
-//! rounds*, the requests of followers for its commit index. Each promise travels with the voter's
-//! next round. Members begin rounds regularly even without reads, so this needs no frame of its
-//! own.
+//! The leader asks for promises, and tells how long its permit lasts, in its responses to read
+//! rounds. Each promise travels with the voter's next round.
 //!
 //! The leader's present time is `clock.counted_until`, which a host keeps within one tick of the
 //! arrival of any input. `latest_input_time` adds that tick, and so is never too early.

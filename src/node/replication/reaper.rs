@@ -2,10 +2,6 @@
 //! "Reaping").
 //!
 //! The pace and the choice of znodes are local to the leader. Applying a removal checks it again.
-//!
-//! A *container* is a znode that is removed some time after its last child. A znode is *due* once
-//! its deadline on the replicated clock has passed. A *renewal* is the periodic entry by which the
-//! leader advances that clock.
 
 use bytes::Bytes;
 

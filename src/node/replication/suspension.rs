@@ -1,13 +1,9 @@
 //! The only voter of a cluster with an anchor limits its leases while it waits for a successor
 //! (docs/design/stopping.md, "Idling").
 //!
-//! The `Member` that owns the node *suspends* it, and then declares the cluster *idle* in the
-//! anchor's record. Another instance may replace an idle cluster after a short wait, which no lease
-//! must outlast.
-//!
-//! A suspended node therefore opens its gate (`gate.rs`) only for the time that its owner names,
-//! with or without automatic recovery. It also keeps every other member from leading, because
-//! another leader would not be suspended: it gives no vote, and allows no quorum without itself.
+//! A suspended node opens its gate (`gate.rs`) only for the time that its owner names, with or
+//! without automatic recovery. It also keeps every other member from leading, because another
+//! leader would not be suspended: it gives no vote, and allows no quorum without itself.
 
 #[cfg(feature = "tcp")]
 use std::time::Duration;

@@ -1,9 +1,5 @@
 //! Hooks for the simulator: a status that is cheap enough to check after every turn, and fault
 //! injection inside a node.
-//!
-//! An *incarnation* is a member's store together with one boot (one opening) of it. A member *pins*
-//! the incarnation of each peer in its own store, to recognize a peer whose data was wiped or
-//! rolled back.
 
 use bytes::Bytes;
 

@@ -1,7 +1,6 @@
 //! Detection of mistakes in an application's own loop around a node or a host.
 //!
-//! A host ticks its node and returns credit by itself, so most checks apply only to a node that is
-//! not hosted. *Credit* is the number of events that a watch may still deliver.
+//! A host ticks its node and returns credit by itself, so most checks apply only to a bare node.
 
 use std::{fmt, time::Duration};
 

@@ -1,15 +1,7 @@
 //! The rule for readiness (docs/design/requests.md, "Readiness").
 //!
-//! A member's own commit index says nothing about how much it has missed. It therefore asks the
-//! leader, with a read round: once it has applied the index in the response, its tree has all that
-//! was committed when the round began.
-//!
-//! A member whose tree is recent may still be unable to write. The node therefore also checks that
-//! the commit index advances while entries are waiting, both here and on the leader.
-//!
-//! The tree is *current* if it has all entries that were committed at a time no longer ago than the
-//! *limit* of ten election timeouts. Entries are *stuck* if they have waited for longer than the
-//! limit without any commit.
+//! A member's own commit index says nothing about how much it has missed, so the evidence comes
+//! from read rounds. The tree is *current* if that evidence is recent enough for readiness.
 
 use std::{collections::VecDeque, mem, time::Duration};
 

@@ -1,12 +1,4 @@
 //! The status of a node, and the reasons why it can stop.
-//!
-//! A *boot* is one opening of a member's store. A *server* is a process with a fixed number, which
-//! gets a new member id whenever it loses its store. An *observer* is a server that is meant to
-//! stay a learner. The *anchor* is a store outside the cluster, whose record breaks a tie between
-//! two voters and allows an automatic recovery.
-//!
-//! A member is *quarantined* while its state differs from that of most voters, and then neither
-//! votes nor serves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,4 @@
 //! Conditions that keep a member from participating, with messages for operators.
-//!
-//! A *founder* is one of the first voters of a new cluster, and the *bootstrap* is the step in
-//! which the founders create it together.
 
 use std::fmt;
 

@@ -1,14 +1,8 @@
 //! Executes the reads that are ready, and produces their responses.
 //!
-//! `Reads` decides when a read is ready. A *page* is the result of a read that may visit many
-//! znodes, such as a list. Pages are charged to the budget of the turn, and the page of a scan can
-//! pause and continue in a later turn (docs/design/flow-control.md, "The budget of a turn").
-//!
-//! The budget limits the work of one drain, the collection of the node's outputs in a turn. Work is
-//! estimated from counts, and not measured.
-//!
-//! A member is *quarantined* while its state differs from that of most voters, and then neither
-//! votes nor serves.
+//! `Reads` decides when a read is ready. Pages are charged to the budget of the turn, and the page
+//! of a scan can pause and continue in a later turn (docs/design/flow-control.md, "The budget of a
+//! turn").
 
 use std::time::Duration;
 

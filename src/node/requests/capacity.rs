@@ -1,10 +1,9 @@
 //! The limits on the number and size of a member's pending requests (docs/design/flow-control.md,
 //! "Flows").
 //!
-//! A *flow* is the requests of one session, or the sessionless ones of one sender. One flow can
-//! fill `pending_count_max` or `pending_bytes_max`. To keep it from locking out all other clients,
-//! a reserve beyond each limit accepts the requests of flows that have few and small pending
-//! requests.
+//! One flow can fill `pending_count_max` or `pending_bytes_max`. To keep it from locking out all
+//! other clients, a *reserve* beyond each limit accepts the requests of flows that have few and
+//! small pending requests.
 
 use crate::{config::Limits, node::requests::pending::refuse_if, request::SubmitError};
 

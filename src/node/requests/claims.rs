@@ -1,10 +1,5 @@
-//! The claims of the sessions that are attached to this member (docs/design/claims.md).
-//!
-//! A claim is the ephemeral znode by which a session holds a lock, a leadership, a semaphore's
-//! permit or a partition. If the znode is deleted, its holder must learn of that before the next
-//! renewal of its session. A watch cannot guarantee this, because it needs history, credit and
-//! permission, and a limit can refuse it. Tracking needs none of these, because it only compares
-//! the claim with the current tree.
+//! The claims of the sessions that are attached to this member (docs/design/claims.md, "On a
+//! member").
 //!
 //! Invariant: the znode of each tracked claim is in the tree, and its session is attached here. A
 //! claim leaves the table, with an update for its holder, in the step that breaks either condition.

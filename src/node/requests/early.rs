@@ -1,16 +1,8 @@
 //! Requests that arrive before this member knows which rules and limits are in force
 //! (docs/design/releases.md, "Early requests").
 //!
-//! The applied state of a new, restarted or joining member may have older rules and lower limits
-//! than the cluster. A request that this state would refuse waits here until the state accepts it,
-//! or until the member has caught up with a leader. A session's requests never wait, because the
-//! member has caught up in order to attach the session.
-//!
-//! The *rules* are the version of the replicated state machine, named by a release. A member has
-//! *caught up* once it has applied all entries that a leader had committed at a recent time.
-//!
-//! A member is *quarantined* while its state differs from that of most voters, and then neither
-//! votes nor serves.
+//! A member has *caught up* once it has applied all entries that a leader had committed at a recent
+//! time.
 
 use std::{collections::VecDeque, mem};
 

@@ -1,13 +1,5 @@
 //! Tracks the current leader, and forwards commands, read rounds and leader-only requests to it
 //! (docs/design/requests.md, "Frames of commands").
-//!
-//! Each forwarded frame has a number, by which the leader detects a duplicate. A *sessionless* or
-//! *plain* command has no sequence number, so only the frame's number keeps it from being applied
-//! twice. A *read round* is one request for the commit index, on behalf of a batch of linearizable
-//! reads.
-//!
-//! A member is *quarantined* while its state differs from that of most voters, and then neither
-//! votes nor serves.
 
 use bytes::Bytes;
 
@@ -136,9 +128,8 @@ impl Node {
             self.forward_outbox(leader);
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
-            // Under automatic recovery, the request also carries this voter's *promise* that it has
-            // restarted its wait for a recovery, which extends the leader's permit to serve. A
-            // round is deferrable if no read waits for it.
+            // Under automatic recovery, the request also carries this voter's promise, which
+            // extends the leader's permit to serve. A round is deferrable if no read waits for it.
             let promise = self.promises.latest();
             self.send(leader, Body::ReadIndex { context, is_deferrable, promise });
         }
@@ -183,8 +174,7 @@ impl Node {
     }
 
     /// Asks the leader to allow sessions with TTLs below the usual minimum, if this member is
-    /// configured for a *fast takeover*, in which a short TTL lets another instance take over the
-    /// claims of a dead one sooner. The request is repeated at each heartbeat until it has been
+    /// configured for a fast takeover. The request is repeated at each heartbeat until it has been
     /// applied (docs/design/sessions.md, "Short sessions").
     pub(in crate::node) fn tick_fast_takeover(&mut self) {
         // Members of releases before 0.5 could not apply the command.

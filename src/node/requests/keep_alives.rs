@@ -1,11 +1,5 @@
-//! Numbering and timing of the keep-alives that clients submit to this member.
-//!
-//! The log acknowledges a keep-alive by its number. The guaranteed lifetime is measured from the
-//! time at which that keep-alive was first submitted (docs/design/sessions.md, "Keep-alives").
-//!
-//! A session is *attached* to the member that serves it, and each new attachment has a higher
-//! *epoch*. Besides its own lease, a session can have additional leases, each with its own TTL and
-//! keep-alives.
+//! Numbering and timing of the keep-alives that clients submit to this member
+//! (docs/design/sessions.md, "Keep-alives").
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

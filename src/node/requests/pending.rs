@@ -1,18 +1,8 @@
 //! The commands that were submitted to this member, and that it has not applied yet
 //! (docs/design/requests.md, "One write").
 //!
-//! The leader sends no replies. A member answers a command when it applies the command's entry
-//! itself, and keeps the command until then in case it must be resent. A *session command* has a
-//! sequence number. A *plain* or *sessionless* command has none, and is identified by its ticket.
-//!
 //! This module tracks the commands and produces their responses, and [`outbox`] sends them to the
 //! leader. All collections are ordered by id, so that runs are deterministic.
-//!
-//! A session is *attached* to the member that serves it, and each new attachment has a higher
-//! *epoch*. A *flow* is the requests of one session, or the sessionless ones of one sender, and
-//! each flow gets a fair share of the capacity. Requests to open sessions have a flow of their own
-//! for each sender, `Flow::Openings`. The *command window* limits the commands that have been sent
-//! and have not yet appeared in the log.
 
 #[cfg(feature = "driver")]
 mod openings;

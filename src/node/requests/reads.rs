@@ -10,10 +10,6 @@
 //! - It is then *ready* to be executed. A read that may visit many znodes (a *page*) is *deferred*
 //!   if the budget of the turn is used up.
 //!
-//! A *read round* is one request for the leader's commit index, on behalf of a batch of
-//! linearizable reads. A *flow* is the requests of one session, or the sessionless ones of one
-//! sender.
-//!
 //! A `Member` can replace its node while its handles live on. The *read floor* is then the newest
 //! state that they have seen, below which the new node answers no local read.
 
@@ -184,8 +180,8 @@ impl Node {
     /// Begins a read round if one is due.
     pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
         // Even without reads, a member needs rounds to show that its tree is recent, and to carry
-        // its *promises* to the leader. With each, a voter restarts its wait for an automatic
-        // recovery, so that the leader's permit to serve can be extended (docs/design/outage.md).
+        // its promises to the leader, so that the leader's permit to serve can be extended
+        // (docs/design/outage.md).
         let needs_confirmation =
             self.freshness.needs_confirmation(self.clock.now.mono) || self.is_promise_overdue();
         self.reads.rounds.begin(&self.clock, needs_confirmation)

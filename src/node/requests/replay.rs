@@ -1,10 +1,6 @@
 //! The leader's detection of duplicate frames of commands (docs/design/requests.md, "Frames of
 //! commands").
 //!
-//! A follower retransmits an unanswered frame under the same number. The leader must accept each
-//! number only once, or a command without a session, which has no sequence number, could be applied
-//! twice. Numbers count from 1 in each *boot*, which is one opening of the sender's store.
-//!
 //! This state belongs to the Raft term, not to a `Leadership`. A leader whose state has diverged
 //! loses its `Leadership` until that state is replaced, and can then go on in the same term.
 

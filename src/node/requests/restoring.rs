@@ -1,9 +1,5 @@
 //! The watches "from now on" of a member that has yet to regain its state (docs/design/watches.md,
 //! "After a restart").
-//!
-//! A member does not sync each new commit index. After a restart, only a leader can tell it whether
-//! the last entries of its log are committed, although it may have applied them before. A member
-//! that joins has no state at all. A watch that started there would report old changes as new.
 
 #[cfg(feature = "driver")]
 use crate::{

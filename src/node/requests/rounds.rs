@@ -1,14 +1,5 @@
 //! Read rounds: batches of linearizable reads that share one read index request
 //! (docs/design/requests.md, "Linearizable reads").
-//!
-//! A read joins only a round whose request has not been sent, so it cannot miss a write that was
-//! acknowledged before it. The response to a round also confirms all earlier ones, because its
-//! request was sent after theirs. A retransmission is therefore just another round, and the rounds
-//! before it stay valid however long their responses take.
-//!
-//! A follower sends its request to the leader, which answers it with a round of its own. A round is
-//! *deferrable* if nothing waits for it, so the leader may answer it with its next round instead of
-//! starting one. A *boot* is one opening of the member's store, and has a random nonce.
 
 use std::{collections::VecDeque, mem, time::Duration};
 

@@ -1,8 +1,5 @@
 //! The state of a node that its host needs to serve remote clients and gateways, such as the
 //! ZooKeeper listener.
-//!
-//! A *lineage* identifies the history of a cluster. A restore, a rescue or an automatic recovery
-//! starts a new one, and the earlier ones are its *predecessors*.
 
 use std::time::Duration;
 

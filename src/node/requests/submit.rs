@@ -2,11 +2,6 @@
 //! `PendingCommands`.
 //!
 //! A request that is rejected here has no effect (docs/design/requests.md, "One write").
-//!
-//! A *session command* has a sequence number, by which the cluster applies it once and in order. A
-//! *plain* command has none. The *rules* are the version of the replicated state machine, named by
-//! a release. The *work* of a command is the estimated time to apply it, which limits how many are
-//! sent at once. A *flow* is a group of requests that gets one fair share of the member's capacity.
 
 use std::time::Duration;
 

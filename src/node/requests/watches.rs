@@ -1,17 +1,8 @@
 //! Watches: cursors over the history of changes (docs/design/watches.md).
 //!
-//! Credit is the number of events that a watch may still deliver. An up-to-date watch is notified
-//! of each transaction as it is applied, by [`Watches::notify`]. A watch without credit *lags*: it
-//! stays at its position, and [`Watches::catch_up`] advances it through the bounded history when it
-//! gets more. If the history no longer reaches back that far, the watch ends with `Compacted`, so
-//! events are never skipped silently.
-//!
-//! A lagging watch that has credit is *runnable*. A *progress notification* tells a client the zxid
-//! up to which its watch has missed nothing, and costs one credit.
-//!
-//! A *flow* is one session, or the sessionless requests of one sender. The *budget* limits the work
-//! of one drain. That work is counted with `cost::count`, and `Spent` is a reading of that counter,
-//! not of a clock.
+//! An up-to-date watch is notified of each transaction as it is applied, by [`Watches::notify`]. A
+//! watch without credit *lags*: it stays at its position, and [`Watches::catch_up`] advances it
+//! through the history when it gets more.
 
 mod access;
 mod deferred;

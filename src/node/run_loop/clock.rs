@@ -1,9 +1,8 @@
 //! The node's clock, which only the driver advances, and the time that counts against leases
 //! (docs/design/sessions.md, "Slow loops").
 //!
-//! A *bare* node runs on the application's own loop, which may call `tick` too often or with a
-//! wrong time. A *hosted* node runs in a `Host`, which schedules the ticks itself, and also reports
-//! when its input has arrived.
+//! The loop of a bare node may call `tick` too often or with a wrong time. A `Host` schedules the
+//! ticks itself, and also reports when its input has arrived.
 
 use std::time::Duration;
 

@@ -1,15 +1,9 @@
-//! The node's view of its disk: the next write, the writes in flight, and the disk usage.
-//!
-//! Writes become durable in the order in which they were issued, and each is confirmed with a
-//! token. The node is blocked, and accepts no input, while a barrier is in flight (a write such as
-//! a vote, on which any later step could depend), too many writes are in flight, or a write takes
-//! too long (docs/design/run-loop.md, "Writes behind the loop"). The driver can also keep the node
-//! blocked, with `is_withdrawn`.
+//! The node's view of its disk: the next write, the writes in flight, and the disk usage
+//! (docs/design/run-loop.md, "Writes behind the loop").
 //!
 //! A write is *collected* during a drain, *held* until the outputs before it have been returned,
-//! and then *issued* to the caller. A snapshot is *staged* while it is being written and is not yet
-//! the current one. In this file, a *commit* is a write of entries to the disk, and not Raft's
-//! commit.
+//! and then *issued* to the caller. Writes become durable in the order in which they were issued.
+//! In this file, a *commit* is a write of entries to the disk, and not Raft's commit.
 
 use std::{
     collections::VecDeque,

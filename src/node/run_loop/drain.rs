@@ -5,16 +5,8 @@
 //! write and the outputs that result. [`Node::confirm`] then releases whatever depended on the
 //! write being durable. This file also has the ways in which a node stops.
 //!
-//! A *drain* is the series of calls of [`Node::ready`] until it returns `None`. A *barrier* is a
-//! write, such as a vote, that blocks the node until it is durable. A write is *held* from its
-//! assembly until it is *issued* to the caller: in the same call, or in the next one if the batch
-//! has outputs. The *local record* is the part of the store that is not replicated, and has the
-//! identities of this member and its peers. An *early* request waits until this member knows the
-//! cluster's rules and limits. A batch goes *ahead* if its messages and its write are passed to the
-//! caller before the committed entries are applied.
-//!
-//! A *quarantined* member has a state that differs from that of most voters, and neither votes nor
-//! serves until that state is replaced.
+//! A batch goes *ahead* if its messages and its write are passed to the caller before the committed
+//! entries are applied.
 
 use std::mem;
 

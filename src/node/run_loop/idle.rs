@@ -1,8 +1,4 @@
 //! Deferral of the ticks of an idle node (docs/design/run-loop.md, "Idle members").
-//!
-//! Waking up costs an idle member more than its work, so its driver sleeps through the ticks at
-//! which nothing is due. A *renewal* is the periodic entry by which the leader advances the
-//! replicated clock, and extends or expires leases.
 
 use crate::{node::Node, time::as_micros};
 

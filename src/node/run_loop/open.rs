@@ -1,14 +1,9 @@
 //! Construction of a node from the state that its log has recovered.
 //!
 //! The initial state has one of three sources. A used store has a snapshot. A founder with a new
-//! store builds the bootstrap snapshot, which is identical on all founders, and persists it with
-//! its first write (docs/design/identity.md, "Founding"). A member that joins starts empty, and
-//! later receives a snapshot from the leader.
-//!
-//! A *founder* is one of the first voters of a new cluster. A *boot* is one opening of a store. The
-//! *local record* is the part of the store that is not replicated: the member's identity, and the
-//! stores of its peers. A log has a *cut tail* if its damaged last batch was truncated. The member
-//! is then *recovering*, and does not vote until it has caught up.
+//! store builds the bootstrap snapshot, and persists it with its first write
+//! (docs/design/identity.md, "Founding"). A member that joins starts empty, and later receives a
+//! snapshot from the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,11 +1,6 @@
 //! The types that a node exchanges with its caller: a batch of messages, writes and outputs
 //! ([`Ready`]), the token that confirms a write, and the state that a store returns after a restart
 //! ([`Restored`]).
-//!
-//! A snapshot is *staged* while it is written beside the current one, and is then *installed* in
-//! its place. The *local record* is the part of a store that is not replicated. It says whether the
-//! member is a founder, and has a *pin* for each known member: the store and the boot under which
-//! that member was last seen.
 
 use std::{
     fmt,

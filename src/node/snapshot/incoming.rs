@@ -1,9 +1,7 @@
 //! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
 //!
-//! The receiver *pulls* the offset that it needs next, and the sender responds with a *chunk
-//! window* from there. Each chunk is decoded as it arrives. A lagging member also *stages* the
-//! chunks: it writes them to its disk, beside its current snapshot. A quarantined member, whose
-//! state has diverged, uses the same type to copy the state of a peer, and keeps that copy only in
+//! Each chunk is decoded as it arrives. A lagging member also stages the chunks on its disk. A
+//! quarantined member uses the same type to copy the state of a peer, and keeps that copy only in
 //! memory.
 
 use bytes::Bytes;

@@ -1,14 +1,6 @@
 //! Installing a snapshot from the leader (docs/design/requests.md, "When a snapshot is installed").
 //!
-//! The snapshot is durable, verified and decoded before Raft learns of it. After the state is
-//! replaced, watches resume from the snapshot's history, then session commands are answered from
-//! its session table, and finally the other commands that were sent are resolved. Those that are
-//! safe to repeat are sent again, and the rest fail with an unknown outcome.
-//!
-//! The *manifest* is the file that names a store's current snapshot. A received snapshot is
-//! *staged* beside that one until it is installed. A member is *quarantined* if its state has
-//! diverged from that of the majority, and then copies the state of a peer. The *epoch* of a
-//! session changes whenever a client attaches it to a member.
+//! The snapshot is durable, verified and decoded before Raft learns of it.
 
 use std::mem;
 

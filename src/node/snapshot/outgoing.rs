@@ -1,8 +1,4 @@
 //! The sender's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
-//!
-//! The receiver pulls the offset that it needs next, which acknowledges all bytes before it. The
-//! sender keeps a window of chunks in flight beyond that offset. A repeated pull means that a chunk
-//! was lost. A transfer begins with an *offer*, the message that invites the receiver to pull.
 
 use std::collections::VecDeque;
 

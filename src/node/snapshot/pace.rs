@@ -1,8 +1,7 @@
 //! The rate at which a local snapshot is written (docs/design/snapshots.md, "Writing").
 //!
-//! The chunks share the disk with the writes of the log. A request should wait for one chunk at
-//! most, so the chunks of each tick are spread over that tick. The node has no clock that is finer
-//! than a tick, and measures the time within a tick by counting its writes.
+//! The node has no clock that is finer than a tick. To spread the chunks of a tick over that tick,
+//! it measures the time by counting its writes.
 
 /// The schedule of a snapshot's chunks. Each tick *releases* some chunks, and the node's writes to
 /// its disk *take* them. `writes` is always the number of writes that the node has issued so far.

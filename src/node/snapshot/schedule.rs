@@ -1,9 +1,6 @@
 //! The rule for starting a local snapshot (docs/design/snapshots.md, "Schedule").
 //!
-//! Normally, a snapshot is due once the log on disk has outgrown the state. Writing it slows the
-//! member down, and commits wait if a majority is slow, so the voters alternate: the wall clock is
-//! divided into *rounds*, with one time *slot* for each voter. If the log reaches the configured
-//! limit first, the snapshot is *urgent*, and starts at once.
+//! A *round* has one time slot for each voter.
 
 use crate::{config::Config, time::as_micros, wire::LogEntry};
 

@@ -1,17 +1,10 @@
 //! The methods of [`Node`] that start its own (*local*) snapshots, and drive the transfers of
 //! snapshots between members (docs/design/snapshots.md).
 //!
-//! A leader *offers* a snapshot to a member that lacks entries which the log no longer has. That
-//! member *pulls* the chunks, and *stages* them: it writes them beside its current snapshot. Once
-//! it reports that, the leader sends Raft's snapshot message, which *installs* the snapshot.
-//!
 //! The disk stages one snapshot at a time, so a member either writes its own or receives the
 //! leader's, and the leader's takes precedence. A member may send several snapshots meanwhile.
 //!
-//! A *quarantined* member has a state that differs from that of most voters. A *frozen* state is an
-//! immutable copy from which a snapshot is encoded. Dropping one can take long, so it goes to
-//! `drain.garbage`, which the caller of the node frees. `disk.next` is the write that the next
-//! drain issues.
+//! Dropping a frozen state can take long, so it goes to `drain.garbage`.
 
 use crate::{
     consensus::Replication,

@@ -1,12 +1,6 @@
 //! The encoding of a frozen state into chunks, and the set of snapshots in progress: written
-//! locally, sent to a lagging member, or received from a peer. An [`Image`] gives the application
-//! the same encoding, as a backup.
-//!
-//! A *frozen* state is an immutable copy that shares its memory with the live state, so it can be
-//! encoded while the member continues. The receiver pulls a snapshot in chunks, so a transfer
-//! leaves room for heartbeats and can be resumed. The sender serves it in any Raft role and, within
-//! limits, retains the log that follows the snapshot. Raft learns of the snapshot only after the
-//! receiver has verified and durably staged all of it (docs/design/snapshots.md, "Transfer").
+//! locally, sent to a lagging member, or received from a peer (docs/design/snapshots.md). An
+//! [`Image`] gives the application the same encoding, as a backup.
 
 use std::{
     fmt,

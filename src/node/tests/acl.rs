@@ -1,15 +1,7 @@
 //! ACL checks in a node, for every kind of read, watch and principal. Also tests per-session
 //! limits.
 //!
-//! An ACL grants rights to *principals*, and a caller has *identities* that may match them. The
-//! superuser has all rights, and sets up the znodes. Most tests run on a single member.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. `open_session` takes a
-//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
-//! passed to `submit_seq` is the write's sequence number. The number passed to `Watch::of` is the
-//! credit.
+//! The superuser sets up the znodes. Most tests run on a single member.
 
 use super::*;
 use crate::{

@@ -1,19 +1,8 @@
 //! Tests of additional leases (docs/design/sessions.md, "Leases"), and of the number of entries
 //! needed to renew and expire many of them.
 //!
-//! Such a lease is granted to a session, and has its own TTL and keep-alives. Here the TTL is 2 s,
-//! or 40 ticks. The holder's deadline is 99% of the TTL, which allows for clock drift.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. `open_session` takes a
-//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
-//! passed to `submit_seq` is the write's sequence number. The last argument of `attach` is the new
-//! epoch.
-//!
-//! The leader *holds* keep-alives, and logs them together once per renewal interval of 10 ticks. A
-//! `Subject`, from `leases`, is a lease with a holder on a follower. The epoch is the number after
-//! the session in the calls of `keep_alive`.
+//! The TTL of a lease is 2 s, or 40 ticks. The holder's deadline is 99% of the TTL, which allows
+//! for clock drift. In the calls of `keep_alive`, the number after the session is the epoch.
 
 use testkit::length;
 

@@ -1,11 +1,5 @@
 //! Requests whose frames are lost or duplicated, refused by the leader, or lost with it. Each must
 //! get a response, and take effect once (docs/design/requests.md, "Frames of commands").
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::{cell::Cell, rc::Rc};
 

@@ -1,12 +1,7 @@
-//! Tests of membership changes, requested on any member.
+//! Tests of membership changes, requested on any member (docs/design/membership.md).
 //!
-//! The leader refuses a change unless the voters that have responded recently, and do not lag, form
-//! a quorum after it. A voter counts as silent after an election timeout of 10 ticks, and as
-//! lagging once it lacks an entry that is 30 ticks old. The longer runs let those times pass.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks. `lose` selects the
-//! frames to drop.
+//! A voter counts as silent after an election timeout of 10 ticks, and as lagging once it lacks an
+//! entry that is 30 ticks old. The longer runs let those times pass.
 
 use std::{cell::Cell, rc::Rc};
 

@@ -1,13 +1,4 @@
 //! Tests that the holder of a claim learns of its end, and of the cause (docs/design/claims.md).
-//!
-//! A *claim* is the ephemeral znode by which a session holds a lock. The session's member *tracks*
-//! it, and produces one update when the znode is removed or the session is detached.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::iter;
 

@@ -4,11 +4,6 @@
 //! Members that were each started alone have separate histories, and remain sole voters even if
 //! they are later configured as one cluster. Each must then refuse clients instead of diverging
 //! further.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. A `plain` request has no session.
 
 use super::*;
 use crate::request::{Consistency, Read, ReadOp};

@@ -1,13 +1,8 @@
 //! Damaged tails that were cut off the log and may have been acknowledged (docs/design/storage.md,
 //! "Rules").
 //!
-//! A member with a *cut tail* must not vote until it has caught up with a leader, or an operator
-//! sets `accept_cut_tail`. "Storage rule S5" is the row of that page that says so. The runs of 300
-//! ticks exceed the 100 ticks without a leader after which the member reports `Waiting::CutTail`.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout.
+//! The runs of 300 ticks exceed the 100 ticks without a leader after which the member reports
+//! `Waiting::CutTail`.
 
 use super::*;
 

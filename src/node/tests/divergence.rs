@@ -1,24 +1,9 @@
 //! Tests that a majority detects corrupt states, which are then replaced
 //! (docs/design/divergence.md).
 //!
-//! Members compare *digests* (hashes of their state) at entries that the leader chooses. One that
-//! differs from a majority of the voters is *quarantined*: it takes no part in the cluster until it
-//! has copied the state of a peer. It first searches the peer's *marks*, the digests after each
-//! transaction, for the first transaction that differs.
-//!
 //! The tests corrupt the memory of the member `bad` directly. A changed value (`flip`) enters the
 //! digest only when its znode is next written. A changed clock (`corrupt_clock`) shows at the next
 //! comparison. A digest of 7 stands for any wrong one.
-//!
-//! A repair has four phases: the *search* of the marks, the *request* for the peer's state, the
-//! *fetch* of that state, and its verification against the digests of the voters.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
-//! frames to drop. A `plain` request has no session. `open_session` takes a member, the byte of
-//! which the secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq`
-//! is the write's sequence number. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::{

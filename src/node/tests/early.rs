@@ -1,13 +1,5 @@
-//! Requests that need the rules of a later release, before a member knows the rules in force.
-//!
-//! The *rules* are the version of the state machine. Every member starts with those of release 0.1,
-//! and learns of later ones from the log. A request that needs later rules is *early* until then,
-//! and must wait instead of being refused (docs/design/releases.md, "Early requests").
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. A `plain` request has no session.
+//! Requests that need the rules of a later release, before a member knows the rules in force
+//! (docs/design/releases.md, "Early requests").
 
 use super::*;
 

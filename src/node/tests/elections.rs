@@ -1,14 +1,6 @@
 //! Tests of early elections (docs/design/elections.md, "A closed connection").
 //!
-//! A *hint* is a call of `Node::disconnected`, by which a transport reports that the connection
-//! from a peer has closed. If that peer is the leader, the other voters, its *successors*, then
-//! campaign in the order of their ids without waiting for an election timeout. A hint is *false* if
-//! the leader is still alive.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session.
+//! A test gives a hint by calling `Node::disconnected`.
 
 use super::*;
 use crate::wire::Body;

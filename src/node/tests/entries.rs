@@ -1,9 +1,4 @@
 //! Tests that undecodable commands never enter the log, and that invalid ones have no effect there.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use super::*;
 use crate::{

@@ -1,16 +1,6 @@
 //! Tests of the budget of a turn, of flows and of windows (docs/design/flow-control.md).
 //!
-//! Each drain has a *budget* of estimated work. When that is used up, the node pauses, even *within
-//! an entry*, and `has_more` is set. A *flow* is one sender's requests: those of a session, or the
-//! sessionless ones of a source. Flows take turns. A *window* limits what is unacknowledged. The
-//! large counts in these tests make the work exceed one budget.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. A `plain` request has no session. `open_session` takes a
-//! member, the byte of which the secret consists, and the TTL, and starts at epoch 1. The number
-//! passed to `submit_seq` is the write's sequence number. The number passed to `Watch::of` is the
-//! credit.
+//! The large counts in these tests make the work exceed one budget.
 
 use super::*;
 use crate::{
@@ -211,7 +201,7 @@ fn watches_share_events_only_if_they_may_see_the_same() {
     }
 }
 
-/// A *bare* node has no `Host`, so it copies shared events for each watch itself.
+/// A bare node copies shared events for each watch itself.
 #[test]
 fn a_bare_node_hands_out_the_events_of_many_watches_over_several_drains_before_the_reply() {
     let (mut cluster, at) = filled(1, 2_000);

@@ -3,12 +3,6 @@
 //! The *tail* is the log in memory, of which a member keeps up to 2 MiB while no member lags. By
 //! default, a snapshot is due after the log on disk has grown by 8 MiB. The last tests cover other
 //! memory that must be released: the history of changes, scans, and transfers to removed members.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `run` counts ticks, of which 10 are an election timeout. `lose` selects the frames to drop.
-//! `open_session` takes a member, the byte of which the secret consists, and the TTL, and starts at
-//! epoch 1. The number passed to `Watch::of` is the credit.
 
 use super::*;
 use crate::config::{ConfigBuilder, Retention};
@@ -253,7 +247,6 @@ fn nothing_is_kept_for_a_removed_member() {
     cluster.change(leader, Request::Remove(removed)).expect("removed");
     let node = cluster.node(leader);
     assert!(node.transfers.outgoing.is_empty() && node.transfers.to_quarantined.is_empty());
-    // A *pin* is the record of a member's store.
     assert!(node.admission.pin(removed).is_none());
     assert!(!node.is_responsive(removed));
 }

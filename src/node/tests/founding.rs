@@ -1,15 +1,9 @@
-//! Tests of the bootstrap: at most one cluster forms, whichever disks and messages are lost.
+//! Tests of the bootstrap: at most one cluster forms, whichever disks and messages are lost
+//! (docs/design/identity.md, "Founding" and "The bootstrap check").
 //!
-//! An empty founder first *listens* for an existing cluster, for 5 s (100 ticks) if it is the only
-//! founder and otherwise for 3 s. `found_at_once`, the fixture's default, skips that. Founders then
-//! exchange *greetings* (`Hello` frames), in which they *pin* (durably record) each other's stores.
+//! The fixture sets `found_at_once` by default. Without it, a sole founder listens for 100 ticks.
 //! The bootstrap snapshot has term 1, so a member in that term has never voted. The store 99 is a
-//! new, empty disk (docs/design/identity.md).
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `lose` selects the frames to drop.
+//! new, empty disk.
 
 use prost::Message as _;
 

@@ -1,8 +1,4 @@
 //! Tests that members report full disks to each other.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. A `plain` request has no
-//! session.
 
 use super::*;
 

@@ -1,20 +1,8 @@
 //! Tests that stores are pinned, and that lost or swapped ones are refused
 //! (docs/design/identity.md).
 //!
-//! A *boot* is one opening of a store, with a counter and a random nonce. Each member *pins*
-//! (durably records) the store and the latest boot of every peer, which it learns from the peer's
-//! handshake (`Hello`). A member is *wiped* if it returns with another store, and *rolled back* if
-//! it returns with an older copy of its own.
-//!
-//! An `image` is such a copy of a `Disk`. Setting its field `image` gives its boots other nonces
-//! than those of the original, as real randomness would. "Hazard H4" is a row in
-//! docs/design/raft.md.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
-//! frames to drop. A `plain` request has no session. Founders start in term 1, so a higher term
-//! shows that an election has begun.
+//! An `image` is an older copy of a `Disk`. "Hazard H4" is a row in docs/design/raft.md. Founders
+//! start in term 1, so a higher term shows that an election has begun.
 
 use prost::Message as _;
 

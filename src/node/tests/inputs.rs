@@ -1,16 +1,6 @@
 //! Tests of the inputs of a node in each of its states, and of the limits on its requests.
 //!
-//! A node is *drained* once `ready` has returned all its outputs, and refuses a tick until then. It
-//! is *blocked* while it waits for its disk, which `set_withdrawn` simulates. The *reserve* is room
-//! beyond the limits on pending requests, for senders that have few of them.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
-//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
-//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
-//! write's sequence number. The number passed to `Watch::of` is the credit.
+//! `set_withdrawn` simulates a node that is blocked by its disk.
 
 use testkit::log::LogCapture;
 

@@ -3,11 +3,6 @@
 //!
 //! The main test is a fuzzer with a fixed seed. It records the frames of a real run, mutates them,
 //! and feeds them to nodes in every role.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
-//! frames to drop.
 
 use std::{
     panic,
@@ -213,8 +208,7 @@ fn mutate(draw: &mut Random, body: &mut Body) {
 }
 
 /// Returns a cluster with a leader, a pre-candidate, a quarantined follower, the learner 4, and the
-/// empty node 5 that was never added. A member is *quarantined* while it waits for a replacement of
-/// its corrupt state.
+/// empty node 5 that was never added.
 fn subjects() -> Cluster {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");

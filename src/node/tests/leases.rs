@@ -1,18 +1,8 @@
 //! Tests of keep-alive acknowledgements and of replicated time (docs/design/sessions.md,
 //! "Keep-alives").
 //!
-//! A holder sends *keep-alives* through its member. The leader *holds* them, and logs them together
-//! once per renewal interval of 10 ticks. The member then reports a *renewal*: a deadline of 99% of
-//! the TTL after the keep-alive was sent. The missing 1% allows for clock drift.
-//!
-//! Leases expire by the *replicated clock*, which advances only by the time that leaders put into
-//! entries. It counts microseconds, so a tick is 50,000.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
+//! The holder's deadline is 99% of the TTL, which allows for clock drift. The replicated clock
+//! counts microseconds, so a tick is 50,000.
 
 use testkit::{
     length,

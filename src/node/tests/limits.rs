@@ -1,12 +1,5 @@
 //! Tests that a cluster's limits are replicated state, which a member's configuration cannot
 //! change.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `settle` delivers the frames in flight without a tick. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use super::*;
 use crate::{Acl, DigestId, Grant, LimitName, OpError, Principal, Rights, config::ConfigError};

@@ -1,8 +1,4 @@
 //! Tests of elections, failover and membership changes.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `lose` selects the frames to drop. A `plain` request has no session.
 
 use super::*;
 
@@ -193,8 +189,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
     cluster.assert_agreement();
 }
 
-/// Instances join and leave, each with a new id. A member's *pins*, its durable records of the
-/// stores of all members, must not grow.
+/// Instances join and leave, each with a new id. The number of a member's pins must not grow.
 #[test]
 #[ignore = "slow"]
 fn pins_of_removed_members_are_dropped() {

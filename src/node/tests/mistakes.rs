@@ -1,14 +1,4 @@
-//! Mistakes in a loop around a bare node are refused, named in the status, or harmless.
-//!
-//! A *bare* node is driven by the application's own loop instead of a `Host`. A mistake is *named*
-//! if `Status::mistakes` lists it.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, a byte that is repeated to form the session's secret,
-//! and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the write's sequence
-//! number. The number passed to `Watch::of` is the credit.
+//! Mistakes in a loop around a bare node are refused, named in `Status::mistakes`, or harmless.
 
 use super::*;
 use crate::{

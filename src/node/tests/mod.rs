@@ -5,9 +5,9 @@
 //! arrive in order and take no time. A member is *drained* when its outputs have been collected,
 //! and the cluster has *settled* when no frame is in flight.
 //!
-//! Members have the ids 1, 2, 3 and so on. The first ones are the *founders*, which bootstrap the
-//! cluster. Others *join* with an empty disk and wait to be added. In the tests, `at` is the member
-//! that gets a request or is inspected. A *plain* request has no session.
+//! Members have the ids 1, 2, 3 and so on. The first ones are the founders. In the tests, `at` is
+//! the member that gets a request or is inspected, and the number passed to `Watch::of` is the
+//! credit.
 //!
 //! The number in `cluster.run(n)` is in ticks, and usually follows from one of these defaults:
 //!
@@ -454,6 +454,7 @@ impl Cluster {
         }
     }
 
+    /// Lets that many ticks pass, and delivers all frames before and after each.
     pub(super) fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.settle();

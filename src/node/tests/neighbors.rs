@@ -1,15 +1,8 @@
 //! Tests that a running cluster loses no data, member or leader to a copy of it, or to another
 //! cluster of its name (docs/design/identity.md, "Neighbors").
 //!
-//! A *copy* runs on duplicates of the disks of `production`, so it has the same member ids and
-//! stores. A *server* has a fixed number, and gets a new member id if it loses its store. Ids that
-//! are equal modulo 1,000 belong to one server. A member *dials* the peers for which its transport
-//! has an address.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout.
+//! A copy runs on duplicates of the disks of `production`. Ids that are equal modulo 1,000 belong
+//! to one server.
 
 use super::*;
 
@@ -59,7 +52,7 @@ fn a_cluster_of_copies_replaces_no_running_member() {
         run_beside(&mut copy, &mut production, 60);
 
         // A member that only the copy has added lists the same stores as `production` in its
-        // greeting, and must still not be *pinned* (recorded as a peer) there.
+        // greeting, and must still not be pinned there.
         copy.join(4);
         let copied_leader = copy.elect();
         copy.change(copied_leader, Request::AddLearner(id(4))).expect("added");
@@ -191,7 +184,7 @@ fn an_empty_server_applies_at_the_first_probe_of_its_cluster() {
     let mut cluster = servers(1);
     cluster.join(2);
     dial(cluster.node(id(2)), &[id(1)], true);
-    // The leader asks each configured server that is not a member for its state (*probes* it).
+    // The leader probes each configured server that is not a member.
     let probe_interval = cluster.config(id(1)).election_ticks;
     cluster.run(probe_interval as usize);
     // To *apply* is to tell the leader that this member is empty and waits to be added.

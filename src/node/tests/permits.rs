@@ -1,19 +1,10 @@
-//! Tests of long, inherited and extended permits. The test plays the `Member` and its anchor.
-//!
-//! With automatic recovery, a leader serves only while it has a *permit*, which it gets by a
-//! *renewal* of the record in the anchor (docs/design/outage.md, "The rules"). Other instances may
-//! replace the cluster once the record's *wait* has passed without a renewal. If the record *lists*
-//! the voters, their *promises* not to begin a recovery extend the permit without the anchor.
+//! Tests of long, inherited and extended permits (docs/design/outage.md, "The rules"). The test
+//! plays the `Member` and its anchor.
 //!
 //! The *setting* is the option `recover_after`, here at its minimum of 20 s. It limits TTLs to half
 //! of that, and a lease from the end of a permit must expire within the wait. So every wait is 10 s
 //! longer than its permit, and a usual permit lasts 10 s. The local function `run` takes a
 //! duration, and `cluster(n)` starts `n` voters.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `lose` selects the frames to drop. A `plain` request has no session.
 
 use super::*;
 use crate::{

@@ -1,17 +1,5 @@
 //! Tests of when a leader proposes commands and time (docs/design/flow-control.md, "The slowest
 //! member", and docs/design/sessions.md, "Replicated time").
-//!
-//! The leader keeps a *proposal window* of unacknowledged entries for each follower, and delays the
-//! commands of clients while one is full. A *backlog* is a lasting queue of such commands. A
-//! follower may hold it up for a fifth of the request timeout. Proposals also wait for room on the
-//! disk and in the uncommitted log.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
-//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
-//! secret consists, and the TTL, and starts at epoch 1.
 
 use super::*;
 use crate::wire::Body;

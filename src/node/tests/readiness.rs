@@ -1,11 +1,6 @@
 //! Tests of readiness (docs/design/requests.md, "Readiness").
 //!
-//! A member is *ready* if it has recently confirmed with the leader that its tree is current. It
-//! does so with a read *round*, which it starts once per second even without reads.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `lose` selects the frames
-//! to drop. A `plain` request has no session.
+//! A member without reads starts a read round once per second.
 
 use super::*;
 use crate::wire::Body;

@@ -1,15 +1,5 @@
 //! Tests of read rounds, and of the order of a session's reads and writes (docs/design/requests.md,
 //! "Linearizable reads").
-//!
-//! A *round* is one request to the leader for its commit index (`ReadIndex`), which a batch of
-//! linearizable reads shares. Its *context* identifies it. A *page* is the result of a list or a
-//! scan, and uses up some of the limited work of a drain.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
 
 use std::{cell::Cell, rc::Rc};
 

@@ -1,13 +1,7 @@
-//! The rate at which the leader removes empty containers and expired TTL znodes.
+//! The rate at which the leader removes empty containers and expired TTL znodes
+//! (docs/design/sessions.md, "Reaping").
 //!
-//! To *reap* is to remove such a znode. The leader proposes one batch per tick. A batch has up to
-//! `reaps_max` znodes, and more if clients have recently created more. A due znode may wait for a
-//! renewal interval (10 ticks) before the leader notices it.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `lose` selects the frames to drop. A `plain` request has no session.
+//! A due znode may wait for a renewal interval (10 ticks) before the leader notices it.
 
 use super::*;
 

@@ -1,17 +1,9 @@
 //! Tests of mixed releases. New behaviour starts once all members support it. A member that finds
 //! an entry of a later release stops, and names that release.
 //!
-//! The *rules* of a release are its version of the state machine. They take effect when all members
-//! have run that release for the upgrade delay (400 ticks here), or at `Request::FinishUpgrade`.
-//! All nodes run the current code, and only claim an earlier release. A test upgrades a member by
-//! removing it from `Cluster::earlier` (release 0.1) or a similar set, and restarting it.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `settle` delivers the frames in flight without a tick. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number.
+//! The upgrade delay is 400 ticks here. All nodes run the current code, and only claim an earlier
+//! release. A test upgrades a member by removing it from `Cluster::earlier` (release 0.1) or a
+//! similar set, and restarting it.
 
 use prost::Message as _;
 

@@ -3,9 +3,6 @@
 //! Members mark their own transactions as `internal`. Even the superuser cannot change these znodes
 //! otherwise.
 //!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout.
-//!
 //! The reserved znodes are `stopping`, `succeeded` and `founded` below `/quorate`. The znodes that
 //! ZooKeeper clients rely on, such as `/zookeeper/config`, can be changed but not deleted.
 

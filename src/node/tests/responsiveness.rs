@@ -1,14 +1,7 @@
 //! Tests of the signs of life on which a membership change or the trust in a leader depends
 //! (docs/design/membership.md, "Keeping a quorum"; docs/design/elections.md, "Large frames").
 //!
-//! Before a change, the leader checks that the voters which remain can form a quorum. Only
-//! responses after the request count, and only those of voters that lack no entry older than 30
-//! ticks.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session.
+//! A voter counts as lagging once it lacks an entry that is 30 ticks old.
 
 use super::*;
 use crate::{node::cluster::fragments::Fragments, wire::Body};

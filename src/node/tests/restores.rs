@@ -1,22 +1,8 @@
 //! Tests that a cluster that is restored from a backup has a new lineage (docs/design/snapshots.md,
 //! "Backups").
 //!
-//! A *lineage* identifies the history of a cluster, and the lineages that it was restored from are
-//! its *predecessors*. A restored cluster skips at least 2^40 zxids and ids, so that its fencing
-//! tokens exceed those of its predecessor. It serves clients only once it has a majority of its
-//! configured voters, unless it is a *rescue*.
-//!
 //! Numbers such as 11 and 21 in the calls are store ids, which differ from those of the original
 //! cluster.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `Cluster::new(0)` starts no member, so that a test can configure the founders first.
-//! `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an election
-//! timeout. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
-//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
-//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
-//! write's sequence number. The last argument of `attach` is the new epoch. The number passed to
-//! `Watch::of` is the credit.
 
 use super::*;
 use crate::{

@@ -1,14 +1,8 @@
 //! Tests of write tokens, the order of the run loop, and the messages that may be sent before a
 //! write is durable (docs/design/run-loop.md).
 //!
-//! Each write comes with a *token*, which the caller returns once the write is durable. A write is
-//! *out* until then. A *barrier* is a write, such as that of a new term, during which the node
-//! accepts no input. Most tests drive one node by hand, so that they can leave writes out.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. A `plain` request has no session. `confirm_and_take` returns a token to the
-//! node, and `found_at_once` skips a founder's wait for an existing cluster.
+//! A write is *out* until its token is returned. Most tests drive one node by hand, so that they
+//! can leave writes out.
 
 use super::*;
 use crate::wire::Body;

@@ -1,19 +1,7 @@
 //! Tests of sequence numbers, repeated open requests, and attachments that replace others
 //! (docs/design/sessions.md).
 //!
-//! Each write of a session has the next *sequence number*, and is applied only once and in order. A
-//! *gap* is a write that arrives before its predecessor. An *attachment* binds a session to one
-//! member, and each new one has a higher *epoch*. An open request with the same secret is a
-//! repetition, and gives the same session.
-//!
 //! The names of sequential znodes show how often and in which order writes were applied.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The last
-//! argument of `attach` is the new epoch.
 
 use std::{cell::Cell, rc::Rc};
 

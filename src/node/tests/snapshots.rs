@@ -1,19 +1,7 @@
 //! Tests of writing, sending, resuming and installing snapshots (docs/design/snapshots.md).
 //!
-//! A follower that lacks entries which the leader no longer has in memory gets a snapshot. The
-//! leader *offers* it, the follower *pulls* its chunks and *stages* them on its disk, and a Raft
-//! message then *installs* it. A *local* snapshot is one that a member writes to shorten its own
-//! log. The *origin* of a request is the member to which it was submitted.
-//!
 //! Other test files use the fixtures of this one. "Storage rule" refers to docs/design/storage.md,
 //! "Rules".
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The number passed to `submit_seq` is the write's sequence number. The last
-//! argument of `attach` is the new epoch. The number passed to `Watch::of` is the credit.
 
 use std::{cell::Cell, rc::Rc};
 

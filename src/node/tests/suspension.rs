@@ -1,15 +1,5 @@
 //! Tests of the only voter while its anchor's record says that it is idle (docs/design/stopping.md,
 //! "Idling"). The test plays the `Member`.
-//!
-//! The `Member` *suspends* the node before it declares the cluster *idle*, which lets another
-//! instance replace the cluster. The node then serves nothing, and lets no other member lead. It
-//! may be allowed one *partner*, a second voter, because that voter has no quorum without the
-//! suspended one. `suspend` returns the node's final state once it has confirmed the suspension.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `settle` delivers the frames in flight without a tick. A `plain` request has
-//! no session.
 
 use super::*;
 use crate::consensus::OfferId;

@@ -1,18 +1,7 @@
 //! Tests of the node's part in a tie-break (docs/design/tie-break.md). The test plays the `Member`
 //! and its anchor.
 //!
-//! Each of two voters is the other's *partner*. The anchor's record holds an *offer*, a random
-//! number that the leader *confirms* in the log. A voter that has lost its partner reports a *tie*,
-//! and its `Member` *claims* the offer. The one that *wins* it demotes the other and goes on alone.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `join` starts a member on an empty disk. `run` counts ticks, of which 10 are an
-//! election timeout. `settle` delivers the frames in flight without a tick. `lose` selects the
-//! frames to drop. A `plain` request has no session.
-//!
-//! A voter may claim only an offer that the log has confirmed for its current boot. After the
-//! restart of a partner, the other voter forms no quorum with the new process while the record has
-//! that offer, because the new process could be a copy. `OfferId::MAX` stands for any other offer.
+//! `OfferId::MAX` stands for any other offer than the confirmed one.
 
 use super::*;
 use crate::{

@@ -1,14 +1,8 @@
 //! Tests of snapshot transfers with lost messages and unusual timing (docs/design/snapshots.md,
 //! "Transfer").
 //!
-//! The leader *offers* a snapshot. The follower *pulls* its chunks, *stages* them on its disk and
-//! reports that. Raft's snapshot message then *installs* it. The fixtures come from `snapshots`:
-//! the follower `lagging` has caught up once it has `/missed-99`, and a transfer times out after 60
-//! ticks.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop.
+//! The fixtures come from `snapshots`: the follower `lagging` has caught up once it has
+//! `/missed-99`, and a transfer times out after 60 ticks.
 
 use std::{cell::Cell, rc::Rc};
 

@@ -1,15 +1,8 @@
 //! Tests of work that the budget of a turn has cut short (docs/design/flow-control.md, "The budget
 //! of a turn"). They use up the budget in advance, so that small inputs take several drains.
 //!
-//! The budget has a stage for applying entries and one for the events of watches. A node that runs
-//! out of it can *pause* within an entry. A *switch* is the replacement of the state by a snapshot
-//! or by a peer's copy, which `resume_after_switch` simulates. A *bare* node has no `Host`.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `settle` delivers the frames in flight without a tick. `lose` selects the frames to
-//! drop. A `plain` request has no session. `open_session` takes a member, the byte of which the
-//! secret consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the
-//! write's sequence number. The number passed to `Watch::of` is the credit.
+//! A *switch* is the replacement of the state by a snapshot or by a peer's copy, which
+//! `resume_after_switch` simulates.
 
 use super::*;
 use crate::{
@@ -161,7 +154,7 @@ fn a_snapshot_replaces_a_paused_entry_and_those_behind_it() {
 #[test]
 fn applying_does_not_pause_in_an_entry_that_a_copied_state_includes() {
     // The members compare their states after four entries. The follower's state is corrupt, so it
-    // is *quarantined* until it has copied that of a peer. The offers of such a copy are lost at
+    // is quarantined until it has copied that of a peer. The offers of such a copy are lost at
     // first.
     let limits = Limits { compare_entries_max: 4, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);

@@ -1,14 +1,4 @@
 //! Tests of reads that wait for a later state, and of the requests that wait for such reads.
-//!
-//! The reads of a session are answered in order, so one that waits *blocks* the later ones. A
-//! *page* is a list or a scan, which takes long to read. The *read floor* is the position that an
-//! earlier node of the same process had reached, and below which local reads must not go.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `open_session` takes a member, the byte of which the secret
-//! consists, and the TTL, and starts at epoch 1. The number passed to `submit_seq` is the write's
-//! sequence number. The last argument of `attach` is the new epoch.
 
 use super::*;
 use crate::{

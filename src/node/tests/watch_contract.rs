@@ -2,12 +2,7 @@
 //! under message loss, leader changes and snapshot installation.
 //!
 //! Each test builds a `FaultRun` with its own seed, and checks one guarantee against the history of
-//! a member. A watch delivers events only while it has *credit*, which a reader returns as it
-//! consumes them.
-//!
-//! The fixture `Cluster` is in `mod.rs`. `run` counts ticks, of which 10 are an election timeout.
-//! `settle` delivers the frames in flight without a tick. `lose` selects the frames to drop. A
-//! `plain` request has no session. The number passed to `Watch::of` is the credit.
+//! a member.
 //!
 //! The cluster is that of `snapshots`: three members whose log is so short that a partition causes
 //! a snapshot. The thresholds at the end of each test only ensure that the run has exercised the

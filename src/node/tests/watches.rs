@@ -1,17 +1,6 @@
 //! Tests that watches resume, can lag within the history, and never skip events silently.
 //!
-//! A watch has *credit*, the number of events that it may still deliver. Without credit it *lags*,
-//! and later continues from the member's bounded *history* of changes. It is *compacted* if its
-//! position has left that history. Zxids count the transactions of each test from 1.
-//!
-//! The number passed to a constructor of `Cluster` (see `mod.rs`) is that of the voters, whose ids
-//! start at 1. `run` counts ticks, of which 10 are an election timeout. `settle` delivers the
-//! frames in flight without a tick. `lose` selects the frames to drop. A `plain` request has no
-//! session. `open_session` takes a member, the byte of which the secret consists, and the TTL, and
-//! starts at epoch 1. The last argument of `attach` is the new epoch. The number passed to
-//! `Watch::of` is the credit.
-//!
-//! The number passed to `subtree` is the credit too.
+//! Zxids count the transactions of each test from 1. The number passed to `subtree` is the credit.
 
 use super::*;
 use crate::flow::Source;

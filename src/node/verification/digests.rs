@@ -1,15 +1,10 @@
 //! Digests of the members' states, and comparisons of them (docs/design/divergence.md,
 //! "Comparing").
 //!
-//! A *digest* is a hash of the whole state after one log entry. From time to time, the leader logs
-//! a request for a *comparison* at an earlier index, and each member then *reports* its digest at
-//! that index to all others. A *mark* (unrelated to that in an anchor) is a cheaper hash of the
-//! state after a single transaction, of which an entry can have many. Marks only serve to find the
-//! first bad transaction after a mismatch.
-//!
 //! All members apply the same entry at an index, so their states at that index must be equal. The
-//! index alone therefore identifies a comparison, whichever leader requested it. Each member
-//! evaluates the result for itself, and only a majority of the voters is decisive.
+//! index alone therefore identifies a comparison, whichever leader requested it. The marks of
+//! single transactions (see `namespace::digest`) only serve to find the first bad one after a
+//! mismatch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,31 +1,4 @@
 //! Detection and replacement of a diverged state (docs/design/divergence.md, "Quarantine").
-//!
-//! A *digest* is a hash of the state after a log entry. Members compare their digests when the log
-//! requests it. A member whose state differs from that of a majority of the voters is
-//! *quarantined*. Its consensus is paused as if the process had stopped: it does not vote,
-//! acknowledge entries, answer requests or serve snapshots.
-//!
-//! Its log is intact, and Raft ignores a snapshot that the log already covers, so only the state is
-//! replaced. The member copies the state of a peer, possibly at an index beyond its own log, and
-//! adopts it once a majority of the voters has confirmed its digest. Entries up to that index then
-//! change only the membership. Until a snapshot of the new state is durable, the member's store has
-//! a durable flag that says that the snapshot on disk is unusable.
-//!
-//! A quarantine has these phases:
-//!
-//! 1. `Search`: the member asks a peer of the majority for its *marks*, and compares them with its
-//!    own. A mark (unrelated to that in an anchor) is a cheap hash of the state after a single
-//!    transaction. The first difference tells the operator which transaction was the first bad one.
-//!    The replacement does not depend on the result.
-//! 2. `RequestState`: it asks one peer, `Quarantine::peer`, to offer its state.
-//! 3. `Fetch`: it pulls that state in chunks, like a snapshot.
-//! 4. `Verify`: it waits for *votes*, the digests that the voters report for that state's index.
-//!
-//! If the peer stops responding, or its state is rejected, the member returns to `RequestState`
-//! with the next peer.
-//!
-//! Values that are slow to drop, such as a copy of the state, are put into `drain.garbage`. The
-//! caller of the node frees them.
 
 use std::{collections::BTreeSet, mem};
 

@@ -1,11 +1,6 @@
 //! The result of comparing this member's state with those of its peers, and the progress of
 //! replacing it if it has diverged (docs/design/divergence.md, "Quarantine").
 //!
-//! A member is *quarantined* while its state differs from that of a majority of the voters. A
-//! *digest* is a hash of the state after a log entry. A *mark* (unrelated to that in an anchor) is
-//! a cheaper hash of the state after a single transaction, and only serves to tell the operator
-//! which transaction was the first bad one.
-//!
 //! A replacement goes through the variants of [`Phase`] in order. If a peer stops responding, or
 //! its state is rejected, the replacement returns to [`Phase::RequestState`] with the next peer.
 

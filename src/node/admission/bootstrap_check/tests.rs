@@ -1,14 +1,7 @@
 //! Tests of `BootstrapCheck`, which decides whether an empty founder may start a cluster.
 //!
 //! The founders are named `a` and `b`. This process (`OWN`) normally answers at `a`, and process 2
-//! at `b`. The listening period is 3 s, and times are given in whole seconds. A process *answers*
-//! when it is asked, *contacts* this one by itself, or *claims* to hold a name. Any report other
-//! than `Empty` is an *objection*. A *seed* is a further address at which to look for a cluster.
-//!
-//! The check gives an *approval* once each founder's name has recently led to a different empty
-//! process, and nothing has objected for the listening period. `found_at_once` skips the listening,
-//! but not the wait after an objection. The *holder* of a name is the process that has last
-//! answered at it or claimed it, and a name that alternates between holders is *shared*.
+//! at `b`. The listening period is 3 s, and times are given in whole seconds.
 
 use super::*;
 use crate::invariant::assert_detected;

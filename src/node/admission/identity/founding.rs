@@ -1,26 +1,9 @@
-//! The protocol by which the *founders*, the initial members of a cluster, bootstrap it
-//! (docs/design/identity.md, "Founding").
+//! The exchange of pins by which the founders bootstrap a cluster (docs/design/identity.md,
+//! "Founding").
 //!
-//! Each founder durably records (*pins*) the stores of all others, and lists its pins in each
-//! `Hello`. A peer *agrees* if it has listed the same stores. It has *confirmed* if its `Hello`
-//! also says that it has seen this founder agree. A founder for which all others have confirmed
-//! completes the bootstrap, irrevocably. Until then it is not committed to anything. It confirms
-//! and completes only while the bootstrap check, which looks for an existing cluster, gives it an
-//! *approval*.
-//!
-//! Setting `has_blocking_change` makes the node wait until the change is durable.
-//!
-//! A founder that loses its disk before the bootstrap completes can retry with a new store. Its old
-//! store is never accepted again, because that store may have completed the bootstrap with the
-//! earlier set of stores. Two clusters could both gain a quorum only if one store took part in
-//! both.
-//!
-//! The confirmation protects against an id that was started twice. Two founders may see its two
-//! stores in opposite order, and their earlier messages may be delayed. Without the confirmation,
-//! both would complete the bootstrap, each with a different store. With it, founder A can complete
-//! with the store that it saw second only if founder B has confirmed that store. B can do so only
-//! after A has switched to that store, and before B switches away from it. The same holds with A
-//! and B exchanged, so each would have had to switch before the other, which is impossible.
+//! A peer *agrees* if its `Hello` has listed the same stores as this founder has pinned. It has
+//! *confirmed* if its `Hello` also says that it has seen this founder agree. A founder for which
+//! all others have confirmed completes the bootstrap, irrevocably.
 
 use std::collections::BTreeSet;
 

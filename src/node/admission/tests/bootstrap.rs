@@ -1,26 +1,4 @@
 //! The transitions of a founder, from an empty store to a cluster or to waiting for one.
-//!
-//! A member *pins* the store and the boot of a peer by writing them to its *local record*, which
-//! `persist` makes durable. Founders bootstrap once each has durably pinned all stores, and has
-//! confirmed that to the others (`agrees`). A founder agrees only with an *approval*, which it gets
-//! after listening for an existing cluster for 3 s, or 5 s if it is the only founder.
-//! `Waiting::Calls` means that it is merely listening. A founder that has *met* a cluster, that is,
-//! a process with data, *only joins* from then on. A *survivor* is a member of the cluster that a
-//! restore replaces. The *owner* of a node is the `Member` that runs it.
-//!
-//! The `Fixture` is member 1. `Fixture::founder()` is an empty founder of the members 1 to 3, and
-//! `restorer()` a sole founder with a backup of `OTHER_LINEAGE`. `open(config, local_record)`
-//! starts a boot from that local record. `numbered` makes it a server that *heals*, for which ids
-//! that are equal modulo 100 are one server. `dial(n)` gives it an address for member `n`, and
-//! `LONG` outlasts any listening.
-//!
-//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
-//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
-//! counter, and `probing(from, probe)` comes from the first boot of the original store. Member 8 is
-//! unknown. `member_hello(store)` is from a member whose log records that store for member 1.
-//! A *probe* carries its sender's lineage, and `probe(lineage)` is that of a cluster with a leader.
-//! `rejection(reason, of, known)` rejects the boot `of`, and names the boot that the sender knows.
-//! A row of `check` has a name, the frames, and the verdict and the actions for the last frame.
 
 use slog::Level;
 use testkit::log::LogCapture;

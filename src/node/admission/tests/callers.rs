@@ -1,22 +1,6 @@
 //! The clusters that an empty server may join (docs/design/identity.md, "Callers").
 //!
-//! A *probe* carries its sender's lineage, which is `Lineage::NONE` if the sender is *empty*,
-//! without the data of a cluster. A *caller* sends frames that the server has not asked for, here
-//! usually as member 8. The server has *reached* a cluster once a member of it has answered a probe
-//! at an address that the server dials, here that of server 2. Only then does it *apply*, by
-//! setting `is_joining` in its probes. A member *pins* the store of a peer by recording it durably.
-//!
-//! The `Fixture` is member 1. `empty_server()` waits to be added and dials server 2, and
-//! `follower()` has data. For a `numbered` server, ids that are equal modulo 100 are one server, so
-//! 202 is another id of server 2. `LONG` outlasts any listening for an existing cluster.
-//!
-//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
-//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
-//! counter. `member_hello(store)` is from a member whose log records that store for member 1.
-//! `probing(from, ..)` carries a `request(lineage)`, or the response `probe(lineage)`, both of a
-//! cluster with a leader. A row of `check` has a name, the frames, and the verdict and the actions
-//! for the last frame. `CONSUMED` means that only the admission handles the frame, and `UNREACHED`
-//! that it is refused. "probe 8" is a request to member 8, and "answer 8" a response.
+//! The caller is usually member 8, and the address that the server dials is that of server 2.
 
 use super::*;
 use crate::config::MEMBERS_MAX;

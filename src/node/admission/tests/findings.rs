@@ -1,18 +1,5 @@
 //! The probes of a transport that reaches every address of a name (docs/design/identity.md, "The
 //! bootstrap check").
-//!
-//! The transport reports its results as `Findings`. A *probe* carries its sender's lineage.
-//! A *presence* is a probe that the transport has exchanged by itself, either with a name that it
-//! has asked or with a *caller*, which has connected unasked. A *name* is the address of a member
-//! id, and is *pending* while one of its socket addresses has no result. A connection
-//! is *misdirected* if it was meant for another member id.
-//!
-//! The `Fixture` is member 1, and members 7 to 9 are unknown to it. `founding(ids)` configures it
-//! as one of these founders, and `empty_server()` waits to be added. For a `numbered` server, ids
-//! that are equal modulo 100 are one server. `probe(lineage)` and `request(lineage)` come from a
-//! member with data, and `empty_probe()` from a founder without. A process that `only_joins` has no
-//! data, but has met a cluster or may not bootstrap one. `Waiting::Calls` means that a founder
-//! merely listens for an existing cluster, and `LONG` outlasts that.
 
 use std::net::IpAddr;
 

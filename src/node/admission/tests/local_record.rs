@@ -1,19 +1,4 @@
 //! The contents of the local record, and the changes of it for which a node must wait.
-//!
-//! The *local record* is the durable state of the admission, which `StoreIdentity` holds. It has a
-//! *pin* for each peer: its store and its latest boot. A *barrier* is a write during which the node
-//! does nothing else. A store is *recovering* while it may lack entries that were cut from the tail
-//! of its log. A *promise* is a term, a vote and an index that a peer has shown to be on its disk.
-//!
-//! The `Fixture` is member 1. `open(config, local_record)` starts a boot from that local record,
-//! and `persist` writes all changes to `fixture.local_record`. `follower()` follows member 2, whose
-//! second boot it has pinned, beside the voter 3 and the learner 4. `leaderless()` is the same
-//! without a leader. `restorer()` is a sole founder with a backup.
-//!
-//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
-//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
-//! counter. `answer_after(boot)` is the greeting with which the boot after that one is accepted.
-//! `member_hello(1)` is that of a member that knows member 1's original store.
 
 use prost::Message as _;
 

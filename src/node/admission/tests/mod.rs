@@ -1,10 +1,5 @@
 //! Tests of [`Admission`] alone, without a node, a log or a network.
 //!
-//! A member *pins* the store and the boot of a peer by writing them to its *local record*.
-//! A *probe* is a frame with its sender's lineage. A *joiner* waits to be added to a cluster, and a
-//! server *heals* if it takes a new id by itself after it has lost its store. A *rejection* is the
-//! frame that tells a sender why it was refused.
-//!
 //! The `Fixture` is always member 1, and the tests hand it frames from other members. The numbers
 //! mean:
 //!

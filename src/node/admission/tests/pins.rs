@@ -1,17 +1,5 @@
 //! The boots that peers report, and the promises that a new boot must keep
 //! (docs/design/identity.md, "Greetings").
-//!
-//! A member *pins* the store and the latest boot of a peer by recording them durably, and *reports*
-//! its pins in its greetings. A *promise* is a term, a vote and an index that a peer has shown to
-//! be on its disk, with 0 for an unknown vote. A later boot that lacks them was rolled back. A
-//! rejection carries the latest known boot and the promise as its evidence.
-//!
-//! `Fixture::follower()` is member 1. It follows member 2, whose second boot it has pinned. Its log
-//! records the stores of the voters 1 to 3, but not that of the learner 4. `boot(store, counter)`
-//! is a boot of a store. Each member's original store has that member's number, and 8 and 9 are
-//! other stores. `plain` and `greeting` take the sender, the store and the boot counter.
-//! `answer_after(boot)` is the greeting of the boot after that one, which reports an empty Raft
-//! state. `member_hello(1)` is that of a member that knows member 1's original store.
 
 use super::*;
 

@@ -1,19 +1,5 @@
 //! The new member id of a numbered server (docs/design/identity.md, "Servers that lose their
-//! store"). Ids that are equal modulo 100 belong to one server.
-//!
-//! A server's *first id* is its number. A server that has lost its store *heals*: it returns as a
-//! learner under a new id, such as 203 for server 3, and is promoted in place of its old one. After
-//! a restore, the servers join by themselves under their first ids too. An *observer* is a learner
-//! that is meant to stay one. That is recorded by adding and removing a *marker* id. An *applicant*
-//! is an empty server that waits to be added.
-//!
-//! The `Fixture` is member 1, and `numbered` makes it such a server. `follower()` follows member 2,
-//! and has removed member 5. `empty_server()` has no data, and dials server 2. `plain` takes the
-//! sender, its store and its boot counter. A *probe* carries its sender's lineage: `probing(from,
-//! ..)` has a `request(lineage)`, the response `probe(lineage)`, or the `empty_probe()` of a
-//! process without data. A row of `check` has a name, the frames, and the verdict and the actions
-//! for the last frame. `CONSUMED` means that only the admission handles the frame. "probe 2" is a
-//! request to member 2, and "answer 2" a response.
+//! store").
 
 use super::*;
 use crate::node::cluster::numbered::observer_marker;

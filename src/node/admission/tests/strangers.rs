@@ -1,23 +1,5 @@
 //! Contact with other clusters of the same name (docs/design/identity.md, "Two clusters with one
 //! name").
-//!
-//! A *stranger* is a process of such a cluster, which only its lineage tells apart. A member
-//! *yields* by stopping, because its own cluster should not exist. A *survivor* is a member of the
-//! cluster that a restore has replaced. A member *pins* the store of a peer by recording it
-//! durably. A server has *reached* a cluster that has answered at an address that it dials.
-//!
-//! The `Fixture` is member 1. `sole_voter()` has founded `OWN_LINEAGE` alone. `follower()` follows
-//! member 2 beside the members 3 and 4, and `leaderless()` has long lost that leader. `joiner()` is
-//! empty. `numbered` makes it a server that *heals*, for which ids that are equal modulo 100 are
-//! one server. Members 7 to 9 are unknown to it.
-//!
-//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
-//! number. `plain` and `greeting` take the sender, the store and the boot counter.
-//! `member_hello(store)` is from a member whose log records that store for member 1, so any number
-//! but 1 names a wrong store. `removal(from, store)` tells member 1 that it was removed. A *probe*
-//! carries its sender's lineage: `probing(from, ..)` has a `request(lineage)` or the response
-//! `probe(lineage)`, both of a cluster with a leader. A row of `check` has a name, the frames, and
-//! the verdict and the actions for the last frame.
 
 use super::*;
 use crate::{config::MEMBERS_MAX, wire::RaftMessage};

@@ -1,29 +1,4 @@
 //! The verdict on each kind of frame, in each state of the receiver.
-//!
-//! Most tests are tables for `check`, whose rows have a name, the frames that arrive, and the
-//! verdict and the actions for the last frame. `CONSUMED` means that only the admission handles the
-//! frame, and the verdicts other than that, `ACCEPTED` and `RESTARTED` are refusals. "greet 2" is a
-//! `Hello` that asks member 2 for a reply, and "greet 2 back" one that does not. "probe 2" asks for
-//! its lineage, "answer 2" is the response to a probe, and "repeat" resends the pending requests to
-//! the leader.
-//!
-//! A store is *recorded* if the log names it, and a boot is *pinned* if the receiver's local record
-//! does. A *stranger* is an id that the log does not list, and is *related* if it has the same
-//! lineage. A *promise* is a Raft state that a peer has shown to be on its disk.
-//!
-//! The `Fixture` is member 1, on its first boot. `follower` follows member 2, whose second boot it
-//! has pinned. Its log records the stores of the voters 1 to 3, but not that of the learner 4.
-//! Member 5 was removed, and 8 and 9 are strangers. `leaderless` has long lost that leader.
-//! `founder` (of the members 1 to 3) and `joiner` are empty. `numbered` makes the member a server,
-//! for which ids that are equal modulo 100 are one server. `empty_server` is a numbered joiner that
-//! dials server 2.
-//!
-//! `boot(store, counter)` is a boot of a store. Each member's original store has that member's
-//! number, and 9 is any other store. `plain` and `greeting` take the sender, the store and the boot
-//! counter, and `removal` the sender and the store. `member_hello(store)` is from a member whose
-//! log records that store for member 1. `answer_after(boot)` responds to a greeting, from the boot
-//! after that one. `probing(from, ..)` has a `request(lineage)` or the response `probe(lineage)`.
-//! `rejection(reason, of, known)` rejects the boot `of`, and names the boot that the sender knows.
 
 use super::*;
 
@@ -410,8 +385,8 @@ fn a_rollback_makes_the_store_unusable() {
     assert_eq!(identity.restore(local_record), Err(LocalRecordError::RolledBack));
 }
 
-/// A *barrier* is a write during which the node does nothing else. Without one, the new boot
-/// is *unrecorded* until the write ends, and its Raft messages are dropped meanwhile.
+/// Without a barrier, the new boot is *unrecorded* until the write ends, and its Raft messages are
+/// dropped meanwhile.
 #[test]
 fn only_the_restart_of_the_leader_makes_a_follower_wait_for_its_disk() {
     for (leader, needs_barrier) in [(2, true), (3, false)] {

@@ -1,18 +1,7 @@
 //! The receiver's side: assembles frames, and requests their missing pieces in rounds
 //! (docs/design/frames.md, "Fragments").
 //!
-//! A sender normally sends all pieces of a frame in a *burst*. After heavy losses, it only
-//! *announces* the frame with its last piece, and waits for requests. A frame is *pulled* if it
-//! was announced, or if its pieces have stopped arriving.
-//!
-//! A *round* is a set of pieces that have been requested from one sender together. It ends when its
-//! last piece arrives, or when it times out. The number of pieces per round, the *piece window*,
-//! doubles with each full round until the transport's queue first overflows, and grows by one from
-//! then on. Each overflow halves the window.
-//!
-//! A `Split` identifies a frame by its id and its sizes. Times are in *link ticks*: the node's tick
-//! or 50 ms, whichever is longer. `RETAINED_TICKS` is the time for which both sides keep an unused
-//! frame, and `MISSING_MAX` the number of pieces that one request can name.
+//! Times are in link ticks (`Config::link_ticks`).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

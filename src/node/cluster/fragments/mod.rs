@@ -1,13 +1,7 @@
 //! Splitting and reassembly of frames that exceed the transport's size limit
 //! (docs/design/frames.md, "Fragments").
 //!
-//! Such a frame is split into *pieces*. They are normally sent in one *burst*, and the receiver
-//! requests those that were lost. A transport with a short queue drops the tail of every such
-//! burst. After a heavy loss, the link therefore counts as *congested* for a while, and the
-//! receiver *pulls* the pieces: it requests all of them, at a pace that it adapts.
-//!
-//! All times here are in link ticks. A link tick is the node's tick or 50 ms, whichever is longer
-//! (`Config::link_ticks`).
+//! Times are in link ticks (`Config::link_ticks`).
 //!
 //! Invariant: the frames that the sender retains, and those that are incomplete on the receiver,
 //! are each bounded in number, size and age. Checked by `check_invariants`.
@@ -30,9 +24,7 @@ use crate::{
 
 /// The split frames that a node sends and receives.
 ///
-/// Pieces carry no member ids, so each `NodeId` here is an *address*: the name that the transport
-/// has for a peer. That is the peer's member id, or its server number if the transport names
-/// servers by number (see `numbered`).
+/// Pieces carry no member ids, so each `NodeId` here is an address (see `numbered`).
 #[derive(Debug)]
 pub(in crate::node) struct Fragments {
     outgoing: OutgoingFrames,

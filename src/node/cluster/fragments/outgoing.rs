@@ -1,13 +1,7 @@
 //! The sender's side: splits frames, and retains them for requests of missing pieces
 //! (docs/design/frames.md, "Fragments").
 //!
-//! The pieces of a frame are normally sent together, in a *burst*. A link is *congested* if it has
-//! recently lost much of a burst. Directly after such a loss, large frames are *pulled* instead:
-//! only their last piece is sent, and the receiver requests the others at its own pace.
-//!
-//! A `Split` identifies a frame by its id and its sizes. `WINDOW_FIRST` is the number of pieces
-//! that a receiver requests at first. Times are in link ticks: the node's tick or 50 ms, whichever
-//! is longer.
+//! Times are in link ticks (`Config::link_ticks`).
 
 use std::collections::{BTreeMap, VecDeque};
 

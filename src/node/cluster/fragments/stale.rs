@@ -1,13 +1,8 @@
-//! Recognizes late copies of the pieces of frames that their sender has long forgotten.
+//! Recognizes late copies of the pieces of frames that their sender has long forgotten
+//! (docs/design/frames.md, "Fragments").
 //!
-//! A large frame travels in pieces, and its sender retains it for [`RETAINED_TICKS`] to answer
-//! requests for lost ones. A later copy of a piece would begin a frame whose other pieces are
-//! requested in vain. The requests to one sender are made in rounds, and an unanswered round ends
-//! only by its timeout. A steady trickle of such copies would therefore keep the requests of all
-//! current frames waiting.
-//!
-//! Frame ids count up within a *boot*, one run of the sender. The newest id is sampled once per
-//! `RETAINED_TICKS`, so all ids below the sample before the last are older than that.
+//! Frame ids count up within a boot of the sender. The newest id is sampled once per
+//! [`RETAINED_TICKS`], so all ids below the sample before the last are older than that.
 //!
 //! The sender may still retain such a frame, if it is very large or its pieces are being requested.
 //! A stale id therefore only keeps a piece from beginning a frame. A frame that the receiver has

@@ -1,9 +1,5 @@
 //! Tests of `Leadership`, the leader's buffer of commands, keep-alives and elapsed time.
 //!
-//! The leader *holds* keep-alives until the next *renewal*, a periodic entry that has them all. To
-//! *pin* a member is to record the id of its store in the log. The *pace* delays the commands of
-//! clients, but not the leader's own, while a follower's window of unacknowledged entries is full.
-//!
 //! Most tests use `Leadership` without a node. The arguments of `take_entry` are the size limit of
 //! the entry, the time, and whether an entry is due even without commands. Those of `Entry::encode`
 //! are the microseconds by which the entry advances the replicated clock, the wall time, and the

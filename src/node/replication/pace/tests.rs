@@ -2,14 +2,8 @@
 //! window is full.
 //!
 //! The follower under test is `SLOW`. A window starts at `WINDOW_BYTES_MIN` (128 KiB) of
-//! unacknowledged entries. A follower is *awaited* if commands wait for it, and *close* if it lacks
-//! only entries that may still be on their way. It is not awaited if it has *stopped*
-//! acknowledging, or has no clients, which means that it has forwarded nothing for
-//! `CLIENTS_TIMEOUT`.
-//!
-//! A *backlog* is a lasting queue of commands. A follower's *holdup* counts the ticks for which it
-//! has delayed a backlog. After 40 ticks, a fifth of the request timeout of 10 s, the follower is
-//! *left behind*. The arguments of `proposed` are the entry's index, its size and the time.
+//! unacknowledged entries, and a holdup is exhausted after 40 ticks. The arguments of `proposed`
+//! are the entry's index, its size and the time.
 
 use super::*;
 use crate::id::ClusterId;

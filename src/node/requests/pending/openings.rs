@@ -1,10 +1,5 @@
 //! Decides whether a client may use the attachment that its request to open a session has returned
 //! (docs/design/sessions.md, "A repeated secret").
-//!
-//! An *attachment* binds a session to one member, under an *epoch* that rises with each new
-//! attachment. The upper bits of the epoch number the *holder*, which is the client that uses the
-//! session. A retried open returns the existing attachment. If two clients shared it, they would
-//! use the same sequence numbers.
 
 use super::PendingCommands;
 use crate::{

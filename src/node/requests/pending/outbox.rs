@@ -1,21 +1,7 @@
-//! Sending and resending commands to the leader.
+//! Sending and resending commands to the leader (docs/design/requests.md, "Frames of commands").
 //!
-//! Session commands are resent until they are answered, and the replicated session table
-//! deduplicates them. A sessionless command is sent to the leader of a term in one frame.
-//! Retransmissions keep the frame's number, so that the leader accepts it only once. The command is
-//! sent to a later leader only when it is certain that it was never applied
-//! (docs/design/requests.md, "Frames of commands").
-//!
-//! Unsent commands wait in a fair queue, in which each *flow* (a session, or the sessionless
-//! commands of one sender) gets an equal share. The *command window* limits the commands in flight.
-//! There is a *backlog* if more is in flight than the window of an idle member admits, so that a
-//! late answer may just be queued. A command is *answered* when this member applies it. A flow that
-//! must wait while others go on is *parked*. A *page* is a read that may visit many znodes, such as
-//! a list, and a *read round* is a request for the leader's commit index.
-//!
-//! `FlowAdmission` is here the fair queue's decision about one command, and unrelated to the
-//! admission of peers: the command is taken, it is discarded, its flow is parked, or all flows
-//! stop.
+//! Unsent commands wait in a fair queue, in which each flow gets an equal share, until the command
+//! window admits them. A flow that must wait while others go on is *parked*.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -301,9 +287,9 @@ impl PendingCommands {
         self.window_admission(plain.load(), Duration::ZERO)
     }
 
-    /// Decides whether the command window has room for a command. Its *work* is the estimated time
-    /// to apply it, beyond the time for its bytes. Too much work holds back only the command's own
-    /// flow, because commands without work may still pass. Too many bytes hold back all flows.
+    /// Decides whether the command window has room for a command. Too much work holds back only the
+    /// command's own flow, because commands without work may still pass. Too many bytes hold back
+    /// all flows.
     fn window_admission(&self, load: CommandLoad, read_time: Duration) -> FlowAdmission {
         if !self.window.admits_work(load.work, read_time) {
             FlowAdmission::Park

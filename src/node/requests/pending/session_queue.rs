@@ -1,13 +1,5 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing
 //! (docs/design/sessions.md, "Sequence numbers").
-//!
-//! Two windows appear here. [`CommandWindow`] limits the commands in flight from this member to the
-//! log. The *reply window* is replicated state, and limits the replies that the cluster caches for
-//! a session until the client acknowledges them.
-//!
-//! A session is *attached* to the member that serves it, and each new attachment has a higher
-//! *epoch*. A command is *answered* when this member applies it. A command that is applied before
-//! its predecessor has no effect, and reports a *gap*.
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 

@@ -1,7 +1,7 @@
 //! The command window that bounds the commands which a member has sent to the leader and has not
 //! yet seen in the log (docs/design/flow-control.md, "Windows").
 //!
-//! The window limits both their bytes and their *work*, which is the estimated time to apply them.
+//! The window limits both their bytes and their work.
 //!
 //! Invariant: the window never stays closed. A command that appears in the log releases all
 //! commands that were sent before it, even if those were lost. Without an answer, one more command

@@ -1,10 +1,5 @@
 //! Tests of `Reads`, the queues in which a member's reads wait, without a node.
 //!
-//! A *page* is a list, which needs some of a drain's budget and is *deferred* without it. A *small*
-//! read needs none. A *flow* is one sender's requests. A read of a session is *blocked* while an
-//! earlier request of that session must be answered first. A linearizable read waits for a *round*,
-//! which confirms an index with the leader.
-//!
 //! The arguments of `next_ready` are the applied index, the applied zxid, whether there is budget,
 //! and the session whose write is about to be applied. The number passed to `pages_before` and
 //! `has_any_before` is the sequence number of a write, and the one passed to `unblock` is that of

@@ -1,9 +1,8 @@
 //! Finds the changes that an ACL hides from the watch of a follower, and reports their effect
 //! (docs/design/service.md, "Hidden changes").
 //!
-//! A *follower* is a local copy of the watched znodes. A change is *hidden* if the watch selects it
-//! but gets no event for it. A report names no znode, so that it reveals only what the follower's
-//! client could find out by reading.
+//! A change is *hidden* if the watch selects it but gets no event for it. A report names no znode,
+//! so that it reveals only what the follower's client could find out by reading.
 
 #![cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only a host has followers"))]
 

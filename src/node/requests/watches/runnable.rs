@@ -1,8 +1,4 @@
 //! The order in which lagging watches catch up (docs/design/flow-control.md, "Events").
-//!
-//! A watch *lags* if it has to read its next events from the history. It is *runnable* if it also
-//! has credit, which is the number of events that it may deliver. A *flow* is one session, or the
-//! sessionless requests of one sender.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +7,8 @@ use crate::{
     request::WatchId,
 };
 
-/// The lagging watches that have credit. Each flow gets an equal share, so that a client with many
-/// watches does not delay the watches of other clients.
+/// The lagging watches that have credit, and so are *runnable*. Each flow gets an equal share, so
+/// that a client with many watches does not delay the watches of other clients.
 #[derive(Debug, Default)]
 pub(super) struct Runnable {
     /// The runnable watches. `queue` has each of them, and may also have watches that have ended.

@@ -1,8 +1,5 @@
 //! The sharing of long lists of events among watches (docs/design/flow-control.md, "Events").
 //!
-//! Watches that select the same events of a transaction share one list. Applying the transaction
-//! then takes time for the changes plus the watches, and not for their product.
-//!
 //! [`Output::Events`] is public, and owns its events. For a shared list, the output is therefore
 //! queued as a placeholder without events. The list waits here until the host takes it with
 //! [`Sharing::take`], or [`Sharing::unshare`] copies it into the placeholder.

@@ -1,8 +1,7 @@
 //! Tests of a node's watches at the edges of credit, history and progress notifications.
 //!
-//! *Credit* is the number of events that a watch may still deliver, and a progress notification
-//! uses one too. A watch *lags* if it has missed an event for lack of credit. Zxids count the
-//! writes of each test from 1. Nothing below `/quiet` changes while `/busy` is written.
+//! Zxids count the writes of each test from 1. Nothing below `/quiet` changes while `/busy` is
+//! written.
 
 use std::num::NonZeroU32;
 

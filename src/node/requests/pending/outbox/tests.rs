@@ -4,11 +4,8 @@
 //! what was sent. Session commands usually have the numbers 1, 2, 3, and sessionless (*plain*) ones
 //! 10, 20, 30. The first resend is due after 10 ticks, and a request times out after 200.
 //!
-//! A *flow* is one sender's commands. The *command window* limits the bytes in flight, and a
-//! *backlog* is more bytes in flight than the smallest window holds. A sessionless command is *in
-//! doubt* if it was sent to an earlier leader, which may still log it. `earlier_terms_ended(term)`
-//! reports that an entry of `term` was applied, after which no earlier leader can. `take_plain`
-//! stands for the answer to a sessionless command. The number passed to `take` and
+//! A sessionless command is *in doubt* if it was sent to an earlier leader, which may still log it.
+//! `take_plain` stands for the answer to a sessionless command. The number passed to `take` and
 //! `take_retransmits` is the leader's term.
 
 use super::*;
