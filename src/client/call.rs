@@ -1,11 +1,8 @@
 //! The calls that handles send to their host through the mailbox, and the rules for a call that
 //! cannot be executed.
 //!
-//! A *promise* is the sending side of the caller's `Completion`, and a *reply* is a promise of the
-//! endpoint's raw output. A *contender* is one position in the queue of a lock or an election.
-//! A *gateway* is the handle through which a protocol adapter, such as the ZooKeeper listener,
-//! submits the requests of many clients. A plain `u64` is the id that a handle has taken from
-//! `Client::next_id`, unless it says otherwise.
+//! A plain `u64` is the id that a handle has taken from `Client::next_id`, unless it says
+//! otherwise.
 
 use std::{mem, sync::Arc, time::Duration};
 

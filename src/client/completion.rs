@@ -3,7 +3,6 @@
 //! A request costs one allocation, and no system call unless a thread is waiting. Blocked threads
 //! are woken through a waker, like tasks, so a host can fill many results before waking any.
 //!
-//! A [`Completion`] is the receiving side and a [`Promise`] the sending side of one shared `Slot`.
 //! A request is *submitted* once it has reached the node, after which a failure leaves its outcome
 //! unknown.
 

@@ -1,9 +1,8 @@
-//! An interface for protocol adapters that multiplexes many clients over one ordered stream.
+//! An interface for protocol adapters, such as the ZooKeeper listener, that multiplexes many
+//! clients over one ordered stream. Its messages are defined in `state/gateway.rs`.
 //!
 //! Requests go to the member's run loop in batches. Responses and tree changes come back in the
 //! member's order, so an adapter on another thread knows which changes precede each response.
-//!
-//! The ZooKeeper listener is such an adapter. The messages are defined in `state/gateway.rs`.
 
 use std::{fmt, sync::Arc};
 

@@ -3,12 +3,11 @@
 //! Invariant: a closed mailbox is empty, so no promise is leaked.
 //!
 //! A host is *blocked* while it executes no calls, because it waits for its disk or has no node.
-//! Calls then stay here, and the host only fails those that have timed out. A *gate*
-//! (`state/gate.rs`) keeps the writes of a session from overtaking one that was refused.
+//! Calls then stay here, and the host only fails those that have timed out.
 //!
 //! Besides the calls, the mailbox stores a few values that the member's network listeners share
 //! with the host, because it is the part of a host that they can reach and that outlives a replaced
-//! node. A *port* is one such listener: the one for members, or the one for ZooKeeper clients.
+//! node.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -86,7 +85,8 @@ pub(crate) struct GivenUp {
 }
 
 impl Mailbox {
-    /// Records the certificate that a port presents now.
+    /// Records the certificate that a port, the listener for members or that for ZooKeeper clients,
+    /// presents now.
     #[cfg(feature = "tls-no-provider")]
     pub(crate) fn set_certificate(&self, certificate: CertificateExpiry) {
         let certificates = &mut self.state.lock().certificates;

@@ -1,12 +1,8 @@
 //! The shared state of a contender's position in the queue of a lock or an election.
 //!
 //! The host writes the state. Guards and terms read it, so they all agree on whether the lock is
-//! held.
-//!
-//! A *contender* is one position in such a queue, and has one znode. A job usually holds one such
-//! znode, its *claim*. If it takes several permits of a semaphore, their znodes count as one claim
-//! here, with a state for each znode. The *fence* is the condition (`op::Guard`) that makes a
-//! transaction fail once the holder's znode is gone, and the *token* is the czxid of that znode.
+//! held. If a job takes several permits of a semaphore, their znodes count as one claim here, with
+//! a state for each znode.
 
 use std::{
     fmt, mem,

@@ -1,8 +1,8 @@
 //! The handles of a session's locks and elections.
 //!
-//! Each wraps a `Held`, the one owner of a *position* in the queue of contenders. [`Acquire`] has
-//! it during the wait, and then passes it to a [`LockGuard`] or a [`LeaderGuard`]. The host runs
-//! the protocol, and publishes the position in the shared `Ownership` that the handles read.
+//! Each wraps a `Held`, the one owner of a contender. [`Acquire`] has it during the wait, and then
+//! passes it to a [`LockGuard`] or a [`LeaderGuard`]. The host runs the protocol, and publishes the
+//! contender's position in the shared `Ownership` that the handles read.
 
 use std::{
     convert::identity,

@@ -1,9 +1,8 @@
 //! The stream of a scan's znodes (docs/design/watches.md, "Scans").
 //!
-//! The first page makes the member keep a *snapshot* of its tree, which the lineage and the zxid
-//! identify. Each later page is read from that snapshot, starting after the last name of the page
-//! before. From the second page on, the next one is requested while the reader consumes the current
-//! one.
+//! Each page after the first is read from the snapshot that the member keeps, which the lineage and
+//! the zxid identify. From the second page on, the next one is requested while the reader consumes
+//! the current one.
 
 use std::{
     fmt,

@@ -1,8 +1,5 @@
-//! Streams of watch events and of an election's leaders.
-//!
-//! The host pushes items into a shared buffer, the `cell`. A watch is limited by *credit*: the node
-//! sends only as many events as it has credit for, and the reader returns credit as it consumes
-//! them.
+//! Streams of watch events and of an election's leaders, which the host pushes into a shared
+//! buffer.
 
 use std::{
     fmt,

@@ -1,22 +1,10 @@
 //! Keeps followed paths up to date (docs/design/service.md, "Followers").
 //!
-//! A *follower* here is the local copy behind `Service::follow` and similar calls, and not a Raft
-//! follower. Its *cell* is the state that the host shares with its handles. To *load* a follower is
-//! to give it a snapshot, and a watch whose events are then recorded in a *feed*.
+//! When a follower's watch ends, the follower is loaded again before any further response is
+//! delivered.
 //!
-//! A new follower is loaded after a linearizable read, the *barrier*, which ensures that the tree
-//! has caught up with the leader. `Freshness::Local` skips the barrier, and a member that has
-//! caught up before falls back on its own tree if the barrier fails or there is no leader. When a
-//! follower's watch ends, the follower is loaded again before any further response is delivered.
-//!
-//! Each follower starts as a *group* of one, with its own watch and snapshot. Groups that follow
-//! the same znodes are merged when their watches have delivered the same transaction, so that later
-//! changes are recorded only once.
-//!
-//! The *scope* of a follower says which znodes at its path it copies: the one znode
-//! (`Scope::Value`), the subtree, or the ephemeral children. The member reports the changes that
-//! an ACL hides from a watch (`access`). If it is too old for that, periodic *checks* find them
-//! (`checks`).
+//! The member reports the changes that an ACL hides from a watch (`access`). If it is too old for
+//! that, periodic reads find them (`checks`).
 
 mod access;
 mod checks;

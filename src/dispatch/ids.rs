@@ -2,7 +2,7 @@
 
 use crate::{flow::Source, request::WatchId};
 
-/// A client in another process.
+/// A *connection*: a client in another process that this member serves.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct ConnectionId {
     pub(crate) protocol: ClientProtocol,
@@ -41,8 +41,7 @@ impl ConnectionId {
     }
 }
 
-/// The kind of request whose response a runner waits for. A *runner* drives one state machine of
-/// `crate::recipes`, such as the contender for a lock.
+/// The kind of request whose response a runner waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RequestKind {
     /// A transaction that creates or deletes a contender's znode.

@@ -1,9 +1,6 @@
 //! The dispatcher, which runs the calls of handles on an `Endpoint`: a node, or the link of a
 //! remote client. It does no IO, and both kinds of host run it in their turns.
 //!
-//! A *handle* is a value through which the application calls the host, such as a `Client` or a
-//! `Session`. A *connection* is a client in another process that this member serves.
-//!
 //! Each file imports only those that are listed before it:
 //!
 //! - `ids` identifies the owners of requests.

@@ -1,16 +1,7 @@
 //! The routing tables from an endpoint's tickets and watches to their owners.
 //!
-//! The endpoint identifies each request by a *ticket*. The owner of a request or a watch is one of
-//! these:
-//!
-//! - a *handle* of the application in this process, which waits for a `Promise`;
-//! - a *runner*, which drives a contender, or the observer of an election's leader (`contenders`);
-//! - a *group of followers*, which are local copies of the same path (`follows`);
-//! - a *connection*, which is a client in another process. The host's server takes its outputs.
-//!
-//! A *gateway* is the means by which a protocol adapter, such as the ZooKeeper listener, submits
-//! the requests of its clients. The *server* is the part of a member's host that serves all
-//! connections.
+//! The outputs for connections are queued here for the *server*, the part of a member's host that
+//! serves all connections.
 
 use std::{
     cell::Cell,

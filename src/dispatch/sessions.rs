@@ -1,12 +1,5 @@
 //! The sessions that are attached through this host: their owners, the sequence numbers of their
 //! writes, and their keep-alives (docs/design/sessions.md, "Sequence numbers").
-//!
-//! A session is owned by a *handle* in this process, whose *cell* is the state that it shares with
-//! the host, or by a *connection*, which is a client in another process.
-//!
-//! The cluster caches the reply to each write, so that a retry is not applied twice. Each later
-//! command *acknowledges* the replies that have arrived, which removes them from the session's
-//! *reply window* of cached replies. A session whose window is full cannot write.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,9 +1,7 @@
 //! The transactions that create a contender's znode and its parents.
 //!
-//! `queue` is the path of the lock or election, whose children are the contenders. In Curator's
-//! layout it is a container, which the cluster deletes once it is empty. In kazoo's layout it must
-//! be persistent, because a kazoo client creates it only once. Curator and kazoo are client
-//! libraries of ZooKeeper, whose locks can share a queue with ours.
+//! `queue` is the path of the lock or election, whose children are the contenders. It is a
+//! container in Curator's layout, and persistent in kazoo's (docs/design/recipes.md, "New names").
 
 use bytes::Bytes;
 

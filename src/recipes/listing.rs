@@ -1,9 +1,8 @@
-//! Finds a contender's position in the pages of a listing of its queue.
+//! Finds a contender's position in the pages of a listing of its queue (docs/design/service.md,
+//! "Long queues").
 //!
-//! Pages are sorted by name, but the queue is ordered by sequence number, so the predecessor can be
-//! on any page. A [`Listing`] keeps only the best candidate so far, and a count.
-//!
-//! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
+//! The predecessor can be on any page, so a [`Listing`] keeps the best candidate so far, and a
+//! count.
 
 use crate::{
     id::Zxid,

@@ -1,15 +1,8 @@
 //! A copy of a lock's queue that the contenders of one host share (docs/design/service.md, "Long
 //! queues").
 //!
-//! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
-//!
 //! The copy may contain contenders that have left, but must never miss one. `QueueFollower` decides
-//! what each event means for the copy. Each child takes the next sequence number of its parent, so
-//! a *gap* in the numbers shows that an ACL has hidden a creation. A listing does not tell the next
-//! number. The first creation after it therefore also counts as a gap, unless an earlier event has
-//! shown that number.
-//!
-//! The queue of a read-write lock has *readers*, which share the lock, and *writers*.
+//! what each event means for the copy.
 
 use std::{collections::VecDeque, mem};
 

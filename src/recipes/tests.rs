@@ -1,15 +1,7 @@
 //! Tests of the recipes against a small model of the namespace, under random schedules.
 //!
-//! A recipe is a sans-IO state machine: it takes an `Input` and returns each `Action`. The model's
-//! `Client` carries out the actions against a `Model`, and queues the inputs. A *contender* is a
-//! position in the queue of a lock or an election, and its *token* is the `czxid` of its znode. A
-//! `Layout` is the naming of those znodes by Curator or by kazoo, two ZooKeeper client libraries.
-//!
-//! A contender is `Held` until the end of its lease, `Suspended` after that, and `Lost` once its
-//! znode or its session is gone. `acquire` takes the contender's random id and the data of its
-//! znode. The pair in an `Input::Listed` has the names of a page, and whether more pages follow. A
-//! client's `out` is its request in flight, and `over` the error of its writes from the end of its
-//! session until it learns of that end.
+//! The model's `Client` carries out the actions of a recipe against a `Model`, and queues the
+//! recipe's inputs.
 
 mod model;
 mod observer;

@@ -4,9 +4,6 @@
 //! A [`Candidate`] only reads state that its [`Campaign`] publishes. The campaign runs on the host
 //! and makes the same [`JobCall`] as `Service::lead`, so both wait, retry and release in the same
 //! way.
-//!
-//! A *term* is one uninterrupted period of leadership. *Notice* asks a leader to stop, at a
-//! shutdown or when the instance is *unfit*: drained by an operator, or unable to write.
 
 use std::{fmt, mem, sync::Arc};
 

@@ -1,14 +1,8 @@
-//! Follows the *markers*, the znodes with which `quorate drain` asks this instance to give up its
-//! jobs (docs/design/operating.md, "The authority for a drain").
+//! Follows the markers with which `quorate drain` asks this instance to give up its jobs
+//! (docs/design/operating.md, "The authority for a drain").
 //!
-//! A job, which is identified by its path, has one possible marker for each [`DrainScope`]. A scope
-//! is the set of jobs that a marker applies to: either those at and below one znode, or those that
-//! every client may change. A marker has *authority* over the job if every client that can have
-//! created it may also change the job. Without that check, one tenant could stop the jobs of
-//! another. The job is drained while a marker with authority exists. `fitness.rs` acts on the
-//! result.
-//!
-//! A *follower* here is a `Followed`, the local copy of one marker.
+//! A job, which is identified by its path, has one possible marker for each [`DrainScope`], and is
+//! drained while a marker with authority exists. `fitness.rs` acts on the result.
 
 use std::{
     convert::Infallible,

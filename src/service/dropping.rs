@@ -1,14 +1,9 @@
 //! Records that a thread is dropping a call (docs/design/service.md, "A member that its job owns").
 //!
-//! The job of a call may own the last reference to its `Member`, whose destructor waits for all
-//! jobs, including the one being dropped. To avoid that wait, the thread is marked during the drop.
-//! A type that holds code of the application has a [`DropStart`] as its first field and a
-//! [`DropEnd`] as its last. A `Drop` of the type itself would run before its fields are dropped,
-//! and the borrow checker would then restrict what the application's code in it may borrow.
-//!
-//! A *call* here is an `Operation`, the future that a method of `Service` returns, or a
-//! `WhileHeld`, which runs an async job under a claim. A shutdown that begins on a marked thread
-//! wakes all async jobs, and stops waiting for those that no other thread then polls.
+//! The thread is marked during the drop of an `Operation` or a `WhileHeld`. A type that holds code
+//! of the application has a [`DropStart`] as its first field and a [`DropEnd`] as its last. A
+//! `Drop` of the type itself would run before its fields are dropped, and the borrow checker would
+//! then restrict what the application's code in it may borrow.
 
 use std::cell::Cell;
 

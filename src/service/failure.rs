@@ -3,9 +3,6 @@
 //! A term records the [`TermFailure`] of its job. Without a [`FailurePolicy`], the call then ends
 //! with it. With one, the call passes it to a [`JobSupervisor`], which reports it as a
 //! [`JobFailure`] and chooses the delay of the restart.
-//!
-//! A *term* is one period in which a job may work. An *attempt* is one run for a due time of a
-//! schedule.
 
 use std::{
     any::{Any, type_name},

@@ -9,10 +9,6 @@
 //!
 //! This file also has the [`monitor`], a task that runs while the service has jobs or waiting
 //! calls. It checks the member's status, and drives the reports and warnings about those jobs.
-//!
-//! A *marker* is the znode with which an operator drains this instance of a job
-//! (`drain_marker.rs`). A job is identified by its path. The *report* of the session is the znode
-//! in which the service describes its jobs to the operator (`reporter/`).
 
 use std::{
     collections::BTreeMap,
@@ -81,7 +77,7 @@ pub(super) struct JobFitness {
     changed: Arc<Notify>,
 }
 
-/// What is known of the markers, the znodes with which an operator drains this instance of a job.
+/// What is known of the drain markers of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum MarkerState {
     /// No task follows the markers.

@@ -4,9 +4,6 @@
 //! This file has the reader's side. The host keeps the watch (`dispatch/follows.rs`), and leaves
 //! snapshots and changes in a [`FollowedCell`]. A handle applies them to its own copy when it is
 //! read.
-//!
-//! A *follower* is such a copy, and not a Raft follower. Its *version* grows with each snapshot and
-//! transaction, and is 0 before the first load.
 
 use std::{
     collections::BTreeMap,
@@ -335,7 +332,8 @@ impl<T> Followed<T> {
         self.next_within(Some(timeout))
     }
 
-    /// Returns the number of the newest version, which grows with each change.
+    /// Returns the number of the newest version, which grows with each change, and is 0 before the
+    /// first load.
     #[cfg(feature = "serde")]
     pub(super) fn version(&self) -> u64 {
         self.source.cell.version()

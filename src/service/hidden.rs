@@ -1,13 +1,7 @@
 //! Finds the changes that an ACL hides from a follower (docs/design/service.md, "Hidden changes").
 //!
-//! No event reports that a znode has become unreadable, or that an unreadable znode was deleted.
-//! The member sends *reports* instead, after which the host loads the follower again. A follower
-//! has no reports while it has no watch, or if its member runs a release before 0.9. A recipe that
-//! depends on a [`Followed`] therefore runs [`poll_hidden_changes`] beside it, which reads the
-//! znode at such times.
-//!
-//! A *follower* here is the local copy of znodes behind a `Followed`, and not a Raft follower. It
-//! *shows* the znodes that the copy contains.
+//! A recipe that depends on a [`Followed`] runs [`poll_hidden_changes`] beside it, which reads the
+//! znode while the member makes no reports for that follower.
 
 use std::{future::pending, mem, time::Duration};
 

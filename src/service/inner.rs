@@ -1,19 +1,8 @@
 //! The state that the clones of a service share, and the sequence of its shutdown
 //! (docs/design/service.md, "Shutdown").
 //!
-//! Other files of this module add methods to [`Inner`], such as those of the write queue.
-//!
-//! A job's `ClaimRole` is its kind. A `Scheduler` is the leader of a schedule, and a `Run` is its
-//! job for one due time. A `Membership` is this instance's place in a group that shares partitions.
-//! `JOB_GRACE` is the usual time of a notice, 5 s.
-//!
-//! A shutdown has these stages, each of which sets a [`Latch`]:
-//!
-//! - `shutdown.begun`: all jobs have notice, and the service still works.
-//! - `shutdown.locks_refused`: no further lock is granted.
-//! - `terms_ended`: all terms have ended, and new calls fail.
-//! - `job_wait_over`: the jobs have returned, or have had their time.
-//! - `closed`: the queued writes have resolved, and the session is closed or left to expire.
+//! Other files of this module add methods to [`Inner`], such as those of the write queue. Each
+//! stage of a shutdown sets a [`Latch`].
 
 use std::sync::{Arc, OnceLock};
 
@@ -158,8 +147,8 @@ impl Inner {
 
     /// Ends all jobs except the scheduled runs and the locks within them.
     ///
-    /// A schedule can give its runs a *long notice*, one that exceeds [`JOB_GRACE`]. A shutdown
-    /// calls this before it waits for such runs, so that other jobs get no more time than usual.
+    /// A shutdown calls this before it waits for the runs with a long notice, so that other jobs
+    /// get no more than the usual [`JOB_GRACE`].
     fn end_ordinary_jobs(&self) {
         for (role, term) in self.reporter.terms() {
             let must_end = match role {

@@ -138,7 +138,7 @@ impl Service {
         let path = parse_path(path);
         Operation::new(self.client(), async move {
             let path = path?;
-            // This loads the first value. The host then checks periodically that no ACL hides it.
+            // This loads the first value. The host then warns if an ACL hides it.
             let followed = Followed::checked_value(&client, path.clone()).await?;
             FollowedJson::new(client, path, followed, fallback)
         })

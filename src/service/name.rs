@@ -1,7 +1,6 @@
 //! The name under which an operator knows an instance.
 //!
-//! It is stored with the client, so all services of one member or remote client share it. An
-//! operator drains an instance by creating a *marker* znode whose path contains the name.
+//! It is stored with the client, so all services of one member or remote client share it.
 
 use super::{Service, operating::drain_marker};
 use crate::{

@@ -1,11 +1,9 @@
 //! An ephemeral znode that is created again whenever it is lost.
 //!
 //! A [`Registration`] only records the data that the application wants. A [`Reconciler`], which is
-//! a task on the host, makes the znode match that. The znode's name contains the session and a
-//! number, so a retry after an unknown outcome cannot create a second znode.
-//!
-//! Each session gets a znode of its own. A *revision* is one version of the data: the first has the
-//! number 0, and each `update` makes the next.
+//! a task on the host, makes the znode match that. Each session gets a znode of its own. Its name
+//! contains the session and a number, so a retry after an unknown outcome cannot create a second
+//! znode.
 
 use std::{
     fmt,
@@ -91,7 +89,7 @@ struct EntryState {
     deletion: Option<Result<(), Error>>,
 }
 
-/// One version of the data. Each update increments the number.
+/// One version of the data. The first has the number 0, and each update increments the number.
 #[derive(Clone)]
 struct Revision {
     number: u64,

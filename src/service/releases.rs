@@ -1,10 +1,4 @@
 //! The releases that outlast their own call (docs/design/service.md, "Releases").
-//!
-//! A call that fails or is cancelled ends before its znodes are deleted. A later call with a
-//! timeout waits for the deletion, because it would otherwise give up on a lock that is free.
-//!
-//! A *release* is the deletion of a call's znodes in the queue of a lock, whether the call held the
-//! lock or still waited. A *claim* is the set of znodes that a holder has.
 
 use std::{
     collections::BTreeSet,

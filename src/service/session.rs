@@ -1,9 +1,7 @@
 //! The current session of a service, which is opened on demand and replaced when it is lost.
 //!
-//! A *fallback* (`session/fallback.rs`) replaces the configured TTL with a longer one while the
-//! network is too slow for it. `session/idle.rs` closes a session that is not in use.
-//!
-//! `Session::over` returns the reason why a session has ended, or `None` while it is live.
+//! `session/fallback.rs` lengthens the TTL while the network is too slow for it, and
+//! `session/idle.rs` closes a session that is not in use.
 
 mod fallback;
 mod idle;

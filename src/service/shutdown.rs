@@ -1,13 +1,11 @@
 //! The first stages of a shutdown, in which jobs have notice and the service still works
 //! (docs/design/service.md, "Shutdown").
 //!
-//! A job that should get time to finish holds a [`ShutdownGuard`]. The shutdown first waits for the
-//! guards that existed when it began, then refuses new locks, and then waits for the locks that
-//! were granted in between. `inner.rs` runs these stages and the later ones, which end all terms
-//! and close the session.
+//! A job that should get time to finish holds a [`ShutdownGuard`]. `inner.rs` runs these stages and
+//! the later ones, which end all terms and close the session.
 //!
-//! *Notice* asks a job to stop while its term is still held, and usually lasts for `JOB_GRACE`. A
-//! schedule can give its runs a *long notice*, and the shutdown then waits longer for those alone.
+//! A schedule can give its runs a *long notice*, one that exceeds `JOB_GRACE`. The shutdown then
+//! waits longer for those runs alone.
 
 use std::{sync::Arc, time::Duration};
 

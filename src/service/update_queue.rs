@@ -1,13 +1,9 @@
 //! The order in which concurrent updates of one znode make their attempts (docs/design/recipes.md,
 //! "Updates").
 //!
-//! The calls of one service wait in a local queue. Once any service has had repeated conflicts, the
-//! first call of each service also waits for a lock in the cluster. Both queues only prevent
-//! conflicts. Each write is still conditional, so it is safe for the others to go on without a
-//! caller that has overrun.
-//!
 //! A caller has *overrun* if it takes much longer than an attempt should, for example because the
-//! application does not poll it.
+//! application does not poll it. The queues only prevent conflicts, so it is safe for the others to
+//! go on without such a caller.
 
 use std::{collections::BTreeMap, str, time::Duration};
 

@@ -1,9 +1,8 @@
 //! The writes that a [`Service`](super::Service) and a [`Term`] have in common.
 //!
-//! Both reach the queue only through this type, so each write of a term has its fence.
-//!
-//! The *fence* is a guard that fails once the term's lock is lost. A [`WritePlan`] describes the
-//! steps of a write, and its [`WriteOrigin`] selects the session and the fence.
+//! Both reach the queue only through this type, so each write of a term has its fence. A
+//! [`WritePlan`] describes the steps of a write, and its [`WriteOrigin`] selects the session and
+//! the fence.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,10 +1,8 @@
 //! The deadline of a session or lease, shared by the host and the handles.
 //!
-//! All observers share one timer, and a timely renewal only moves that timer. The cost of a renewal
+//! The *observers* are the streams and jobs that wait for the lease to be suspended or to resume.
+//! They share one timer, and a timely renewal only moves that timer. The cost of a renewal
 //! therefore does not depend on how many locks the session holds.
-//!
-//! A lease is *suspended* while the clock is past its deadline. It has not necessarily ended, and a
-//! later renewal resumes it. The *observers* are the streams and jobs that wait for such a change.
 
 use std::{
     sync::{

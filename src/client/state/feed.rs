@@ -5,8 +5,7 @@
 //! from there under a lock that recording does not take. The inbox and the journal keep only the
 //! newest change of each path, and only while a follower has yet to read it.
 //!
-//! A *follower* is the local copy behind a `Followed`, and not a Raft follower. The *version* of a
-//! feed is the number of transactions that it has recorded.
+//! The *version* of a feed is the number of transactions that it has recorded.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

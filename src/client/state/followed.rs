@@ -1,13 +1,13 @@
-//! The state that the host shares with the handles of a followed path.
+//! The state that the host shares with the handles of a followed path (docs/design/service.md,
+//! "Followers").
+//!
+//! A cell has a snapshot of its own, and reads the later changes from a [`Feed`], which it may
+//! share with other cells. It moves to another feed when it is loaded again, or when the host
+//! merges two watches of the same znodes. Its *version* counts its snapshots and transactions, and
+//! tells a handle whether it has seen the newest state.
 //!
 //! The host records changes before it delivers any response that reflects them, so a reader sees
-//! every write that was acknowledged to this client. A *followed path* is a local copy of znodes
-//! that a watch keeps current, and its *cell* is that shared state. A cell has a snapshot of its
-//! own, and reads the later changes from a [`Feed`], which it may share with other cells.
-//!
-//! The *version* of a cell counts its snapshots and transactions, and tells a handle whether it has
-//! seen the newest state. A cell moves to another feed when it is loaded again, or when the host
-//! merges two watches of the same znodes (docs/design/service.md, "Followers").
+//! every write that was acknowledged to this client.
 
 use std::{
     collections::BTreeMap,

@@ -1,10 +1,9 @@
 //! The rule that no write of a session's handle overtakes a refused one (docs/design/sessions.md,
 //! "Sequence numbers").
 //!
-//! A write is *refused* if it is rejected before it gets a sequence number, for example by a rate
-//! limit. The application may already have made further writes, and applying those would leave a
-//! gap that it does not know of. They are therefore *withheld*: they fail with `Error::Withheld`.
-//! Refusals are numbered from 1.
+//! After a refusal, the application may already have made further writes, and applying those would
+//! leave a gap that it does not know of. They are therefore *withheld*: they fail with
+//! `Error::Withheld`. Refusals are numbered from 1.
 
 use std::sync::{
     Arc,

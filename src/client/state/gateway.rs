@@ -1,8 +1,4 @@
-//! The messages of a gateway, and the state that it shares with the host.
-//!
-//! A *gateway* is the handle through which a protocol *adapter*, such as the ZooKeeper listener,
-//! submits the requests of many clients (`client/gateway.rs`). An *attachment* is one client's use
-//! of a session, and its *epoch* grows with each new attachment.
+//! The messages of a gateway (`client/gateway.rs`), and the state that it shares with the host.
 
 use std::{fmt, time::Duration};
 

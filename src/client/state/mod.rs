@@ -1,9 +1,7 @@
-//! The state that handles share with the host, and the messages that pass through it.
+//! The state that handles share with the host, and the messages that pass through it. A *cell* is a
+//! value that the host writes and handles read.
 //!
 //! Nothing here imports a handle, a call or the mailbox. `tests/tidy` checks this.
-//!
-//! The *host* is the loop that executes the calls of handles: the `Host` of a member, or the
-//! `LinkLoop` of a remote client. A *cell* is a value that the host writes and handles read.
 
 pub(super) mod expiry;
 pub(crate) mod feed;

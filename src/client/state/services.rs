@@ -60,9 +60,9 @@ pub(crate) struct Services {
     pub(crate) schedules: Mutex<ScheduleCounts>,
 }
 
-/// Counts of the schedules (recipes that run a job at set times) of all services of a host. Each
-/// schedule is led by one instance. An instance that leads more than its share hands one over.
-/// Schedules with long runs are counted separately, so that they are spread evenly too.
+/// Counts of the schedules of all services of a host. Each schedule is led by one instance. An
+/// instance that leads more than its share hands one over. Schedules with long runs are counted
+/// separately, so that they are spread evenly too.
 #[derive(Debug, Default)]
 pub(crate) struct ScheduleCounts {
     /// The number of calls that are running a schedule.

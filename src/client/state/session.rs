@@ -1,7 +1,7 @@
 //! The state of a session, shared by its handles and the host.
 //!
 //! The host records renewals and the end of the session here, and handles read them without a
-//! request. A *gate* withholds the writes that would overtake a refused one (`gate.rs`).
+//! request.
 
 use std::{
     fmt,

@@ -4,9 +4,6 @@
 //! An application that exits on its first timeout would be restarted before any founding could
 //! complete. The timeouts of early calls therefore count only from the end of the time that a start
 //! may take.
-//!
-//! A *founding* creates a new cluster, which a member may do only after it has waited for any
-//! previous one to end.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! The buffer between the host and the reader of a watch or an observation.
-//!
-//! An *observation* is the stream of an election's leaders. The *credit* of a watch is the number
-//! of events that the node may still send.
 
 use std::{
     collections::VecDeque,

@@ -4,7 +4,7 @@
 //! member's node is replaced by a new one.
 //!
 //! A queue is *listed* while it has unresolved writes, and *woken* while it needs the host's next
-//! turn. A host is *blocked* while it takes no input, because it waits for its disk or has no node.
+//! turn.
 
 use std::{
     collections::BTreeMap,

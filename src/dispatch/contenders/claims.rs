@@ -1,15 +1,9 @@
 //! Lets the endpoint track each contender's own znode, so that the holder learns of its removal
 //! before any later renewal (docs/design/claims.md).
 //!
-//! That znode is the contender's *claim*. A watch cannot protect it, because a watch can be refused
-//! or delayed, and an ACL can hide its event.
-//!
-//! A contender asks for an ordinary watch on its znode. This file turns that request into a tracked
-//! claim, whose status arrives under a [`WatchId`] too.
-//!
-//! A `Runner` drives one state machine of `crate::recipes`, such as a contender. After an input, a
-//! runner is *dirty*, which makes the next `Runners::pump` perform its actions and publish its
-//! state.
+//! A contender asks for an ordinary watch on its znode, but a watch can be refused or delayed, and
+//! an ACL can hide its event. This file turns that request into a tracked claim, whose status
+//! arrives under a [`WatchId`] too.
 
 use super::{ArmedWatch, Runner, Runners, refusals::RefusedAction};
 use crate::{

@@ -1,13 +1,8 @@
 //! Connects a contender to the handles that wait for its lock or hold it.
 //!
-//! A *contender* is the state machine for one position in the queue of a lock or an election. The
-//! lock is *granted* when the call that waits for it completes. For that, the contender must be
-//! first in the queue, the endpoint (the node or the link) must have found its znode and be
-//! watching for its removal, and the session's lease must be valid.
-//!
-//! A *runner* drives the contender. The `RunnerStatus` that the methods here return tells it to
-//! keep running, to look again at the next tick (`AwaitsRenewal`), to go on deleting the znode
-//! without a caller (`Orphaned`), or to end (`Over`).
+//! The lock is *granted* when the call that waits for it completes. For that, the contender must be
+//! first in the queue, the endpoint must have found its znode and be watching for its removal, and
+//! the session's lease must be valid.
 
 use std::{mem, sync::Arc};
 
@@ -37,8 +32,7 @@ pub(super) struct Contention {
     /// The call that waits for the znode to be deleted. Until there is one, this is an empty
     /// promise, which ignores its result.
     pub(super) released: Promise<()>,
-    /// Whether the contender counts as a user of its path's *shared queue*, the copy of the lock's
-    /// queue from which this host's contenders get their positions.
+    /// Whether the contender counts as a user of its path's shared queue.
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue, because that
     /// queue has failed, lags or lacks the contender's znode.

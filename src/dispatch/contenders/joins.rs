@@ -1,10 +1,8 @@
 //! Limits the contenders of a session that are creating their znodes (docs/design/service.md,
 //! "Cancelled calls").
 //!
-//! A contender *joins* the queue of a lock by creating its znode, and a write that has been
-//! submitted cannot be taken back. Without this limit, every call that is cancelled during an
-//! outage would leave such a write behind. A contender that still waits here has sent nothing, so
-//! it is simply forgotten when its caller leaves.
+//! A contender that still waits here has sent nothing, so it is simply forgotten when its caller
+//! leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,5 @@
 //! The kinds of state machine that a [`Runner`](super::Runner) can drive, and the requests in which
 //! they differ.
-//!
-//! A *contender* is one position in the queue of a lock or an election. It watches its own znode
-//! and that of its predecessor.
 
 use std::sync::Arc;
 
@@ -23,7 +20,8 @@ pub(super) enum Machine {
     /// An observer of an election, with the identities of its client and the stream on which it
     /// reports the leader.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
-    /// The copy of a queue that several contenders share, with their identities.
+    /// A *shared queue*: the copy of a queue from which several contenders get their positions,
+    /// with their identities.
     Queue(Box<SharedQueue>, Identities),
     /// A contender whose calls have ended, but whose znode could not be deleted yet. It has only
     /// the id of its session, and so does not keep that session open.

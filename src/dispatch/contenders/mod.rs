@@ -1,21 +1,12 @@
 //! Runs the contenders for locks and elections, and the observers of elections.
 //!
-//! These are sans-IO state machines of `crate::recipes`. A [`Runner`] drives one of them: it feeds
-//! the machine responses and events, and performs the machine's actions on the endpoint. There are
-//! four kinds of [`Machine`]:
-//!
-//! - A *contender* is one position in the queue of a lock or an election.
-//! - An *orphan* is a contender whose calls have ended, but whose znode is not deleted yet.
-//! - An *observer* reports the leader of an election.
-//! - A *shared queue* is a copy of a lock's queue, from which several contenders get their
-//!   positions.
+//! These are sans-IO state machines of `crate::recipes`. A [`Runner`] drives one [`Machine`]: it
+//! feeds the machine responses and events, and performs the machine's actions on the endpoint.
 //!
 //! An input only marks its runner as dirty. [`Runners::pump`] then takes the runner's actions,
 //! submits them to the endpoint, and publishes the new state to the runner's handles.
 //!
-//! A refusal by the endpoint is handled at the next tick, so that no runner spins. A runner gets no
-//! event for the deletion of a znode that it may not read, so a periodic *sweep* checks that the
-//! watched znodes still exist.
+//! A refusal by the endpoint is handled at the next tick, so that no runner spins.
 
 mod claims;
 mod contention;

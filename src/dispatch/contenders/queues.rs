@@ -1,15 +1,9 @@
-//! Answers the listings of contenders from a [`SharedQueue`], where several wait for one lock.
+//! Answers the listings of contenders from a [`SharedQueue`], where several wait for one lock
+//! (docs/design/service.md, "Long queues").
 //!
-//! A contender finds its position by listing the children of its lock, which takes time in
-//! proportion to their number. The contenders of one host therefore share a copy of those children,
-//! which a watch keeps current. Like each contender, that copy is a state machine that a [`Runner`]
-//! drives.
-//!
-//! The shared queue is only a cache. A contender lists the queue itself if the cache has failed,
-//! lags or does not contain its znode.
-//!
-//! A runner in `Runners::dirty` has its actions performed, and its state published, by the next
-//! `Runners::pump`.
+//! Like each contender, the shared queue is a state machine that a [`Runner`] drives. It is only a
+//! cache. A contender lists the queue itself if the cache has failed, lags or does not contain its
+//! znode.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -1,9 +1,7 @@
 //! The handling of actions that the endpoint refuses, by the refusal's [`Disposition`].
 //!
-//! A *runner* drives one state machine of `crate::recipes`, such as the contender for a lock. The
-//! machine sees a refusal as a failed action, and tries again. If that cannot help, the calls that
-//! wait for the machine end with the error. The failure that the machine gets is `NotDone`, which
-//! says that the action has had no effect.
+//! A state machine sees a refusal as an action that has failed with `NotDone`, and tries again. If
+//! that cannot help, the calls that wait for the machine end with the error.
 
 use super::{Machine, Runners};
 use crate::{

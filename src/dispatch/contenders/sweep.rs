@@ -1,13 +1,5 @@
-//! Periodic checks that make up for events which an ACL hides, and retries of refused deletes.
-//!
-//! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
-//! whether it still exists. The observers of an election check the znode that they watch in the
-//! same way. A contender whose delete was denied or refused, which is called an *orphan*, tries it
-//! again.
-//!
-//! A *sweep* is one pass over all waiters, observers and orphans. Each of those is a state machine
-//! that a *runner* drives. A runner in `Runners::dirty` has its actions performed, and its state
-//! published, by the next `Runners::pump`.
+//! Periodic checks that make up for events which an ACL hides, and retries of refused deletes
+//! (docs/design/service.md, "Permissions and locks").
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -2,11 +2,8 @@
 //! the refusal of a request or the confirmation of a watch. The host of a remote client calls these
 //! methods.
 //!
-//! The owners of requests and watches are described in `routes`. A *gap* is a write of a session
-//! that the member has refused, together with the later writes that the link has withdrawn so that
-//! they do not overtake it. A *runner* drives a contender, or the observer of an election's leader.
-//! A *group* is a set of followers that share one watch. A *connection* is a client in another
-//! process, which identifies each of its requests by a number.
+//! A *gap* is a write of a session that the member has refused, together with the later writes that
+//! the link has withdrawn so that they do not overtake it.
 
 use crate::{
     client::{Error, completion::Failure, state::gate::UnreadRefusal},

@@ -1,12 +1,5 @@
 //! Translates the calls of handles into endpoint requests, and endpoint outputs into their results.
 //!
-//! A *handle* is a value through which the application calls the host, such as a `Client` or a
-//! `Session`. Each call has a *promise*, which receives its result. A *waiter* is the recipient of
-//! the response to a request. *Runners* drive contenders, and the observers of elections.
-//! *Followers* are local copies of paths, and those that share a watch form a *group*. A
-//! *connection* is a client in another process, which identifies each of its requests and watches
-//! by a number.
-//!
 //! Invariants: every promise is filled, by an output or when the endpoint ends. The callers are
 //! woken only after a whole batch of promises is filled. Otherwise each response would cost two
 //! thread switches.

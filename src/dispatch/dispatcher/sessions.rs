@@ -3,10 +3,6 @@
 //!
 //! An attached session belongs either to a handle in this process, whose cell is updated here, or
 //! to a connection, to which the output is routed. `dispatch/sessions.rs` has the table of owners.
-//!
-//! A *cell* is the state that a handle shares with the host. A *connection* is a client in another
-//! process. Each attachment of a session has a higher *epoch* than the last, so an output with
-//! another epoch than that in the table is for an earlier owner, and is ignored.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,12 +1,8 @@
 //! Tests of the handles and their dispatcher, on a link whose member the test plays.
 //!
-//! A response repeats the *number* of its request, and 0 is that of a message that answers none. A
-//! *contender* is a position in the queue of a lock. Its *claim* is its znode, whose presence the
-//! member must *check* before the lock is granted (docs/design/claims.md).
-//!
-//! To *pump* is to submit the requests that contenders and followers have ready. A lease
-//! is *suspended* while its holder cannot be sure that it lives, and *lost* once it has ended. Time
-//! starts at 0, and passes only with `set_time`.
+//! A response repeats the number of its request, and 0 is that of a message that answers none. The
+//! member must check a claim before its lock is granted (docs/design/claims.md). Time starts at 0,
+//! and passes only with `set_time`.
 
 use std::{
     sync::{

@@ -1,11 +1,4 @@
 //! Arms the watches of handles, and routes the events of all watches to their owners.
-//!
-//! A watch is *armed* once the member has registered it. It delivers events only while it has
-//! *credit*: each event uses one, and the owner returns it when it has room for another. The owner
-//! is a handle, a *runner* (which drives a contender or an observer), a *group* of followers of one
-//! path, or a connection. A *connection* is a client in another process, which identifies each of
-//! its watches by a number. It is a remote client, or the client of a *gateway*, such as the
-//! ZooKeeper listener.
 
 use std::{cell::Cell, sync::Arc};
 

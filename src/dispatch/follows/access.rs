@@ -1,10 +1,5 @@
 //! Applies a member's reports of what an ACL hides from followers, and warns of denials
 //! (docs/design/service.md, "Hidden changes").
-//!
-//! A *follower* is a local copy of a path, a *cell* is the state that it shares with its handles,
-//! and a *group* is a set of followers that share one watch. A *denial* is the error that keeps a
-//! group from following its path. A group is *outdated* if it may have missed a change that no
-//! event will make up for, such as the deletion of an unreadable znode.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

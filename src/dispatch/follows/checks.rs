@@ -1,15 +1,6 @@
 //! Finds the changes that an ACL hides from the application's followers, for a remote client whose
 //! member runs a release before 0.9 and so does not report them (docs/design/service.md, "Members
 //! without reports").
-//!
-//! A *follower* is a local copy of a path, and a *group* is a set of followers that share one
-//! watch. Each group counts the znodes that its copy may have, and periodically asks for their
-//! number in the tree. The read is denied if the path is unreadable. If the tree has fewer znodes,
-//! a deletion was hidden, and the group is loaded again.
-//!
-//! A group with `Scope::Value` follows a single znode, and any other follows znodes below its path.
-//! A group is *in sync* once its watch has caught up after its snapshot, and *reloading* while it
-//! waits for a new snapshot.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

@@ -1,12 +1,7 @@
-//! The rules for merging, with the outputs of a remote client's watches in a chosen order.
+//! The rules for merging the groups of followers, with the outputs of a remote client's watches in
+//! a chosen order (docs/design/service.md, "Followers").
 //!
-//! A *follower* is a local copy of some znodes. It starts as a *group* of one with its own watch,
-//! and groups are *merged* when their watches have delivered the same transaction. The helpers take
-//! the id of a follower, and then a zxid.
-//!
-//! To *arm* a group is to give it a watch, and to *load* it is to give it that watch's snapshot. It
-//! is *in sync* once the watch has caught up after the snapshot. A *barrier* is a linearizable read
-//! for which a group may wait before it is armed.
+//! The helpers take the id of a follower, and then a zxid.
 
 use super::*;
 use crate::{

@@ -1,8 +1,6 @@
 //! An observer whose listing takes several pages, while the tree changes between any two.
 //!
-//! An *observer* follows the leader of an election without being a candidate. The leader is the
-//! candidate with the oldest znode, and its *token* is the `czxid` of that znode. The bound of 30
-//! requests is far above what a few listings take, and only stops an endless loop.
+//! The bound of 30 requests is far above what a few listings take, and only stops an endless loop.
 
 use bytes::Bytes;
 use testkit::random::XorShift;

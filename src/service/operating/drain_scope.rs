@@ -1,10 +1,7 @@
 //! The places of the markers that drain an instance, and the jobs for which each one counts
 //! (docs/design/operating.md, "The authority for a drain").
 //!
-//! A *marker* is a znode whose existence asks the instance with a given name to give up its jobs. A
-//! znode does not record its author, so an instance trusts a marker only if the ACL at its place
-//! shows that its creator may also change the job. To *contend* for a job is to create a
-//! znode below its path.
+//! To *contend* for a job is to create a znode below its path.
 
 use super::{drain_marker, drain_markers};
 use crate::{

@@ -1,12 +1,5 @@
 //! Takes claims from their holder without letting two jobs overlap (docs/design/operating.md,
 //! "Eviction").
-//!
-//! A holder may work until its lease ends, even if it never learns that its claim was deleted. Each
-//! claim is therefore replaced with a placeholder, which keeps the next holder out until that lease
-//! must have run out.
-//!
-//! A *claim* is the ephemeral znode through which a session holds a lock, a leadership, a semaphore
-//! permit or a partition. Its czxid tells it from a later znode at the same path.
 
 use std::time::Duration;
 

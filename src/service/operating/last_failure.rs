@@ -1,10 +1,8 @@
 //! The znode with the last error of a leader's or a partition's job (docs/design/operating.md, "The
 //! last failure").
 //!
-//! A failed job releases its claim, so its election would look vacant to an operator. The failure
-//! is therefore stored beside it, in a znode with a TTL that outlives the session. `recipe` is the
-//! path of the election or group. The znode is only informative, and is left out if it could leak
-//! the error or use up a quota.
+//! `recipe` is the path of the election or group. The znode is only informative, and is left out if
+//! it could leak the error or use up a quota.
 
 use std::{iter, str, time::Duration};
 

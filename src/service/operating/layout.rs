@@ -1,10 +1,7 @@
 //! The paths of the operator's znodes, and the recognition of recipes by their names and data.
 //!
-//! The command line sees only the tree, and finds the jobs in it with these types. A schedule, a
-//! group of partitions, a semaphore and a barrier have a *marker* as the data of their znode. A
-//! lock or an election has none, and is known by the names of its *contenders*, the znodes in its
-//! queue. A *placeholder* stands in for a claim that an operator has evicted, until its holder's
-//! lease must have run out.
+//! The command line sees only the tree, and finds the jobs in it with these types
+//! (docs/design/operating.md, "Discovery").
 
 use crate::{
     op::{Stat, reserved},
@@ -168,8 +165,8 @@ pub fn session_records() -> Path {
     Path::new(reserved::SESSIONS).expect("the path is valid")
 }
 
-/// Returns the parent of the *drain markers*, the znodes that ask an instance to give up its jobs.
-/// It has only the markers with the scope [`Open`](super::DrainScope::Open).
+/// Returns the parent of the drain markers. It has only the markers with the scope
+/// [`Open`](super::DrainScope::Open).
 pub fn drain_markers() -> Path {
     Path::new("/quorate/drained").expect("the path is valid")
 }

@@ -1,10 +1,6 @@
 //! The format of the znode in which a service names its instance and describes its jobs
 //! (docs/design/operating.md, "The report of a session"). `service/reporter` writes it, and the
 //! command line reads it.
-//!
-//! A *claim* is the ephemeral znode through which the session holds a lock, a leadership, a
-//! semaphore permit or a partition. That znode is created when the wait begins, so its age does not
-//! show for how long it has been held (docs/design/operating.md, "The age of a claim").
 
 use std::{
     collections::{BTreeMap, BTreeSet},

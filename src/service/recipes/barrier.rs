@@ -1,13 +1,4 @@
-//! A reusable barrier.
-//!
-//! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode,
-//! and the last one instead deletes all of those and starts the next round, in the same
-//! transaction. A participant learns of that from a watch, so it needs no quorum to return.
-//!
-//! An *arrival* is that transaction of one participant, and a *round* is one use of the barrier. An
-//! arrival is *counted* once its transaction has been applied. The *last* arrival is the one that
-//! completes a round. A participant that arrives again, as after a lost session, makes a *repeated*
-//! arrival.
+//! A reusable barrier (docs/design/recipes.md, "Barrier").
 
 use std::{future::pending, sync::Arc};
 
@@ -92,7 +83,8 @@ struct Participant {
     arrival: Option<Arrival>,
 }
 
-/// A participant's attempt to be counted in a round.
+/// A participant's attempt to be counted in a round, which succeeds when its transaction is
+/// applied.
 struct Arrival {
     /// The participant's ephemeral znode.
     znode: Path,
@@ -208,7 +200,7 @@ impl Participant {
     /// Submits an arrival. Returns the number of the round if this arrival completes it, and `None`
     /// if the barrier must be read again.
     async fn arrive(&mut self, inner: &Arc<Inner>, round: Round) -> Result<Option<u64>, Error> {
-        // An `ClaimAttempt` makes writes in the current session. A participant's znode has no data.
+        // A `ClaimAttempt` makes writes in the current session. A participant's znode has no data.
         let attempt = ClaimAttempt::new(&self.service, Bytes::new()).await?;
         // A repeated arrival reuses the name, so that the znode of an earlier session cannot be
         // counted beside the new one.

@@ -1,6 +1,4 @@
 //! A shared counter, which is a znode whose data is a decimal number.
-//!
-//! kazoo, the Python client of ZooKeeper, has a counter with the same format.
 
 use std::{fmt, str};
 

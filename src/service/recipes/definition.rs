@@ -4,9 +4,6 @@
 //! a size, as in `quorate:barrier 12`. The fixed znodes that belong to it are its *parts*. A caller
 //! that finds another marker or size fails with [`Error::Conflict`] (docs/design/recipes.md,
 //! "Znodes").
-//!
-//! A *container* is a znode that the cluster deletes once it has been without children for a grace
-//! period. That happens only if it has ever had a child.
 
 use std::{fmt, str, sync::Arc};
 

@@ -1,7 +1,5 @@
-//! Leader election, and the lookup of the leader.
-//!
-//! An election is a lock whose holder is the leader. Each *candidate* has a sequential ephemeral
-//! znode below the path, whose data is the value that it publishes.
+//! Leader election, and the lookup of the leader. An election is a lock whose holder is the leader,
+//! and the data of a candidate's znode is the value that it publishes.
 
 use bytes::Bytes;
 
@@ -207,8 +205,7 @@ impl Service {
     #[doc(alias = "getLeader", alias = "observe", alias = "current_leader")]
     pub fn follow_leader(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         with_path(path, |path| {
-            // With `checked`, the host periodically looks for changes that an ACL hides from the
-            // watch.
+            // With `checked`, the host also finds the changes that an ACL hides from the watch.
             Followed::checked(self.client(), path, Scope::EphemeralChildren, leader_value)
         })
     }

@@ -1,8 +1,5 @@
-//! The fair lock and the read-write lock, and the options that all locks share.
-//!
-//! A *contender* for a lock creates a sequential ephemeral znode below the lock's path, and waits
-//! until no earlier znode is in its way. The host runs that protocol (`crate::recipes`). The same
-//! recipe serves elections.
+//! The fair lock and the read-write lock, and the options that all locks share. The host runs their
+//! protocol (`crate::recipes`), which also serves elections.
 
 use std::{fmt, time::Duration};
 

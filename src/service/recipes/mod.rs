@@ -1,16 +1,11 @@
-//! The recipes of a service (docs/design/recipes.md).
+//! The recipes of a service (docs/design/recipes.md, "Adding a recipe").
 //!
 //! A recipe that runs jobs implements [`Recipe`]: it gets a [`RecipeClaim`] in one session.
 //! Retries, new sessions, timeouts, cancellation, fencing and the release are the same for all of
 //! them.
 //!
-//! - A [`ClaimRequest`] is one call of the application. It lasts until the call has its claim.
-//! - An [`ClaimAttempt`] is the part of that call that runs in one session, until an error.
-//! - A [`RecipeClaim`] is the ephemeral znodes that make the call a holder.
-//!
-//! A call is *blocked* while it waits for other holders, rather than for the cluster. A `Held` is
-//! the handle of one znode of a claim. The host tracks that znode, and deletes it when the handle
-//! is dropped.
+//! A [`ClaimRequest`] is one call of the application, and lasts until the call has its claim. A
+//! [`ClaimAttempt`] is the part of that call that runs in one session, until an error.
 
 // Rustdoc lists the methods of `Service` in the order of these modules. The blank lines keep
 // rustfmt from sorting them.

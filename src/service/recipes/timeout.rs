@@ -1,15 +1,8 @@
-//! The timeout of a wait for other holders.
+//! The timeout of a wait for other holders (docs/design/recipes.md, "Timeouts").
 //!
-//! In an overloaded queue, the first waiter is always about to time out. If each left on time, the
-//! next waiter would time out too before it learned that it is first, and nobody would get the free
-//! lock. A caller therefore either gives up before it joins the queue, or leaves it in a batch with
-//! the others.
-//!
-//! A caller is *blocked* while it is known to wait for other holders. Until then it waits for the
-//! cluster, and its timeout does not end the call.
-//!
-//! Several times here scale with the measured latency of writes. `allowance(n)` is twice the time
-//! that `n` consecutive writes take at that latency.
+//! A caller either gives up before it joins the queue, or leaves it in a batch with the others.
+//! Until it is known to wait for other holders, it waits for the cluster, and its timeout does not
+//! end the call.
 
 use std::{
     sync::{

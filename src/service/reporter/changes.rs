@@ -1,9 +1,8 @@
-//! Tracks the jobs that the reporter's next check has to visit, so that a job at rest costs
-//! nothing.
+//! Tracks the jobs that the reporter's next check has to visit (docs/design/recipes.md, "Jobs at
+//! rest").
 //!
-//! The *reporter* logs the stalls and lost claims of a service's jobs, which it finds in a periodic
-//! *check*. A job's *key* is its number in the reporter. Instead of visiting all jobs, the reporter
-//! leaves a waker with each, which adds the key to [`ChangedJobs`].
+//! Instead of visiting all jobs, the reporter leaves a waker with each, which adds the job's key to
+//! [`ChangedJobs`].
 
 use std::{
     collections::BTreeSet,

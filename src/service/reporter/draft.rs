@@ -3,9 +3,6 @@
 //!
 //! The stored [`SessionRecord`] has ages, which change all the time. A [`Draft`] has points in time
 //! on the client's clock instead, so two drafts differ only if the facts do.
-//!
-//! The *report* is the znode in which a service describes itself and its jobs to `quorate jobs`,
-//! the operator's command that lists them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,4 @@
 //! The log records and metrics of one running job, and its lines in the report of the session.
-//!
-//! The *report* is the znode in which a service describes its jobs to `quorate jobs`, and a
-//! [`Draft`] is its next content. A *claim* is the znode through which a job holds its lock. An
-//! async job is *stalled* while one poll of it blocks the executor's thread.
 
 use std::{collections::BTreeMap, time::Duration};
 

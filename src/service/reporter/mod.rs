@@ -1,14 +1,9 @@
 //! Reports a service's jobs to its operator, in log records, metrics and the report of its session
 //! (docs/design/operating.md). No safety rule depends on this module.
 //!
-//! The *report* is the znode in which a service describes its jobs to `quorate jobs`. It identifies
-//! a *claim*, the znode through which a job holds its lock, by its czxid, and a recipe by the
-//! checksum of its path. A recipe is *contended* once a call of this service has waited there.
-//!
 //! Jobs register with the [`Reporter`] when they begin and end. The service's monitor calls
 //! [`Reporter::check`] periodically, which builds a [`Draft`] of the report and passes it to the
-//! [`Publisher`]. A check visits only the jobs that have changed or that the report may list, so a
-//! large number of idle jobs costs nothing.
+//! [`Publisher`].
 
 mod changes;
 mod draft;

@@ -3,10 +3,6 @@
 //!
 //! The publisher has no task of its own. Each periodic check of the `Reporter` calls it, and the
 //! publisher then looks at the results of its earlier requests.
-//!
-//! The *report* tells `quorate jobs` which instance a session belongs to, and how its jobs are
-//! doing. It is an ephemeral znode, and a reader believes it only if the session itself owns it. A
-//! `Draft` is its content before the times in it are turned into ages.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,11 +1,7 @@
 //! The rule for a request of a recipe that fails (docs/design/recipes.md, "Failed requests").
 //!
-//! **A job that is due, and has no other holder, runs unless it is paused or drained. If it cannot
-//! run, its call ends with an error, or a warning names its path and the cause.**
-//!
-//! A recipe therefore passes each error that it cannot resolve to [`Retrier::retry`], and holds a
-//! [`Wait`] while it waits for a request that has no timeout. A registration (`Service::register`)
-//! whose znode has to be created again follows the same rule.
+//! A recipe passes each error that it cannot resolve to [`Retrier::retry`], and holds a [`Wait`]
+//! while it waits for a request that has no timeout.
 
 mod waits;
 mod wakeups;

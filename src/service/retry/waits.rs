@@ -1,12 +1,7 @@
-//! The warnings about jobs that cannot run.
+//! The warnings about jobs that cannot run although their calls see no error
+//! (docs/design/recipes.md, "Failed requests").
 //!
-//! The requests that obtain a claim are repeated after a refusal, without a timeout, so the
-//! application's call sees no error. The periodic check of the service finds such calls, so that
-//! they need no timers of their own.
-//!
-//! A call either waits for *the cluster*, which should answer within seconds, or for *another
-//! holder*, which may take any time and deserves no warning. A *claim* is the znode through which a
-//! job holds its lock.
+//! The periodic check of the service finds such calls, so that they need no timers of their own.
 
 use std::{collections::BTreeMap, fmt, future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -30,8 +25,7 @@ pub(in crate::service) struct Waits {
     /// The calls by the ids of their [`Wait`]s.
     calls: Mutex<BTreeMap<u64, WaitingCall>>,
     warnings: Mutex<Warnings>,
-    /// The time since which the lease of the session has been *suspended*: it has not been renewed
-    /// in time, and may have run out.
+    /// The time since which the lease of the session has been suspended.
     suspended_since: Mutex<Option<Duration>>,
 }
 

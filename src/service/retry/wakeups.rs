@@ -1,7 +1,5 @@
-//! Detects a call that has been woken, but that the application does not poll.
-//!
-//! The host keeps the session of such a call and its place in the queue. The call therefore becomes
-//! the holder eventually, and then blocks all others without ever starting its job.
+//! Detects a call that has been woken, but that the application does not poll
+//! (docs/design/recipes.md, "Failed requests").
 
 use std::{
     pin::Pin,

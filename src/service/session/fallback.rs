@@ -1,12 +1,7 @@
 //! Falls back to a longer TTL if the network is too slow for the configured one
-//! (docs/design/recipes.md, "Late renewals").
+//! (docs/design/recipes.md, "Late renewals"). No safety rule depends on this check.
 //!
-//! On a slow network, keep-alives still reach the leader in time, but each is confirmed only when
-//! the lease has run out. Such a session never expires, so its contenders would reach the head of
-//! their queues, and neither run a job nor leave. No safety rule depends on this check.
-//!
-//! A renewal is *late* if it arrives after the lease has run out. Each periodic check that finds a
-//! new late renewal counts as a *strike* against the session.
+//! Each periodic check that finds a new late renewal counts as a *strike* against the session.
 
 use std::{
     sync::{Arc, Weak},

@@ -1,11 +1,5 @@
 //! Closes the session of a service that does not use it (docs/design/service.md, "Unused
 //! sessions").
-//!
-//! While any session is open, every member syncs its log twice a second, for the entries that
-//! advance the cluster's clock for leases.
-//!
-//! The *report* of a session is the ephemeral znode in which the service describes its jobs to the
-//! operator. It is the only znode that an unused session may own.
 
 use std::{
     mem,

@@ -1,13 +1,5 @@
 //! Gives a job notice, and passes that notice on to the jobs of the locks that it takes
 //! (docs/design/service.md, "Locks within jobs").
-//!
-//! If a job is inside `with_lock` when its notice runs out, the inner job gets time to finish. The
-//! outer job may take no further lock, and its term ends with the last lock that it holds. That
-//! delay is bounded: once the inner jobs have had [`JOB_GRACE`] of notice themselves, their terms
-//! end together with the outer one.
-//!
-//! *Notice* asks a job to stop while its term is still held. An *inner* lock is one that a job
-//! takes, and that job is its *outer* job. They can nest to any depth.
 
 use std::{
     collections::BTreeMap,
@@ -214,9 +206,8 @@ impl InnerLock {
 
         let mut shutdown = outer.0.shutdown.lock();
         if outer.0.shutdown_begun.get().is_some() {
-            // If a leader's job has never checked for notice, a shutdown ends its term (*cuts it
-            // off*) as soon as it holds no lock. Record that now, or this lock would revive the
-            // term.
+            // If a leader's job has never checked for notice, a shutdown cuts its term off as soon
+            // as it holds no lock. Record that now, or this lock would revive the term.
             shutdown.check_cut_off();
         }
         let locks = &mut shutdown.locks;

@@ -7,11 +7,7 @@
 //! - `inner_lock`: notice, and the locks that a job takes.
 //! - `shutdown`: the time that a shutdown gives the term.
 //! - `verdict` and `fallible`: the failure of the job.
-//! - `observed`: the facts that the *reporter* needs, which logs lost claims and blocking polls.
-//!
-//! A *claim* is the ephemeral znode through which the lock or leadership is held. *Notice* asks the
-//! job to stop while the term is still held. The job is *interrupted* once it has seen its notice,
-//! or seen that the term is not held.
+//! - `observed`: the facts that the reporter needs.
 
 mod fallible;
 mod inner_lock;

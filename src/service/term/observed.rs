@@ -2,10 +2,6 @@
 //!
 //! The reporter logs losses, and warns of a poll that blocks its thread. A shutdown that blocks the
 //! thread of a job's last poll does not wait for that job, which that thread cannot poll meanwhile.
-//! A *claim* is the znode through which the lock or leadership is held.
-//!
-//! A *poll* is one call of an async job's `Future::poll`. The session's `over` returns the reason
-//! why it has ended, or `None` while it is live.
 
 use std::{
     sync::atomic::Ordering,

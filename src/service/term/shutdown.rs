@@ -1,13 +1,8 @@
 //! The time that a shutdown gives one term (docs/design/service.md, "Shutdown").
 //!
-//! A shutdown normally gives a job notice and waits for it. A leader's job often loops forever
-//! without checking for notice, and waiting for it would only delay the handover. Its term
-//! therefore *skips* the notice: a shutdown cuts it off as soon as it holds no lock. A job that
-//! checks for notice before the shutdown begins gets the usual time.
-//!
-//! *Notice* asks a job to stop while its term is still held. A *long notice* is one above
-//! `JOB_GRACE`, which only a scheduled run can have. A job *checks* for notice by calling
-//! `Term::is_stopping` or `Term::stopping`.
+//! The term of a leader *skips* its notice, unless the job has checked for notice before the
+//! shutdown, by calling `Term::is_stopping` or `Term::stopping`. A shutdown *cuts off* such a term
+//! as soon as it holds no lock.
 
 use std::time::Duration;
 

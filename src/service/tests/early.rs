@@ -1,11 +1,7 @@
 //! Calls that need later rules, on a cluster that has older ones or has not elected a leader yet.
 //!
-//! The *rules* of a cluster are no newer than the oldest release among its members, and decide
-//! which operations it accepts. `Op::Put` needs the rules of 0.3. A member does not know the rules
-//! before its first leader, so it must hold such a call until then.
-//!
-//! A `RemoteClient` has the members in `testbed` and a remote `client`. `testbed.client(1)` is a
-//! handle of member 1 itself. Virtual time passes only in `run` and `wait`.
+//! `Op::Put` needs the rules of 0.3. A member does not know the rules before its first leader, so
+//! it must hold such a call until then.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,9 +1,5 @@
-//! A service closes its session when it is unused, and only then.
-//!
-//! It checks for use every 15 s (docs/design/service.md, "Unused sessions").
-//!
-//! A `Testbed` has the members 1, 2 and 3, in virtual time. `service(&testbed, n)` creates a
-//! service on member `n`, whose session has a TTL of 3 s.
+//! A service closes its session when it is unused, and only then (docs/design/service.md, "Unused
+//! sessions").
 
 use super::*;
 use crate::op::{Acl, Grant, Principal, Rights};

@@ -3,9 +3,6 @@
 //! Each call is repeated for several rounds. In a round, it is cancelled after 0, 1, 2 and more
 //! steps of 10 ms, and then runs to its end. The `Counts` must be the same after the last round as
 //! after the first.
-//!
-//! The `world` has three members, in `testbed`, and a remote `client`. Virtual time passes only in
-//! its calls.
 
 use std::{
     future::{Future, pending},

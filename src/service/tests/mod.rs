@@ -5,12 +5,12 @@
 //! member's process, and dropping it stops the member. The `board` is the network. A call that runs
 //! a job makes progress only when the test polls it.
 //!
-//! A *term* is the period in which a job may work, and its *notice* is the warning that the term
-//! will end. Tests that need the simulator's faults are in `sim::tests::jobs`.
-//!
 //! `testbed.client(n)` is a handle of member `n`, and `testbed.session(n)` opens a session there.
 //! `until` steps until its closure returns a value, and its text names the expectation. The wall
 //! clock (`wall_ms`) of a turn that a test takes by hand is arbitrary.
+//!
+//! The tests with a remote client use the fixture `RemoteClient`, which `remote` describes. Tests
+//! that need the simulator's faults are in `sim::tests::jobs`.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod early;

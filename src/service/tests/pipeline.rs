@@ -1,13 +1,8 @@
-//! Tests of the write queue in which the test takes the place of the host, and so chooses the
-//! result of each attempt and the order of the results. Writes are numbered from 1.
+//! Tests of the write queue (docs/design/service.md, "Writes") in which the test takes the place of
+//! the host, and so chooses the result of each attempt and the order of the results.
 //!
-//! `send` returns the numbers of the writes that the queue submits, and `succeed` and `fail` give
-//! one of them its result. The *write window* is the number of writes that may be in flight. After
-//! a refusal it starts again at one (docs/design/service.md, "Writes").
-//!
-//! A refused write is retried after `RETRY_DELAY`, 100 ms, unless the refusal names a delay. `TTL`,
-//! 3 s, is that of the service's session. A write of the lock's *term* is fenced, and fails if the
-//! lock is lost.
+//! Writes are numbered from 1. `send` returns the numbers of the writes that the queue submits, and
+//! `succeed` and `fail` give one of them its result.
 
 use super::*;
 use crate::{

@@ -1,12 +1,5 @@
-//! Many contenders of one host wait for the same lock.
-//!
-//! A *contender* is one position in the queue of a lock. The contenders of one host share a copy of
-//! that queue, which a watch keeps current, so that they need not list it again and again
+//! Many contenders of one host wait for the same lock, and share a copy of its queue
 //! (docs/design/service.md, "Long queues").
-//!
-//! The `world` has three members and a remote `client`, in virtual time. `world.session(60)` opens
-//! a session of that client with a TTL of 60 s, and `world.lock` acquires `/lock`. `told` has the
-//! messages that the remote client has received.
 
 use std::{
     collections::VecDeque,

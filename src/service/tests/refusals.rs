@@ -1,11 +1,7 @@
 //! Every refusal, against writes, locks and observers, on a member and on a remote client.
 //!
-//! A *refusal* is a `SubmitError`. The tests force all members to return one for a while, and
-//! compare what then happens to each call with the table in `expected`
-//! (docs/design/service.md, "Refusals"). An *observer* follows the leader of an election.
-//!
-//! The `world` has three members, in `testbed`, and a remote `client`. Each of its steps takes 10
-//! ms of virtual time. `testbed.client(n)` and `testbed.session(n)` use member `n`.
+//! The tests force all members to return one `SubmitError` for a while, and compare what then
+//! happens to each call with the table in `expected` (docs/design/service.md, "Refusals").
 
 use std::{collections::HashSet, future::ready, mem::discriminant, pin::pin, time::Duration};
 

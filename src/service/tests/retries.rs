@@ -1,11 +1,8 @@
 //! Refusals that a client must retry, and ones that it must report.
 //!
 //! `session_rate(100, 20)` limits each session to 100 operations per second, in bursts of at most
-//! 20 operations. A *backlog* is the writes that a remote client has queued while it had no member,
-//! and must then send within that limit. `world.session(30)` opens a session with a TTL of 30 s.
-//!
-//! The `world` has three members and a remote `client`, in virtual time. That client reaches no
-//! member between `go_offline` and `go_online`.
+//! 20 operations. A remote client reaches no member between `go_offline` and `go_online`, and must
+//! then send its *backlog* of queued writes within that limit.
 
 use std::time::Duration;
 

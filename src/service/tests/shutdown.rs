@@ -1,12 +1,6 @@
 //! The stages of a shutdown (docs/design/service.md, "Shutdown").
 //!
-//! A shutdown first gives the jobs notice and waits for them, and then waits for the jobs of locks,
-//! which the others may have needed in order to finish. Then all terms end, and the session is
-//! closed once no job is left. `JOB_GRACE`, 5 s, bounds each of these three waits.
-//!
-//! `sole_member` is a cluster of member 1 in virtual time, which dropping `hosts[0]` stops. A
-//! `Holder` is a service on it that holds a lock, and its `pass` advances the clock without a turn.
-//! A *run* is one execution of a scheduled job. Its notice is *long* if it exceeds `JOB_GRACE`.
+//! A `Holder` is a service that holds a lock, and its `pass` advances the clock without a turn.
 
 use std::sync::OnceLock;
 

@@ -1,10 +1,4 @@
 //! The delays and the reports of jobs that fail (docs/jobs.md, "Failures").
-//!
-//! A `JobSupervisor` applies the failure policy of a call. A `Streak` counts the failures in a row,
-//! from which the delay before the next start follows.
-//!
-//! `sole_member` is a cluster of member 1 in virtual time, and `service(&testbed, 1)` a service on
-//! it. The *subject* of a failure is the kind of job: a leader, or one run of a schedule.
 
 use std::time::SystemTime;
 

@@ -1,14 +1,8 @@
-//! The rules of one term: its notice, the locks within its job, its failure and its part in a
-//! shutdown. The host takes no turn, so a term changes only through the test's own calls.
+//! The rules of one term: its notice, the locks within its job (docs/design/service.md, "Locks
+//! within jobs"), its failure and its part in a shutdown.
 //!
-//! A *term* is the period in which a job may work, and its *notice* is the warning that it will
-//! end. `stop_after` gives notice when it is first polled, and ends the term later. A lock that a
-//! job takes has a term of its own within the job's, and gets `JOB_GRACE`, 5 s, to finish
-//! (docs/design/service.md, "Locks within jobs"). A job is *interrupted* once it has learned that
-//! it should stop, so that its output may be incomplete.
-//!
-//! A lock's job is *entered* into the job around it. `shutdown.is_empty()` says that no job delays
-//! a shutdown. The *reporter* is the task that publishes the state of the jobs for operators.
+//! The host takes no turn, so a term changes only through the test's own calls. `stop_after` gives
+//! notice when it is first polled, and ends the term later.
 
 use super::*;
 use crate::{

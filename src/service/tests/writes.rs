@@ -2,9 +2,6 @@
 //!
 //! The queue must enforce its own timeouts in all those states, because no node does that for it
 //! (docs/design/service.md, "Writes").
-//!
-//! A `Testbed` has three members in `hosts`, in virtual time with steps of 10 ms. Dropping a host
-//! stops its member. The wall clock (`wall_ms`) of a turn that a test takes by hand is arbitrary.
 
 use super::*;
 use crate::{

@@ -4,14 +4,6 @@
 //! Callers append to the [`Intake`]. In its turns, the host moves those writes to the [`Pipeline`],
 //! which sends and retries them. The queue is registered with the host only while a write is
 //! unresolved, so that an idle queue does not keep its service alive.
-//!
-//! A write is *resolved* once its caller has a result, whether that is a success, an error or a
-//! timeout.
-//!
-//! Each write has a *position*, which is its number in call order. A caller can *withdraw* a write
-//! that it no longer needs, which is then not sent. A write's `WriteOrigin` says which session
-//! sends it, and its `WritePlan` is its next step: some writes take several transactions, such as a
-//! put that must create its parents.
 
 mod creation;
 mod pipeline;

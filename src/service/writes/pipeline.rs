@@ -1,23 +1,9 @@
 //! The host's side of a service's write queue. It sends the writes in order, retries refused ones,
-//! and enforces their deadlines.
+//! and enforces their deadlines (docs/design/service.md, "Writes").
 //!
-//! After a refusal, the pipeline sends nothing until no write is in flight, and then starts again
-//! from the oldest unresolved write. A retried write is therefore never overtaken. A remote client
-//! learns of a refusal late, and its link then fails the writes that were sent behind the refused
-//! one with `Error::Withheld`. They have had no effect, and stay in the queue.
-//!
-//! The words of this file:
-//!
-//! - An *attempt* is one transaction that is sent for a write. A write can need several, as retries
-//!   or as the steps of its `WritePlan`.
-//! - A *refusal* is the failure of an attempt for another reason than the transaction itself, such
-//!   as overload or a lost session.
-//! - The *write window* is the limit on the attempts in flight.
-//! - A write is *resolved* once its caller has a result.
-//! - The host is *blocked* while it takes no input, because it waits for its disk or has no node.
-//!
-//! A write is *withdrawn* if its caller no longer needs it, and *fenced* if it was made through a
-//! `Term`. The `Outlet` of a turn takes the attempts, or says why the host is blocked.
+//! A retried write is never overtaken. A remote client learns of a refusal late, and its link then
+//! fails the writes that were sent behind the refused one with `Error::Withheld`. They have had no
+//! effect, and stay in the queue.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

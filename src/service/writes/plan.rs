@@ -1,13 +1,13 @@
 //! The transactions that carry out one write.
 //!
-//! The *rules* are the version of the replicated state machine, and a cluster under older rules
-//! refuses newer operations with `NeedsRelease`. Under the 0.3 rules, `put` and `delete` are one
-//! operation each. A cluster under earlier rules gets the older operations, with which a `put` can
-//! take several steps. Likewise, `Service::create`, whose plan is `PutIfAbsent`, is one transaction
-//! from the 0.5 rules on, and several before.
+//! A cluster under older rules refuses newer operations with `NeedsRelease`. Under the 0.3 rules,
+//! `put` and `delete` are one operation each. A cluster under earlier rules gets the older
+//! operations, with which a `put` can take several steps. Likewise, `Service::create`, whose plan
+//! is `PutIfAbsent`, is one transaction from the 0.5 rules on, and several before.
 //!
 //! An *unwritten container* is a znode that exists only as the parent of a lock or an election, and
-//! has never been given data.
+//! has never been given data. For example, a lock at `/a/b` creates `/a` as such a container, and
+//! `create` of `/a` still succeeds.
 
 use bytes::Bytes;
 

@@ -1,7 +1,5 @@
 //! Takes a write out of the queue when the call that needs it has been cancelled
 //! (docs/design/service.md, "Cancelled calls").
-//!
-//! Otherwise the writes of all calls that are cancelled during an outage would be applied after it.
 
 use std::sync::{Arc, OnceLock, Weak};
 

@@ -1,11 +1,4 @@
 //! One queued write: its session, its fence and its result.
-//!
-//! The *fence* of a write through a `Term` is a guard that fails once the term's lock is lost. An
-//! *attempt* is one transaction that is sent for the write.
-//!
-//! The host numbers the writes in call order when it takes them from the queue, and that number is
-//! a write's *position*. A caller that is cancelled can *withdraw* its write, so that it is not
-//! sent any more. The withdrawal names the write by its position (`withdrawal.rs`).
 
 use std::{sync::Arc, task::Waker};
 

@@ -1,7 +1,6 @@
 //! The current owners of the partitions, for routing.
 //!
-//! The owner of partition `N` has the ephemeral znode `owners/N`, its *claim*, whose data is the
-//! owner's address.
+//! The data of a claim `owners/N` is the address of the owner of partition `N`.
 
 use std::{fmt, sync::Arc};
 
@@ -22,7 +21,7 @@ pub struct Assignment(
 
 impl Assignment {
     /// Follows the owners of the partitions at `path`. No event reports the deletion of a claim
-    /// that an ACL hides, so the host also checks the copy periodically.
+    /// that an ACL hides, so the host also looks for hidden changes.
     pub(super) fn follow(client: &Client, path: &str) -> Completion<Followed<Self>> {
         match Paths::new(path) {
             Ok(paths) => Followed::checked(client, paths.owners, Scope::Subtree, |znodes| {

@@ -1,9 +1,9 @@
 //! Runs the jobs of partitions without knowing their types, so that the recipe is compiled in this
 //! crate and not again for each call in the application.
 //!
-//! A *group* is the set of instances that share the partitions. A job's output is wrapped in a
-//! closure, its [`JobOutput`]. The call ends when a job returns although it was not asked to stop.
-//! The recipe *accepts* that one output, which moves the value into the caller's [`ResultSlot`].
+//! A job's output is wrapped in a closure, its [`JobOutput`]. The call ends when a job returns
+//! although it was not asked to stop. The recipe *accepts* that one output, which moves the value
+//! into the caller's [`ResultSlot`].
 
 use std::{future::ready, sync::Arc, thread};
 

@@ -1,10 +1,5 @@
-//! The state that all groups of one service share. A *group* is the set of instances that call
-//! `partitions` with one path.
-//!
-//! The state has the terms of the partitions that this service owns, for `partition_term`. It also
-//! has the *load* of each instance, which is the number of its partitions in all groups. A
-//! *planner* writes the *plan* that assigns a group's partitions. If they do not divide evenly, it
-//! uses the loads to give the extra ones to the least busy instances.
+//! The state that all groups of one service share: the terms of the partitions that the service
+//! owns, for `partition_term`, and the load of each instance, for its planners.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,5 @@
-//! Partition assignment (docs/design/recipes.md, "Partitions").
-//!
-//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
-//! them, not a member of the cluster. The oldest member writes a *plan*, which assigns each
-//! partition to a member. Each member then *claims* its partitions by creating an ephemeral znode
-//! for each. Safety rests on the claims alone, so an outdated plan only costs time.
+//! Partition assignment (docs/design/recipes.md, "Partitions"). In this module and its submodules,
+//! "member" means a member of the group, and not of the cluster.
 //!
 //! This file has the public API. A call runs a `member`, which starts an `owner` for each of its
 //! partitions, and a `planner`. The planner reads the `roster` of members, leaves out those on

@@ -1,12 +1,5 @@
-//! The claim on one partition, and the task that runs its job.
-//!
-//! A *claim* is the ephemeral znode `owners/<partition>`. The *plan* assigns partitions to the
-//! *members* of the group, and a partition is *revoked* when the plan takes it away. A *term* is
-//! one run of the job under a claim.
-//!
-//! The *policy* is the application's optional failure policy, which a `JobSupervisor` applies: it
-//! restarts a job that fails. `Error::PlaceLost` is transient, and makes the caller of
-//! `Recipe::acquire` try again.
+//! The claim on one partition, and the task that runs its job (docs/design/recipes.md,
+//! "Partitions").
 
 use std::sync::Arc;
 

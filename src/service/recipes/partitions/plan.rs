@@ -3,12 +3,6 @@
 //! It is text with one line per member: the name of its znode, and then its partitions in the order
 //! in which it got them. Every member has a line, even without partitions, because release 0.3
 //! rewrites a plan that does not list exactly the members.
-//!
-//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
-//! them, not a member of the cluster. A member's *share* is its partitions. A member is on
-//! *probation* if its instance has failed recently, and is otherwise *proven*. Its *identity* is
-//! the name that it keeps across restarts, and its *predecessor* is the earlier member with that
-//! identity.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

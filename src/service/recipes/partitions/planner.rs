@@ -2,12 +2,6 @@
 //!
 //! Every member runs a planner, but normally only the oldest one writes. A write is guarded by the
 //! plan that it replaces, so two planners that act at once cannot overwrite each other.
-//!
-//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
-//! them, not a member of the cluster. The *plan* is the znode that assigns the partitions to the
-//! members. A member that has failed recently is on *probation*, which a znode records, and gets no
-//! partitions from others. The *load* of a member is the number of partitions that its instance has
-//! in all groups.
 
 use std::{future::pending, time::Duration};
 

@@ -1,15 +1,6 @@
 //! The identity of an instance, and its probation after a failure (docs/design/recipes.md,
 //! "Probation").
 //!
-//! An instance in a crash loop would get a full share at each start, and so interrupt the jobs of
-//! healthy instances again and again. The group therefore recognizes an instance that has failed,
-//! and withholds its share until it has run for a while.
-//!
-//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
-//! them, not a member of the cluster. A member's *share* is the partitions that the *plan* gives
-//! it. Its *predecessor* is an earlier member with the same identity, and it is *proven* if it is
-//! not on probation.
-//!
 //! Identity and probation affect only the plan. No claim ends because of them.
 
 use std::{convert::Infallible, str, time::Duration};

@@ -1,10 +1,5 @@
 //! The members of a group, as the children of its znode `members` describe them.
 //!
-//! A *group* is the set of instances that call `partitions` with one path, and a *member* is one of
-//! them, not a member of the cluster. An instance that has failed recently is on *probation*, and
-//! gets no partitions from working owners. Its *identity* is the name by which the group recognizes
-//! it after a restart.
-//!
 //! A member's znode is named `<call>-<identity>-member`, where `<call>` is the id of its session in
 //! 16 hexadecimal digits, followed by a number. The names therefore sort by age. The identity is
 //! hashed, and is missing in release 0.3. While a member is on probation, there is also the znode

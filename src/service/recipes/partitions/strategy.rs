@@ -1,8 +1,5 @@
-//! The input of an assignment strategy, and the default strategy.
-//!
-//! A *member* is an instance that takes part in the group, and its *share* is its partitions.
-//! Balanced shares have one of two sizes, which differ by one. A member's *load* is the number of
-//! its partitions in all groups.
+//! The input of an assignment strategy, and the default strategy (docs/design/recipes.md,
+//! "Partitions").
 
 use std::cmp::Reverse;
 

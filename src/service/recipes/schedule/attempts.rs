@@ -2,13 +2,6 @@
 //!
 //! This file has the stored count of the attempts, the report of one that fails, and its timeout.
 //! `leader/retries.rs` decides when the count is written.
-//!
-//! The *leader* is the instance that runs the schedule, and its *claim* is its znode in the
-//! election. Each run has a *term* of its own within the leadership. Times in a `u64` are in
-//! milliseconds since the Unix epoch.
-//!
-//! A failure *policy* is the application's rule for retrying a job that fails. It limits the
-//! attempts at a due time, and sets their timeout and the delays between them.
 
 use std::{str, sync::Arc, time::Duration};
 

@@ -1,7 +1,4 @@
 //! The due times of a schedule, and its options.
-//!
-//! Plain numbers are times in milliseconds since the Unix epoch. The last possible due time is
-//! `TIME_MAX`, the end of the year 9999.
 
 use std::{
     fmt,

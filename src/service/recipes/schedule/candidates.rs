@@ -1,9 +1,8 @@
-//! The candidates for a schedule, which tell its leader the time (docs/design/schedules.md).
+//! The candidates for a schedule, which tell its leader the time (docs/design/schedules.md,
+//! "Clocks"), and whether they can take over.
 //!
-//! The leader compares its clock with those of the next few candidates, its *witnesses*. Before it
-//! hands the schedule over, it also checks that the first witness is alive, and agrees on the time
-//! and on the next due time. The questions and answers travel in the candidates' own znodes, which
-//! all candidates follow.
+//! The leader's *witnesses* are the next few candidates, which it asks. The questions and answers
+//! travel in the candidates' own znodes, which all candidates follow.
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
 //! ask for the time, and the next candidates append `<question> <time> <next due time>` to answer.
@@ -11,14 +10,9 @@
 //! member. From release 0.6 on, `<id>` begins with `v6-`. Earlier releases only compare ids, so
 //! they accept that prefix.
 //!
-//! The leader replaces the second `-` of its id with `+` if the runs are long, and with `=` if they
-//! are short, so that all candidates know whether the schedule is *heavy*: its last run took 5 s or
-//! more. Heavy schedules are spread over the hosts separately from the others (`share.rs`). The
-//! sign replaces a character, because a full quota refuses a write that makes the data longer.
-//!
-//! The *leader* here is the candidate that has won the schedule's election, and not the Raft
-//! leader. A znode is a candidate's if its name ends with a `sequence` number, and the lowest
-//! number leads. Times are in milliseconds since the Unix epoch.
+//! The leader replaces the second `-` of its id with `+` if the schedule is heavy, and otherwise
+//! with `=`. The sign replaces a character, because a full quota refuses a write that makes the
+//! data longer.
 
 use std::{collections::BTreeSet, str, sync::Arc};
 

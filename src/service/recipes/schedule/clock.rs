@@ -1,14 +1,9 @@
-//! The time by which a schedule runs (docs/design/schedules.md).
-//!
-//! A clock that is ahead would start runs before their due times, and one that is behind would
-//! stall the schedule. The schedule's leader, which need not be the Raft leader, therefore collects
+//! The time by which a schedule runs (docs/design/schedules.md, "Clocks"). The leader collects
 //! [`Readings`] of several clocks, chooses a [`Verdict`] among them, and runs by that.
 //!
 //! Clocks are compared by their *offset*: the wall-clock time minus this instance's monotonic time,
-//! in milliseconds. It stays the same while a clock runs normally.
-//!
-//! The *witnesses* are the other candidates that the leader asks for their time. A clock *steps* if
-//! its offset changes by more than clocks normally differ.
+//! in milliseconds. It stays the same while a clock runs normally, and a change by more than clocks
+//! normally differ is a step.
 
 use super::{as_millis, unix_ms};
 use crate::service::Service;

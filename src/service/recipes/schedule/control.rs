@@ -1,15 +1,7 @@
 //! The status of a schedule, and the commands to it (docs/design/schedules.md, "Control").
 //!
-//! A command is a znode that any client can write. This file writes those znodes, and the leader
-//! obeys them in `leader/controls.rs`.
-//!
-//! The znode `paused` holds `resume` or, for a pause, anything else. `last` has the time up to
-//! which nothing remains to be run, and `notes` lists the next due times. Times in a `u64` are in
-//! milliseconds since the Unix epoch.
-//!
-//! The *leader* is the instance that has won the schedule's `election`. The znode `rerun` requests
-//! a run of a given time. `outcomes` has the results of recent due times, and `runs` lists the
-//! recent attempts.
+//! Any client can give a command. This file writes the znodes, and the leader obeys them in
+//! `leader/controls.rs`.
 
 use std::{str, time::SystemTime};
 

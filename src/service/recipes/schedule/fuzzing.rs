@@ -2,14 +2,7 @@
 //!
 //! An input is a byte of options, the 8 bytes of `last`, and then the data of the notes, the
 //! outcomes, the attempts, the runs, a request and the pauses, each after its length in 2 bytes.
-//! `last` is the time up to which nothing remains to be run, and the *notes* list the next due
-//! times. Together with the outcomes they are the *progress*. The target takes the steps of a new
-//! leader, without its requests to the cluster.
-//!
-//! The *outcomes* say what became of each past due time. The *attempts* count the starts of the
-//! next one, and the *runs* list the latest runs. The *request* and the *pauses* are an operator's
-//! commands. The *leader* is the instance that runs the schedule, and a *seed* is a valid input
-//! from which the fuzzer starts. Times are in milliseconds since the Unix epoch.
+//! The target takes the steps of a new leader, without its requests to the cluster.
 
 use std::time::Duration;
 

@@ -2,9 +2,6 @@
 //!
 //! The list has each attempt with its result. A new leader also uses it to find the result of a run
 //! whose outcome its predecessor could not record.
-//!
-//! The *leader* is the instance that has won the schedule's election, and the *schedule's clock* is
-//! the wall-clock time on which its instances have agreed.
 
 use std::{
     sync::{

@@ -1,7 +1,4 @@
 //! The reports of due times that were not run to their end (docs/design/schedules.md, "Reports").
-//!
-//! Such a time is a *loss*: its outcome is anything but `Done`. One entry of the outcomes covers a
-//! range of times, and gets one report for all of them. A crash can repeat that report.
 
 use std::time::Duration;
 

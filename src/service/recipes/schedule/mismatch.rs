@@ -1,11 +1,10 @@
 //! The warning of a candidate whose times are not those of the leader (docs/design/schedules.md,
 //! "Changed times").
 //!
-//! The leader lists its next due times in the *notes*, one of the znodes in which the schedule
-//! keeps its state. The leader hands over only to a candidate whose next due time is the same as
-//! its own. Of two different jobs at the same path, one would therefore never run. If their next
-//! due times sometimes coincide, the jobs would take turns as the leader, and each would run only
-//! part of the time.
+//! The leader hands over only to a candidate whose next due time is the same as its own. Of two
+//! different jobs at the same path, one would therefore never run. If their next due times
+//! sometimes coincide, the jobs would take turns as the leader, and each would run only part of the
+//! time.
 
 use std::{future::pending, time::Duration};
 

@@ -1,21 +1,9 @@
 //! The recent outcomes of a schedule, and their stored form (docs/design/schedules.md, "The list of
 //! outcomes").
 //!
-//! Each due time gets one outcome, and an *entry* has that of a range of times. A *loss* is an
-//! outcome other than `Done`, which a leader must report. The *open run* is a run that was recorded
-//! before its start, and has no outcome yet. A *requested* run is an extra one that an operator has
-//! asked for.
-//!
-//! The schedule's *progress* (`progress.rs`) consists of the last due time that it has
-//! passed, a bounded list of the next ones, and these outcomes. The znode of the outcomes also has
-//! some flags of the progress, because the progress's other znodes must keep the format of release
-//! 0.5. Most flags are about a *change* of the due times (`progress/changes.rs`). A change replaces
-//! the *old* times with *new* ones, and is in progress until the overdue old times have run.
-//!
-//! A time is *at-least-once* if it is recorded only after its run, and so may get several attempts.
-//! The `runs` that some functions take are the schedule's separate list of recent attempts.
-//!
-//! All times are in milliseconds since the Unix epoch.
+//! The znode of the outcomes also has some flags of the progress, most of them about a change of
+//! the due times, because the progress's other znodes must keep the format of release 0.5. The
+//! `runs` that some functions take are the schedule's separate list of recent attempts.
 
 mod carrying;
 

@@ -1,14 +1,5 @@
 //! The starts and the ends of the pauses that a schedule has not passed yet
 //! (docs/design/schedules.md, "Pauses").
-//!
-//! The znode `quorate-paused` has only the time of its creation and that of the latest command,
-//! both by the Raft leader's clock. This list keeps the commands in between, and their times by the
-//! schedule's clock. All times are in milliseconds since the Unix epoch.
-//!
-//! A *command* is the data of `quorate-paused`: `resume` for a resumption, and anything else for a
-//! pause. The *schedule's clock* is the time on which its instances have agreed. A *position* is
-//! the form in which the anchor carries a schedule to the *next tree*, that of the cluster that
-//! replaces this one.
 
 use std::{ops::Range, str};
 

@@ -1,12 +1,8 @@
 //! The position of a schedule, which the anchor's record carries from one tree to the next
 //! (docs/design/schedules.md, "A lost tree").
 //!
-//! The *anchor* is storage outside the cluster. If all members are lost, it lets an instance
-//! *found* the next cluster, with an empty tree.
-//!
-//! A position is a short form of the schedule's znodes. `survey` takes it from the tree of a
-//! member, and the founder of the next cluster stores it in a reserved znode. This file turns it
-//! back into the znodes of the schedule, so that a leader continues as after any other handover.
+//! `survey` takes a position from the tree of a member. This file turns it back into the znodes of
+//! the schedule, so that a leader continues as after any other handover.
 
 mod coding;
 #[cfg(feature = "tcp")]

@@ -1,32 +1,14 @@
 //! The progress of a schedule, and the choice of the next due time (docs/design/schedules.md).
 //!
 //! **Only [`ScheduleProgress::advance`] moves a schedule forward, and it enters an outcome for each
-//! due time that it passes.** All times are in milliseconds since the Unix epoch.
+//! due time that it passes.**
 //!
-//! The progress does no IO. The schedule's leader, which need not be the Raft leader, changes the
-//! progress and then stores it. Much of this file deals with wrong clocks
-//! (docs/design/schedules.md, "Clocks"), in these terms:
+//! The progress does no IO. The leader changes the progress and then stores it. Much of this file
+//! deals with wrong clocks (docs/design/schedules.md, "Clocks"), in these terms:
 //!
 //! - A *leap* is a jump forward by a minute or more. It may be an outage, or a clock that is ahead.
 //! - The *gap* is the period that the latest leap has passed over.
 //! - A *rewind* sets the progress back, once a leap has turned out to be the work of a wrong clock.
-//!
-//! A `ClockStep` is the change of the leader's time when it compares its clock with those of other
-//! machines. A *function* is the application's closure that yields the due times of a schedule.
-//!
-//! A *change* replaces the due times with those of another schedule, as a deployment can
-//! (`changes`). The *anchor* is the storage outside the cluster that carries a short form of this
-//! progress to the next tree, if all members are lost (`carrying`).
-//!
-//! Suppose that an at-most-once schedule with a `max_delay` sees its clock jump from 10:00 to
-//! 15:00, and runs until 15:10 by that clock. The gap is 10:00 to about 15:00. When the clock is
-//! corrected to 10:10, the progress is set back into the gap, whose times have not run. The rewind
-//! remembers that the times from the end of the gap to 15:10 must not run again.
-//!
-//! `max_delay` is the lateness beyond which a schedule skips a due time, and a new schedule starts
-//! `look_back` in the past. The *call* is the application's call that runs the schedule. To *enter*
-//! an outcome is to add it to the `Outcomes`. A *requested run* is an extra run that an operator
-//! has asked for, apart from the regular run of its due time.
 
 mod carrying;
 mod changes;
@@ -399,8 +381,8 @@ impl ScheduleProgress {
         self.pass(schedule, due, Fate::Decided(outcome));
     }
 
-    /// Passes the [next due time](Self::next_due) before its only attempt, which becomes the *open
-    /// run* of the outcomes: a run that is recorded as started, and has no outcome yet.
+    /// Passes the [next due time](Self::next_due) before its only attempt, which becomes the open
+    /// run of the outcomes.
     pub(super) fn open(&mut self, schedule: &Schedule, due: u64, now: u64) {
         self.pass(schedule, due, Fate::Open { since: now });
     }

@@ -1,13 +1,4 @@
 //! The rule for when a handover is worth its writes (docs/design/schedules.md, "Terms and turns").
-//!
-//! A leadership is a *turn*. It is over after a number of runs, or an amount of time in runs. It
-//! ends early if its host leads more than its *share* of the schedules that it takes part in, which
-//! is their number divided by the number of candidates. A *call* is one call of
-//! `Service::schedule`.
-//!
-//! A schedule is *heavy* if its last run alone has taken the time of a turn, `TURN_RUN_TIME`. Heavy
-//! schedules have a share of their own, so that one host does not lead all long jobs while another
-//! leads as many short ones.
 
 use std::time::Duration;
 

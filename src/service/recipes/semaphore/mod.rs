@@ -1,12 +1,6 @@
 //! A fair semaphore in the layouts of Curator and kazoo (docs/design/recipes.md, "Semaphore").
 //!
-//! Permits are ephemeral znodes, which one transaction creates if there is room. A caller that has
-//! to wait creates a *place* instead, which is a sequential znode in the queue that Curator and
-//! kazoo use as their *mutex*. It exchanges the place for permits once the limit *covers* it, which
-//! means that the limit is enough for all permits, all earlier places and this one.
-//!
-//! Curator and kazoo are the client libraries of ZooKeeper whose znodes a service can share. An
-//! *arrival* is a caller's first transaction, which creates either permits or a place. `stored`
+//! An *arrival* is a caller's first transaction, which creates either permits or a place. `stored`
 //! always is the data of the semaphore's znode, which has the limit.
 
 mod monitor;

@@ -1,21 +1,13 @@
-//! A copy of a semaphore's [`Queue`] that all waiters of a service share.
-//!
-//! Holders have *permits*, and waiters have *places*, which are sequential znodes below the
-//! *mutex*, the znode that ZooKeeper's clients use as the semaphore's lock. A place is *covered*
-//! once the limit is enough for all permits, all earlier places and itself. A waiter is *distant*
-//! while many uncovered places are ahead of it.
+//! A copy of a semaphore's [`Queue`] that all waiters of a service share (docs/design/recipes.md,
+//! "Semaphore").
 //!
 //! A task on the host lists the znodes and then applies their events, so a change costs the same
-//! for any number of waiters, and wakes only those that it covers. While all waiters are far back
-//! in the queue, the task only waits for a [`Milestone`], so that a release does not reach every
-//! client.
+//! for any number of waiters. While all waiters are *distant*, with many uncovered places ahead of
+//! them, the task only waits for a [`Milestone`].
 //!
 //! A [`QueueFollower`] matches the pages of a listing with the later events, and so ensures that
 //! the copy misses no place that is ahead of a waiter. A missed permit is harmless, because the
 //! transaction with which a waiter takes its permits counts the existing ones again.
-//!
-//! A `Key` identifies a permit or a place, and sorts in the order of the queue. Curator and kazoo
-//! are the client libraries of ZooKeeper whose layouts of znodes a semaphore can use.
 
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 

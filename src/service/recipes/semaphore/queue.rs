@@ -1,11 +1,5 @@
-//! The order in which a semaphore serves its znodes, and the part of it that the limit covers.
-//!
-//! A *permit* is the znode of a holder. A *place* is the sequential znode of a waiter, below the
-//! znode that Curator and kazoo call the *mutex*. The *demand* of a znode is the number of permits
-//! that it holds or waits for.
-//!
-//! The permits come first, and then the places. A znode is *covered* if the limit is enough for its
-//! demand and that of all znodes before it.
+//! The order in which a semaphore serves its znodes, and the part of it that the limit covers
+//! (docs/design/recipes.md, "Semaphore"). The permits come first, and then the places.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,5 @@
-//! The semaphores that a service has lately used (docs/design/recipes.md, "New names").
-//!
-//! The first transaction of a caller depends on whether its semaphore exists. Finding that out
-//! would cost a remote client a round trip, so the caller guesses that exactly the paths in this
-//! list exist.
+//! The semaphores that a service has lately used, which a remote client guesses to exist
+//! (docs/design/recipes.md, "New names").
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,13 +1,7 @@
 //! Calls that attach, or open again, a session that already has a handle.
 //!
-//! A session has one *attachment* at a time, whose *epoch* grows with each new one. A second call,
-//! with the session's key or with the secret that opened it, must replace the first handle, which
-//! then ends with `Detach::Moved`. That must also hold if responses are lost.
-//!
-//! `out` has three members, in `testbed`, and a remote `client`. Its `step` runs them for 10 ms.
-//! `loses` selects the messages from the member that are dropped. After `disconnect`, the client
-//! connects to the next member. `testbed.leader()` waits for the first election, and `over` returns
-//! the reason why a session's handle has ended.
+//! A second call, with the session's key or with the secret that opened it, must replace the first
+//! handle, which then ends with `Detach::Moved`. That must also hold if responses are lost.
 
 use super::*;
 use crate::{client::Completion, id::Secret};

@@ -1,13 +1,8 @@
 //! Tests of claims that are removed while their holder hears nothing (docs/design/claims.md).
 //!
-//! A *claim* is the ephemeral znode by which a session holds a lock. A holder may act until the
-//! deadline that it was last *promised*. It must therefore learn of the removal of its claim before
-//! any renewal of the session moves that deadline, whichever messages are lost or late.
-//!
-//! `out` has the members 1 to 3, in `testbed`, and a remote `client`. `loses` selects the messages
-//! from the member that are dropped, and `told` has those that have arrived. `members` lists the
-//! members that the client may connect to. `out.session(12)` opens a session with a TTL of 12 s. A
-//! guard's `State::Held` has the promised deadline, so each renewal changes that state.
+//! A holder must learn of the removal before any renewal of the session moves its deadline,
+//! whichever messages are lost or late. A guard's `State::Held` has that deadline, so each renewal
+//! changes the state.
 
 use std::{convert::identity, time::Duration};
 

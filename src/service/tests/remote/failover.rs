@@ -3,11 +3,6 @@
 //! The client then resumes on another member. After a *rollback*, that member has an older state
 //! than the client has seen, as after a restore from a backup. The second argument of `Watch::of`
 //! is the number of events that the watch may deliver before its reader takes any.
-//!
-//! `out` has the members 1 to 3, in `testbed`, and a remote `client`, in virtual time. `line` is
-//! the client's connection, `lines` counts its connections so far, and `told` has the messages that
-//! it has received. A *black hole* silently drops everything. `out.session(60)` opens a session
-//! with a TTL of 60 s.
 
 use std::time::Duration;
 

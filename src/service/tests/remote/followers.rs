@@ -1,8 +1,5 @@
 //! Followers of a remote client find hidden changes across failovers, and on members of 0.8, which
 //! do not report them (docs/design/service.md, "Hidden changes").
-//!
-//! `RemoteClient` is described in the parent module. Its `version` is that of the protocol which
-//! the members appear to have, from the next connection on.
 
 use std::collections::BTreeMap;
 

@@ -2,13 +2,8 @@
 //!
 //! The fixture `RemoteClient`, which the tests call `out` or `world`, joins a real `LinkLoop` to
 //! the members of a `Testbed`, and carries their messages in place of a socket. A test can drop
-//! chosen messages, or break the connection, after which the client connects to the next member. A
-//! step takes 10 ms. A session is *attached* to one member at a time, and each new attachment has a
-//! higher *epoch*.
-//!
-//! The members 1 to 3 are `testbed.hosts[0]` to `hosts[2]`, and `None` there stops a member.
-//! `testbed.client(n)` and `testbed.session(n)` use member `n` directly, and `board` is the
-//! members' network. An *ask* is a message from the client, and a *tell* one from the member.
+//! chosen messages, or break the connection, after which the client connects to the next member. An
+//! *ask* is a message from the client, and a *tell* one from the member.
 
 mod attachments;
 mod claims;

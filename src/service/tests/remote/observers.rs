@@ -1,11 +1,8 @@
-//! Observers of an election whose events an ACL hides.
+//! Observers of an election whose events an ACL hides (docs/design/service.md, "Permissions and
+//! locks").
 //!
-//! No event reports a change of an unreadable znode. The host therefore checks its observers every
-//! 5 s (docs/design/service.md, "Permissions and locks").
-//!
-//! `out` has three members, in `testbed`, and a remote `client`, in virtual time. The tests write
-//! an election's znodes by hand: each `c-latch-N` is a candidate, the lowest `N` leads, and its
-//! data is its *proposal*. With only the right `ADMIN`, a znode is unreadable.
+//! The tests write an election's znodes by hand: each `c-latch-N` is a candidate, and the lowest
+//! `N` leads. With only the right `ADMIN`, a znode is unreadable.
 
 use super::*;
 use crate::op::{Acl, Grant, Op, Principal, Rights, Txn};

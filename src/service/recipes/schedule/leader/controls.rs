@@ -1,9 +1,4 @@
 //! A leader's view of the commands, and its requested runs (docs/design/schedules.md, "Control").
-//!
-//! An operator gives a *command* by writing a znode: a pause, a resumption, or a request for a run.
-//! The *leader* is the instance that has won the schedule's election. A requested run is recorded
-//! as the *open run* before it starts, in the transaction that deletes its request, so that no
-//! successor repeats it. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::{Duration, SystemTime};
 

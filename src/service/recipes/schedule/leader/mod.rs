@@ -10,18 +10,6 @@
 //! - `retries` counts the attempts, and delays the next one.
 //! - `storage` writes the progress.
 //! - `turns` decides when another instance takes over.
-//!
-//! A *loss* is a due time with another
-//! outcome than `Done`. The *witnesses* are the candidates that the leader asks for their time.
-//! Times in a `u64` are in milliseconds since the Unix epoch by the agreed clock, and those in a
-//! `Duration` are on the monotonic clock.
-//!
-//! The progress has these znodes: `last`, the time up to which nothing remains to be run; the
-//! *notes*, which list the next due times; the *outcomes* of recent due times; and the count of the
-//! *attempts* at the next one. `max_delay` is the lateness beyond which the schedule skips a time.
-//! A clock's *offset* is its wall-clock time minus this instance's monotonic time, and a clock
-//! *steps* if its offset jumps. A `Verdict` is the offset that the leader has chosen to run by, and
-//! is *confirmed* if two machines agree on it.
 
 mod controls;
 mod pausing;

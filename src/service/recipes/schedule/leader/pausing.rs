@@ -1,14 +1,7 @@
 //! A leader's handling of a pause (docs/design/schedules.md, "Pauses").
 //!
-//! Times that were due before a pause still run after it, except one whose job has already failed.
-//! A resumption therefore stays in its znode until the leader has dealt with those times, and has
-//! skipped the ones within the pause.
-//!
-//! The *leader* is the instance that has won the schedule's election. The znode `paused` has the
-//! operator's latest *command*, a pause or a resumption. A separate *list* ([`SchedulePauses`]) has
-//! the start and end of each pause. The mtime of a command comes from the Raft leader's clock, so
-//! the schedule's leader *converts* it to the clock on which the candidates have agreed. Times
-//! without a unit are in milliseconds since the Unix epoch.
+//! A resumption stays in its znode until the leader has dealt with the times that were due before
+//! the pause, and has skipped the ones within it.
 
 use slog::info;
 

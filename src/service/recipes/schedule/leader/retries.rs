@@ -1,16 +1,5 @@
 //! How a leader counts the attempts at a due time, and delays the next one
 //! (docs/design/schedules.md, "Attempts").
-//!
-//! Under a failure *policy*, the attempts at an at-least-once time are counted in a znode, so that
-//! the limit holds across leaders and crashes. The latest attempt counts only while that znode has
-//! a child. Taking the attempt back is therefore a deletion, which a member accepts even while its
-//! disk is too full for other writes. The *outcomes*, the znode with the results of due times, note
-//! the attempt too, with or without a policy, because a time that has started must not be reported
-//! as missed. Times in a `u64` are in milliseconds since the Unix epoch.
-//!
-//! The *leader* is the instance that has won the schedule's election. Its *own znode* is its claim
-//! there, and the mzxid of that znode *fences* the writes of a run. `max_delay` is the lateness
-//! beyond which the schedule skips a due time.
 
 use std::{thread, time::Duration};
 

@@ -1,10 +1,4 @@
 //! One attempt at a due time or a requested run, and its outcome (docs/design/schedules.md).
-//!
-//! The *leader* is the instance that has won the schedule's election. An at-most-once time and a
-//! requested run are recorded before they start, as the *open run*, and get only one attempt. An
-//! at-least-once time is recorded after its run. A *policy* is the application's failure policy,
-//! which limits the attempts. Times without a unit are in milliseconds since the Unix epoch.
-//! `max_delay` is the lateness beyond which the schedule skips a due time.
 
 use std::{
     sync::Arc,

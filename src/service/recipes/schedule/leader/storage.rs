@@ -3,11 +3,6 @@
 //!
 //! Every write goes through the leader's term, so a deposed leader cannot change the progress. A
 //! loss is reported after the write that stores it, and is then marked as reported.
-//!
-//! The progress has these znodes: `last`, the time up to which nothing remains to be run; the
-//! *notes*, which list the upcoming due times; and the *outcomes*. A *loss* is an outcome other
-//! than `Done`. Each write that the leader waits for also sets the leader's own znode in the
-//! election, whose mzxid is the *fence* of the next run.
 
 use std::time::Duration;
 

@@ -1,10 +1,5 @@
 //! The steps by which a new leader makes the progress its own
 //! (docs/design/schedules.md, "A lost tree" and "Changed times").
-//!
-//! The *leader* is the instance that has won the schedule's election. If all members were lost, the
-//! new cluster has an empty tree. The anchor, a record outside the cluster, then provides either
-//! the schedule's position, which the leader *inherits*, or only the *downtime* between the two
-//! clusters. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -46,8 +41,7 @@ impl Leader<'_> {
             // this instance has created its znodes.
             self.clock.has_begun_progress = false;
         }
-        // The last leader may have failed between storing a *loss*, which is any outcome but
-        // `Done`, and reporting it.
+        // The last leader may have failed between storing a loss and reporting it.
         self.report_losses();
         // Record the outcomes that the last leader has not stored, using the results in `runs`.
         self.progress.reconcile(&self.scheduler.schedule, runs);

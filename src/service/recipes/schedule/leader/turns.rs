@@ -2,11 +2,6 @@
 //!
 //! After a run, the leader resigns if there is time for a handover, its turn is over (`share.rs`),
 //! and the next candidate proves to be alive and to have the same due times.
-//!
-//! A *turn* is the leadership of one instance. It is over after enough runs, or if the instance
-//! leads more than its share of all schedules. The leader's *tenure* is the time since its turn
-//! began, or since it last looked for a successor. `max_delay` is the lateness beyond which the
-//! schedule skips a due time. Times without a unit are in milliseconds since the Unix epoch.
 
 use std::time::Duration;
 
@@ -98,7 +93,6 @@ impl Leader<'_> {
                 // compared by their offsets from the monotonic clock of this machine.
                 let offset = clock::offset_of(service, successor.time);
                 let next_due = schedule.peek(successor.time).unwrap_or(NO_DUE_TIME);
-                // The *verdict* is the time that this leader has chosen to go by.
                 let own_offset = self.clock.verdict().offset;
                 // `agree` allows a difference of 10 s in either direction.
                 return Ok(clock::agree(offset, own_offset)

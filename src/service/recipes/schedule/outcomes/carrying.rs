@@ -1,13 +1,6 @@
 //! The part of a schedule's [position](super::super::position) that comes from its outcomes.
 //!
-//! A position is the short form of a schedule's state that the anchor carries to the next tree, if
-//! all members are lost. A *loss* is an outcome other than `Done`. `read_position` reads the
-//! numbers in the order in which `write_position` writes them.
-//!
-//! An *entry* has the outcome of a range of due times. `until` is the time up to which the entries
-//! are complete, `restored_at` is the time of the latest restore, and `attempted` counts the
-//! attempts at the latest due time that was started. The *flags* hold further state of the
-//! schedule, mostly about a change of its due times.
+//! `read_position` reads the numbers in the order in which `write_position` writes them.
 
 use super::{ENTRIES_MAX, OutcomeEntry, Outcomes, ScheduleOutcome};
 use crate::service::recipes::schedule::position::Reader;

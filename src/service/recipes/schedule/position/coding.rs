@@ -1,11 +1,8 @@
 //! The numbers of which a position consists.
 //!
-//! A position is the short form of a schedule's state. If a cluster is lost with its tree, the
-//! anchor's record carries the position to the next cluster. Its times are in milliseconds since
-//! the Unix epoch, and at most [`TIME_MAX`].
-//!
 //! Each number is a varint, as in Protocol Buffers. The first is the *base*, a time from which all
-//! other times are stored as a distance, because the room in the anchor's record is scarce.
+//! other times are stored as a distance, because the room in the anchor's record is scarce. No time
+//! is above [`TIME_MAX`].
 
 use prost::encoding::decode_varint;
 

@@ -1,16 +1,5 @@
-//! The positions of all schedules in a tree, for the anchor's record.
-//!
-//! The *anchor* is a record outside the cluster, which survives the loss of all members. It has a
-//! limited number of *places*, each for the *position* of one schedule: a short form of its state,
-//! under a *key* that is a hash of its path. A position that this tree has got from the previous
-//! one is *inherited*. It is *exact* if the schedule is known not to have moved since.
-//!
-//! The positions come from the znodes, so it does not matter which instance or client runs a
-//! schedule, or which release that has.
-//!
-//! A *survey* is one reading of all positions from a view of the tree. A schedule's *leader*, the
-//! winner of its election, keeps its progress in znodes. A *command* is an operator's pause,
-//! resumption or request for a run.
+//! The positions of all schedules in a tree, for the anchor's record (docs/design/schedules.md, "A
+//! lost tree").
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

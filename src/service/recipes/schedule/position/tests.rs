@@ -1,15 +1,7 @@
-//! The stored form of a position, and the choice of the schedules that get a place.
+//! The stored form of a position, and the choice of the schedules that get a place
+//! (docs/design/schedules.md, "A lost tree").
 //!
-//! A *position* is a short form of a schedule's state. The *anchor*, a record outside the cluster,
-//! carries it to the next cluster if all members are lost, and has *places* for 128 of them. The
-//! next cluster *inherits* the position. It is *exact* if the schedule is known not to have moved
-//! since it was taken. A *survey* takes the positions from a tree. Times are in milliseconds since
-//! the Unix epoch.
-//!
-//! A position has the schedule's progress: its `last` time, the *notes* with its
-//! next due times, and the outcomes of past ones. A *loss* is a due time without a successful run.
-//! The *leader* is the instance that runs the schedule. In `next_due(schedule, 0, now)`, the 0
-//! means that no due time is too late to run.
+//! In `next_due(schedule, 0, now)`, the 0 means that no due time is too late to run.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,15 +1,7 @@
 //! The part of a schedule's [position](super::super::position) that comes from its progress.
 //!
-//! A position is the short form of a schedule's state that the anchor carries to the next tree, if
-//! all members are lost. `read_position` reads the numbers in the order in which `write_position`
-//! writes them. The progress's `last`, the time up to which nothing remains to be run, is not
-//! written here, because it is the *base*, the first number of every position.
-//!
-//! `upcoming` lists the due times after `last`. The `gap` is the latest period that the schedule
-//! has jumped over, and may return to if a wrong clock caused the jump. Each of the `rewinds` has
-//! the time that the schedule had `reached` before such a return. The times after its `omit_after`,
-//! up to `reached`, must not be run again. `changed_at` is the moment from which new due times
-//! replace those of an earlier deployment. All times are in milliseconds since the Unix epoch.
+//! `read_position` reads the numbers in the order in which `write_position` writes them. The
+//! progress's `last` is not written here, because it is the base of every position.
 
 use std::collections::VecDeque;
 

@@ -1,19 +1,7 @@
 //! A change of the due times (docs/design/schedules.md, "Changed times").
 //!
-//! A deployment can give a schedule other due times. A new leader does not have the *old* schedule,
-//! but only the next times that the progress lists for it. It runs those that are overdue, and its
-//! own *new* times from the moment of the change.
-//!
-//! A run is *dropped* if neither schedule makes it: its old time is still to come, and its new time
-//! has passed. A *rollback* undoes a change before any of that change's times has run. The
-//! progress's `last` is the time up to which nothing remains to be run, `upcoming` lists the times
-//! after it, and `changed_at` is the time of a change whose overdue times are still being run.
-//! Times without a unit are in milliseconds since the Unix epoch.
-//!
-//! The `outcomes` have *entries* with the results of recent due times, and the flags that describe
-//! a change. The *notes* are the stored form of `upcoming`. `look_ahead` and `peek` return the
-//! first due time of a schedule after a given time. Only `look_ahead` leaves out the times that
-//! must not be repeated after a clock that was ahead has run them early.
+//! A new leader does not have the *old* schedule, but only the next times that the progress lists
+//! for it. A run is *dropped* if neither that nor the new schedule makes it.
 
 use std::ops::RangeInclusive;
 

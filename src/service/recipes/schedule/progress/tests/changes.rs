@@ -1,13 +1,5 @@
-//! The runs that fall between two calendars (docs/design/schedules.md, "Changed times").
-//!
-//! A *calendar* is the set of due times of a schedule. A nightly job that moves from 04:00 to
-//! 02:00, and is deployed at 03:00, runs by neither calendar on that day. A *rollback* is a change
-//! back to the earlier calendar.
-//!
-//! A `Job` is a schedule with its stored progress, and starts at minute 600. All times are minutes,
-//! of which a day has 1,440. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue
-//! times and returns them, and `deploy(schedule, now)` lets a new leader take over with that
-//! schedule. `entries` has the first time, the last time and the outcome of each past period.
+//! The runs that fall between two calendars (docs/design/schedules.md, "Changed times"). The parent
+//! module describes the helpers.
 
 use super::*;
 

@@ -1,15 +1,5 @@
-//! The corrections of the progress after a wrong clock (docs/design/schedules.md, "Clocks").
-//!
-//! A *leap* is a jump forward by a minute or more, and the *gap* is the period that it passes over.
-//! *Early runs* are those by a clock that is ahead. A *rewind* sets the progress back once the
-//! clock is right again. A time is *confirmed* if the clocks of two machines agree on it.
-//!
-//! A `Job` is a schedule with its stored progress, and starts at minute 600. Times are minutes,
-//! which `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times
-//! and returns them, and `resume(now)` ends a pause, which skips them. `fail_over`, `reload` and
-//! `deploy` let a new leader read the progress: as it is, with another last time, or with another
-//! schedule. `entries` has the first time, the last time and the outcome of each past period.
-//! `STEADY` is the step of a clock that has not jumped.
+//! The corrections of the progress after a wrong clock (docs/design/schedules.md, "Clocks"). The
+//! parent module describes the helpers.
 
 use super::*;
 

@@ -2,12 +2,6 @@
 //!
 //! The times in these tests are minutes since the Unix epoch, so that 600 is 10:00.
 //!
-//! A schedule's *leader*, the instance that runs it, writes its progress. `last` is the time up to
-//! which nothing remains to be run. The *notes* list the upcoming due times, and the *entries* give
-//! the outcome of each period of past ones. A *change* is the deployment of a schedule with other
-//! times. A *rewind* sets the progress back after a clock was ahead, and the *gap* is the period
-//! that this clock has jumped over.
-//!
 //! In `next_due` and `skip_pauses`, the last two arguments are the time up to which due times are
 //! too late to run, and the current time. `skip_pauses` returns whether it has passed all pauses.
 
@@ -134,6 +128,7 @@ impl Job {
     }
 }
 
+/// Converts minutes to milliseconds.
 fn ms(minutes: u64) -> u64 {
     minutes * MINUTE_MS
 }
@@ -142,6 +137,7 @@ fn minutes(count: u64) -> Duration {
     Duration::from_millis(ms(count))
 }
 
+/// Returns a schedule that is due every `interval` minutes.
 fn every(interval: u64) -> Schedule {
     Schedule::every(minutes(interval))
 }

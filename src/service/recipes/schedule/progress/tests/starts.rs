@@ -1,16 +1,5 @@
-//! Records that start before their creation (docs/design/schedules.md, "A lost tree").
-//!
-//! After the loss of all members, a schedule starts with new progress. The *downtime* is the period
-//! from that loss to the start of the next cluster. A schedule may also *look back*, and run the
-//! times shortly before its creation.
-//!
-//! A `Job` is a schedule with its stored progress, and starts at minute 600. Times are minutes,
-//! which `ms` converts. `every(n)` is due every `n` minutes. `run_at(now)` runs the overdue times
-//! and returns them. `entries` has the first time, the last time and the outcome of each past
-//! period. `correct(schedule, now, STEADY, true)` compares the progress with a clock that has not
-//! jumped, and that a second machine confirms. If the progress is over a minute ahead of `now`, the
-//! call sets it back, unless an at-most-once time could then run twice. The call returns `true`
-//! only if it has instead moved the progress forward, past overdue times.
+//! Progress that starts before its creation, because of a downtime or `look_back`
+//! (docs/design/schedules.md, "Without a position"). The parent module describes the helpers.
 
 use super::*;
 
