@@ -1,5 +1,4 @@
-//! [`AnyHost`], the calls that the application's loop makes on both a member and a *worker*: a
-//! remote client that runs on that loop and its transport.
+//! [`AnyHost`], the calls that the application's loop makes on both a member and a worker.
 
 use std::time::Duration;
 

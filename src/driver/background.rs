@@ -1,5 +1,5 @@
 //! Slow work that a host passes to another thread, so that it does not delay a turn: freeing large
-//! values, and the *chores* of the log, such as deleting old files.
+//! values, and the chores of the log, such as deleting old files.
 //!
 //! A turn returns these tasks. Under a [`Driver`](super::Driver), a [`TaskQueue`] runs them.
 

@@ -1,9 +1,7 @@
-//! [`ClientHost`], a remote client on the application's own loop and transport. The manual calls it
-//! a *worker*.
+//! [`ClientHost`], the host of a worker.
 //!
 //! It combines a [`LinkLoop`], which serves the handles through one member at a time, with
-//! [`ClientChannels`], which make reliable connections from the transport's messages. Such a
-//! connection is a *channel*, and to *dial* is to open one to a member.
+//! [`ClientChannels`], which make reliable connections from the transport's messages.
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -1,10 +1,6 @@
 //! The clocks of hosts and their handles. Within `driver`, only this file takes the time of a turn
 //! from the system.
 //!
-//! [`SystemClock`] reads the system's clocks, and detects pauses of a virtual machine.
-//! [`TurnClock`] gives the handles a clock that agrees with the times that an application passes to
-//! its turns.
-//!
 //! The *caller's clock* is the source of those times. Its *lag* is the time by which it is behind
 //! the machine's monotonic clock, and its *lead* the time that it has gained.
 

@@ -12,11 +12,6 @@
 //! - A `PlaceholderEndpoint` has nowhere to submit requests. It never takes input, so calls stay
 //!   queued until they time out. It answers status requests before it fails overdue writes, whereas
 //!   a blocked `Host` answers them afterwards.
-//!
-//! A *write queue* holds the writes of one `Service`. In each turn it *accepts* the writes that
-//! were made since the last one, and only accepted writes are submitted. A node is *blocked* while
-//! it waits for its disk. A `PlaceholderEndpoint` serves the handles while their member has no
-//! node.
 
 use std::sync::Arc;
 

@@ -1,12 +1,7 @@
-//! The run loop of a remote client, which has a link in place of a node.
+//! The run loop of a remote client, whose [`Dispatcher`] has a [`Link`] in place of a node.
 //!
 //! The loop owns no socket. Its owner, `tcp::client` or a `ClientHost`, exchanges frames with the
 //! link between the turns.
-//!
-//! The [`Link`] talks to one member at a time, and fails over. The [`Dispatcher`] is the same as in
-//! a member: it turns the calls of handles into requests, and routes the responses back. The trait
-//! `HandleLoop` runs the steps of a turn, and each step returns whether it has left work for
-//! another turn.
 //!
 //! The loop is never blocked by a disk, so it passes `false` as `is_blocked` to `signal.has_work`,
 //! which then counts every kind of work.
@@ -171,7 +166,6 @@ impl LinkLoop {
             // The write has failed without being applied, because an earlier one of its session was
             // refused.
             LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
-            // To arm a watch is to register it with the member.
             LinkEvent::Armed { watch, zxid, lineage } => {
                 self.dispatcher.armed(watch, zxid, lineage)
             }

@@ -1,8 +1,6 @@
 //! The storage of a host: the write-ahead log, a store of the application, or none.
 //!
-//! [`Storage`] names the place, and [`Log`] is the open storage. A *chore* is slow file work that
-//! the write-ahead log hands out to be done in the background. A log is *poisoned* after a
-//! permanent failure, and then fails every write.
+//! [`Storage`] names the place, and [`Log`] is the open storage.
 
 use std::{
     fmt,
@@ -195,7 +193,7 @@ impl Log {
         }
     }
 
-    /// Completes a chore. An error poisons the log, so that all later writes fail.
+    /// Completes a chore. An error *poisons* the log, so that all later writes fail.
     pub(super) fn chore_done(&mut self, done: ChoreDone) -> Result<(), DiskError> {
         match self {
             Self::Wal(wal) => wal.chore_done(done).map_err(DiskError::from),

@@ -1,7 +1,4 @@
 //! The bound on the work of one turn (docs/design/flow-control.md, "The budget of a turn").
-//!
-//! A turn is one iteration of the host's loop. Heartbeats and keep-alives are not served while it
-//! runs, so work beyond the budget is left for the next turn.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! The parts of flow control that members and remote clients share (docs/design/flow-control.md).
 //!
-//! Flow control keeps one client's load from delaying heartbeats, renewals and the requests of
-//! other clients. [`Budget`] bounds the work of one turn, [`FairQueue`] shares a queue among
-//! [`Flow`]s, and [`Throughput`] sizes the *windows*: the limits on a sender's bytes in flight,
-//! which keep the queues in the network short.
+//! [`Budget`] bounds the work of one turn, [`FairQueue`] shares a queue among [`Flow`]s, and
+//! [`Throughput`] sizes the windows.
 
 mod budget;
 mod link;

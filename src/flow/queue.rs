@@ -1,7 +1,4 @@
 //! A queue that gives each flow an equal share (docs/design/flow-control.md, "Flows").
-//!
-//! A *flow* is a group of requests that keep their order, such as those of one session. *Virtual
-//! time* is measured in units of cost, and advances as items are served.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,7 +25,7 @@ pub(crate) struct FairQueue<T> {
     schedule: BTreeMap<Tag, Flow>,
     /// The flows that are left out of `schedule` until [`unpark`](Self::unpark).
     parked: Vec<Flow>,
-    /// The highest [`Tag::finish`] of the items that were taken.
+    /// The highest [`Tag::finish`] of the items that were taken. It is measured in units of cost.
     virtual_time: u64,
     /// The [`Tag::number`] of the newest tag.
     last_tag_number: u64,

@@ -1,7 +1,4 @@
 //! The time for which a window lets data queue (docs/design/flow-control.md, "Windows").
-//!
-//! A *window* limits the bytes that a sender has in flight on one *hop*, such as from a client to
-//! its member. A keep-alive waits behind those bytes.
 
 use std::time::Duration;
 

@@ -1,8 +1,4 @@
 //! Sizes a window from the measured throughput of its hop (docs/design/flow-control.md, "Windows").
-//!
-//! A window limits the bytes that a sender has in flight. The size keeps the queue on the hop
-//! short, whatever the speed of that hop. A *hop* is one leg of a request's way, such as from a
-//! client to its member, or from the leader to a follower.
 
 use std::{collections::VecDeque, time::Duration};
 

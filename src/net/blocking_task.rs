@@ -1,7 +1,5 @@
-//! Blocking tasks, which run off the event loop because they can take arbitrarily long.
-//!
-//! Examples are DNS lookups and the reloading of certificates. The *service* is the protocol
-//! handler on the event loop that waits for the result.
+//! Blocking tasks, such as DNS lookups and the reloading of certificates. They run off the event
+//! loop because they can take arbitrarily long.
 
 use std::{
     fmt, io,

@@ -1,8 +1,5 @@
-//! The event loop for a member's sockets, and the connection type that all protocols use.
-//!
-//! The driver thread runs an [`EventLoop`] alongside its node, so that receiving a message,
-//! processing it and sending the response need no thread switch. Each protocol is a [`Service`] on
-//! such a loop. If the node has no driver, the service runs on a dedicated thread.
+//! The event loop for a member's sockets, and the connection type that all protocols use
+//! (docs/design/run-loop.md, "Sockets"). Each protocol is a [`Service`] on an [`EventLoop`].
 #![cfg_attr(
     not(all(feature = "tcp", feature = "zookeeper")),
     allow(dead_code, unused_imports, reason = "each protocol uses a part of it")

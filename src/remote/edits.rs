@@ -3,12 +3,6 @@
 //! The initial content and the events of each transaction replace the [`Base`] of their
 //! watch, on the member when they are sent, and on the client when they arrive. Edits name the
 //! zxid of their base, so the client notices if the two differ.
-//!
-//! A *follower* keeps a client's copy of a znode up to date. Its watch delivers the znode's
-//! *initial content*, and then an event with the new data for each change. Large values often
-//! change in only a few lines, so the member can send *edits* instead, from which the client
-//! *restores* the data. The client's *receive window* is the amount of data that it allows the
-//! member to send.
 
 use std::{collections::BTreeMap, io::BufRead};
 

@@ -1,8 +1,4 @@
 //! The clock by which handles decide whether a lease is still held.
-//!
-//! A *pause* is a time for which the machine stood still while its monotonic clock did too, as when
-//! a virtual machine is suspended. The cluster's time goes on meanwhile, so a pause shortens every
-//! lease.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -16,7 +12,9 @@ pub struct Clock {
     wall: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
 
-/// The detected pauses of the machine, which the clock did not count.
+/// The detected pauses of the machine: the times for which it stood still while its monotonic clock
+/// did too, as when a virtual machine is suspended. The cluster's time goes on meanwhile, so a
+/// pause shortens every lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pauses {
     /// Newest first. The last entry also includes all older pauses.

@@ -4,8 +4,7 @@
 //! while the queue has items. Only the producer that sets a flag wakes the host, so a busy host
 //! costs its producers no wake-up.
 //!
-//! A host is *blocked* while its node waits for the disk. It then takes no calls or frames, so
-//! these must not wake it.
+//! A host whose node is blocked takes no calls or frames, so these must not wake it.
 
 use std::{
     sync::{

@@ -1,9 +1,6 @@
 //! Timers for sleeps and lease expiry, ordered by deadline. The host fires them in its turns.
 //!
 //! A timer may fire early, so its owner must check the clock when it is woken.
-//!
-//! A *pause* is a time for which the machine stood still without its monotonic clock counting it,
-//! as when a virtual machine is suspended.
 
 use std::{
     collections::BTreeMap,

@@ -176,5 +176,9 @@ impl Drop for WakeOnDrop {
     }
 }
 
-/// The time without a turn after which a wait on the host's own thread counts as a deadlock.
+/// The time without a turn after which a wait on the host's own thread counts as a deadlock. It
+/// must exceed the time in which a host moves to another thread, so it is not the request timeout,
+/// which can be as short as 100 ms. Neither the network nor the disk delays the start of a turn on
+/// another thread. Waiting longer would gain nothing, because sessions with the default TTL are
+/// lost by then.
 const DEADLOCK_SECONDS: u32 = 10;

@@ -1,9 +1,9 @@
 //! Name resolution, and staggered connection attempts to the addresses of a name (RFC 8305).
 //!
-//! A *dial* reaches one `host:port`, and consists of one *attempt* for each socket address of that
-//! name. The next attempt starts after [`STAGGER`], or as soon as one fails, while the earlier ones
-//! stay open. With `Streams`, the application dials instead, and there is a single attempt without
-//! an address.
+//! A dial to one `host:port` consists of one *attempt* for each socket address of that name. The
+//! next attempt starts after [`STAGGER`], or as soon as one fails, while the earlier ones stay
+//! open. With `Streams`, the application dials instead, and there is a single attempt without an
+//! address.
 
 use std::{
     collections::VecDeque,

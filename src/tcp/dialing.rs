@@ -1,8 +1,5 @@
-//! The handshake of an outgoing connection, and the ways in which such a connection fails.
-//!
-//! This side sends a hello. If the peer requires a secret, it sends a challenge, which this side
-//! answers with a proof. The peer then accepts or refuses the connection in a welcome. The modules
-//! `hello` and `secret` have the formats.
+//! The handshake of an outgoing connection, and the ways in which such a connection fails
+//! (docs/design/frames.md, "Over TCP").
 
 use std::{
     io::{self, Read, Write},

@@ -1,12 +1,8 @@
-//! Discovery requests (probes), with which members find each other before they know any ids. They
-//! are unrelated to liveness probes, the empty frames on an open connection.
+//! Discovery requests (probes), with which members find each other before they know any ids
+//! (docs/design/frames.md, "Discovery").
 //!
 //! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`] or
-//! [`ANY_HOST`]. The response returns on the same connection. Both are opaque to this module.
-//!
-//! A `Member` uses `ANY_NODE`, and other hosts use `ANY_HOST`. The *name* of a peer is its
-//! `host:port`, which may resolve to several socket addresses. See docs/design/frames.md,
-//! "Discovery".
+//! [`ANY_HOST`]. It is opaque to this module, and so is the response.
 
 use std::{
     fmt, io,

@@ -1,12 +1,7 @@
-//! The socket addresses with which a connection attempt continues after a failure.
+//! The socket addresses with which a connection attempt continues after a failure
+//! (docs/design/frames.md, "Changing addresses").
 //!
-//! Each attempt tries the peer's configured address first. If the handshake fails, as with
-//! another member or a frozen process, the attempt continues with the other addresses of the name.
-//! After any failure, whether in the lookup, while connecting or in the handshake, it finally tries
-//! the address at which the peer was last reached. The handshake verifies the peer's id, so an
-//! address that another process has taken over is harmless.
-//!
-//! Within an attempt, a *dial* ([`Connecting`]) connects to the first of several addresses that
+//! Within such an attempt, a dial ([`Connecting`]) connects to the first of several addresses that
 //! responds.
 
 use std::{mem, net::SocketAddr};

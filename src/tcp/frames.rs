@@ -1,12 +1,10 @@
-//! Framing on a byte stream. Each frame follows a prefix with its length and a CRC of the length.
+//! Framing on a byte stream (docs/design/frames.md, "Over TCP").
 //!
 //! The reader slices frames out of large blocks without copying them, and the writer gathers many
 //! frames into a few slices. Both work on any `Read` or `Write`.
 //!
 //! Invariant: above `EAGER_BYTES`, the buffer for a frame is at most twice the bytes received, plus
 //! `READ_BYTES_MIN`.
-//!
-//! An empty frame is a *liveness probe*, which shows that the sender is still running.
 
 use std::{
     io::{self, IoSlice, Read, Write},

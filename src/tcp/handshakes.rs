@@ -1,16 +1,11 @@
-//! Admission control for incoming handshakes.
+//! Admission control for incoming handshakes (docs/design/frames.md, "Admission of handshakes").
 //!
 //! Invariants: handshakes are bounded in number, in duration, and in the time that they take from
 //! one turn of the event loop. A handshake that is making progress is never closed for the sake of
-//! a client or an unidentified connection. `docs/design/frames.md` describes the limits.
-//!
-//! The *initiator* of a connection sends a *hello*, proves the secret if there is one, and gets a
-//! *welcome* that accepts or refuses it. The *reserve* is the part of the process's file
-//! descriptors that is kept for the store and the members (`net::descriptors`). The *backlog* is
-//! the kernel's queue of connections that wait to be accepted.
+//! a client or an unidentified connection.
 //!
 //! A *step* accepts one connection, or processes the bytes that have arrived for one handshake. The
-//! *socket number* identifies a socket in the events of the loop.
+//! *backlog* is the kernel's queue of connections that wait to be accepted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,19 +1,7 @@
-//! The hello that opens a connection, and the welcome that answers it.
+//! The hello that opens a connection, and the welcome that answers it (docs/design/frames.md,
+//! "Over TCP").
 //!
 //! Both messages have a fixed size. This module performs no I/O.
-//!
-//! ```text
-//! hello    0 4 magic "QRTH"  4 2 version  6 2 flags (1: the initiator also accepts frames,
-//!                                                 2: it can prove that it knows the secret,
-//!                                                 4: it is a remote client, not a member)
-//!          8 16 cluster     24 8 from     32 8 to
-//!         40 4 CRC32C of bytes 0..40
-//! welcome  0 4 magic "QRTW"  4 2 version  6 2 code (0: accept)    8 8 responder id
-//!         16 4 CRC32C of bytes 0..16                     all numbers little-endian
-//! ```
-//!
-//! The *initiator* is the side that has dialed, and the *responder* the side that has accepted.
-//! Each field above has its offset and its size in bytes.
 
 use std::fmt;
 

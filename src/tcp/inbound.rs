@@ -1,13 +1,9 @@
-//! Incoming connections after their handshake: frames from members, and discovery requests.
+//! Incoming connections after their handshake: frames from members, and discovery requests
+//! (docs/design/frames.md, "Over TCP").
 //!
 //! Invariants: the number of connections is bounded, and each member id has at most two. A newer
-//! connection never closes the oldest one while that is alive, because the newer one may come from
-//! another cluster, or from a *copy*: a process that runs on a copy of the member's store.
-//!
-//! A member sends on the connection that it has dialed, so little travels back on it: one byte in
-//! response to each *liveness probe* (an empty frame), and the *returned frames*, which are for a
-//! peer that this member cannot dial because it lacks the address. The *inbox* passes received
-//! frames to the node. See docs/design/frames.md, "Over TCP".
+//! connection never closes the oldest one while that is alive (docs/design/frames.md,
+//! "Changing addresses").
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,11 +1,9 @@
 //! The discovery requests of a host that is not part of a `Member` (docs/design/identity.md, "The
 //! bootstrap check").
 //!
-//! Before it bootstraps a cluster, such a host asks its peers whether one exists already. A *name*
-//! is the `host:port` of a peer, which may resolve to several socket addresses. A regular
-//! connection reaches only one of them, and stays open if the name later resolves to others. These
-//! requests reach all present addresses of the name. Each request and each response carries the
-//! sender's *presence*: the encoded `PeerProbe` in which a node describes itself.
+//! A regular connection reaches only one socket address of a peer's name, and stays open if the
+//! name later resolves to others. These requests reach all present addresses of the name. Each
+//! request and each response carries the sender's presence, an encoded `PeerProbe`.
 //!
 //! A socket address is *settled* once it has answered with a presence, or has shown no sign of a
 //! process of this cluster. A member is *pending* until all addresses of its name are settled, and

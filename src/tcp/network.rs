@@ -4,10 +4,7 @@
 //! only the bytes that a socket did not accept. Frames are thus sent and delivered without a thread
 //! switch.
 //!
-//! A *probe* here is a discovery request, which asks an address for the member behind it. A peer is
-//! *parked* if it is known to be running, but a `Member` needs no connection to it
-//! (docs/design/instances.md, "Connections"). A *returned frame* is one for a peer whose address is
-//! unknown, which travels back on the connection that this peer has opened.
+//! A probe here is a discovery request, and not a liveness probe.
 
 use std::{
     collections::BTreeMap,

@@ -1,16 +1,12 @@
-//! The outgoing connection to one peer, and its bounded queue of frames.
+//! The outgoing connection to one peer, and its bounded queue of frames (docs/design/frames.md,
+//! "Over TCP" and "Changing addresses").
 //!
 //! Invariant: the frames that are queued for a peer or being written to it stay within the limits
 //! of the options. A slow or unreachable peer affects only its own queue.
 //!
-//! An *attempt* resolves the peer's address, connects, and performs the handshake: a *hello* from
-//! this side, and a *welcome* from the peer. An open connection carries frames and *liveness
-//! probes* (empty frames) to the peer. The peer sends back one byte for each probe, and *returned
-//! frames* if it has no address for this member. The peer *makes contact* when it opens a
-//! connection of its own to this member.
-//!
-//! A discovery request, which asks an address for the member behind it, uses a [`Peer`] of its own
-//! for one request and its response. See docs/design/frames.md, "Changing addresses".
+//! An *attempt* resolves the peer's address, connects, and performs the handshake. The peer *makes
+//! contact* when it opens a connection of its own to this member. A discovery request uses a
+//! [`Peer`] of its own for one request and its response.
 
 use std::{
     collections::VecDeque,

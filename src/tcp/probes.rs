@@ -1,11 +1,8 @@
-//! Outgoing discovery requests, which go to every address of a name.
+//! Outgoing discovery requests, which go to every socket address of a name, each over a [`Peer`] of
+//! its own (docs/design/frames.md, "Discovery").
 //!
 //! Invariant: a socket address has at most one request in flight for each name, and each result is
 //! reported at once. A silent address therefore never delays the others.
-//!
-//! A discovery request, or *probe*, asks an address for the member behind it. A *name* is a
-//! `host:port`, which may resolve to several socket addresses. Each of them is asked over its own
-//! connection, a [`Peer`].
 
 use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 

@@ -2,8 +2,6 @@
 //!
 //! Closing a socket that has unread data, or that receives more, resets the connection. Windows
 //! then discards what the initiator has received but not yet read.
-//!
-//! The *initiator* is the side that has dialed. The reason is in the last message of the handshake.
 
 use std::{collections::VecDeque, time::Duration};
 

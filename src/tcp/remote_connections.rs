@@ -7,9 +7,8 @@
 //! Invariants: no requests are read from a client that does not read its responses. An idle
 //! connection holds no large buffer. A connection that stays silent is closed.
 //!
-//! A connection is *touched* if it may have work, so that a turn need not visit thousands of idle
-//! ones. A `Member` can replace its node while the sockets stay open, and each node gets its own
-//! queue. A connection's *number* identifies it both to the event loop and to the node.
+//! A `Member` can replace its node while the sockets stay open, and each node gets its own queue. A
+//! connection's socket number identifies it both to the event loop and to the node.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -48,7 +47,8 @@ pub(super) struct RemoteConnections {
     connections: HashMap<usize, RemoteConnection, FixedState>,
     /// The number of connections from each IP address that has any.
     by_address: HashMap<IpAddr, usize, FixedState>,
-    /// The connections that may have work to do.
+    /// The connections that may have work to do, so that a turn need not visit thousands of idle
+    /// ones.
     touched: Vec<usize>,
     /// The queue to the current node.
     remote_queue: Option<Arc<RemoteQueue>>,

@@ -1,12 +1,8 @@
-//! The accepting side of one handshake: TLS, the hello, and the proof of a secret.
+//! The accepting side of one handshake: TLS, the hello, and the proof of a secret
+//! (docs/design/frames.md, "Over TCP").
 //!
-//! The *initiator* sends a *hello* that says who it is. If a secret is required, this side sends a
-//! *challenge*, and checks the *proof* that answers it. A *welcome* then accepts or refuses the
-//! connection. The modules `hello` and `secret` have the formats. A peer is *unproven* if it has
-//! shown no secret or certificate.
-//!
-//! The socket is non-blocking, so each step returns `None` until its message has arrived. `fill`
-//! reads the available bytes into a buffer, up to the given length.
+//! The socket is non-blocking, so each step returns `None` until its message has arrived. A peer is
+//! *unproven* if it has shown no secret or certificate.
 
 use std::io::{self, Write as _};
 

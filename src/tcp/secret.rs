@@ -1,21 +1,7 @@
-//! Mutual authentication with a shared secret, which is never transmitted.
+//! Mutual authentication with a shared secret, which is never transmitted (docs/design/frames.md,
+//! "Authentication with a secret").
 //!
 //! This module encodes the messages and computes the HMACs. It performs no socket I/O.
-//!
-//! ```text
-//! hello      with flag 2: the dialing side can prove that it knows the secret
-//! challenge  0 4 magic "QRTC"  4 2 version  6 2 zeros   8 32 nonce   40 4 CRC32C of bytes 0..40
-//! proof      0 4 magic "QRTP"  4 2 version  6 2 zeros   8 32 nonce
-//!           40 32 HMAC-SHA-256 of "quorate dials", hello, challenge, bytes 0..40
-//!           72 4 CRC32C of bytes 0..72
-//! welcome    if the connection is accepted, followed by
-//!            0 32 HMAC-SHA-256 of "quorate answers", hello, challenge, proof, welcome
-//! ```
-//!
-//! The accepting side answers the hello with a challenge, and the dialing side sends the proof. The
-//! hello, in which the dialing side says who it is, and the welcome, which accepts or refuses it,
-//! are defined in the module `hello`. Each field above has its offset and its size in bytes. The
-//! two HMACs start with different labels, so that neither can be replayed as the other.
 
 use std::{fmt, io};
 

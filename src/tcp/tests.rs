@@ -1,14 +1,9 @@
-//! Tests of the transport on loopback: ordering, lost, invalid and slow peers, and shutdown.
+//! Tests of the transport on loopback: ordering, lost, invalid and slow peers, and shutdown
+//! (docs/design/frames.md, "Over TCP").
 //!
-//! A `Member` here is only a transport and its inbox, without a node. `a` has the id 1, and `b` the
-//! id 2. Each member *dials* its peers, and sends its frames on those connections. The *initiator*
-//! of a connection sends a *hello*, answers a *challenge* if there is a secret, and gets a
-//! *welcome* that accepts or refuses it (docs/design/frames.md, "Over TCP").
-//!
-//! `until` polls a condition, and fails after `DEADLINE`. `NEVER` is a time that no test reaches.
-//!
-//! A *probe* here is a liveness check on an open connection. A *discovery request* is a single
-//! request and response on a connection of its own, whose hello is addressed to `ANY_NODE`.
+//! A `Member` here and in the submodules is only a transport and its inbox, without a node. `a` has
+//! the id 1, and `b` the id 2. `until` polls a condition, and fails after `DEADLINE`. `NEVER` is a
+//! time that no test reaches.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

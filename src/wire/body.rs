@@ -1,8 +1,8 @@
 //! Frame bodies: one variant for each kind of message between members.
 //!
-//! A *boot* is one opening of a member's store, and has a random *nonce*. A `context` is an id that
-//! the sender of a request chooses, and that the response repeats. Each variant has a number, its
-//! *kind*, which must never change, because members of other releases rely on it.
+//! A `context` is an id that the sender of a request chooses, and that the response repeats. Each
+//! variant has a number, its *kind*, which must never change, because members of other releases
+//! rely on it.
 
 use std::collections::BTreeSet;
 

@@ -1,18 +1,5 @@
-//! The pieces of a frame that exceeds the transport's size limit (docs/design/frames.md,
-//! "Fragments"). They have no checksum, because the reassembled frame has one.
-//!
-//! ```text
-//! fragment  0 4 magic "QRG1"   4 8 frame id   12 4 frame length   16 4 piece length   20 4 index
-//!          24 .. the piece
-//! request   0 4 magic "QRR1"   4 8 frame id   12 .. 4-byte indexes      all numbers little-endian
-//! ```
-//!
-//! Each field above has its offset and its size in bytes. The piece length is that of every piece
-//! except the last.
-//!
-//! A sender normally sends all pieces at once. Heavy losses suggest a short queue, which such a
-//! burst overflows. The sender then sends only the last piece, and lets the receiver *pull* the
-//! others by requesting them. An odd frame id marks such a frame.
+//! The pieces of a frame that exceeds the transport's size limit, and their encoding
+//! (docs/design/frames.md, "Fragments").
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -1,19 +1,7 @@
-//! The frames that members exchange, and their codec.
+//! The frames that members exchange, and their codec (docs/design/frames.md, "The header").
 //!
-//! A frame consists of a fixed-size header and a body. It is fully validated before it is used, and
-//! bytes from a peer never reach raft's own protobuf parser.
-//!
-//! ```text
-//!  0  4  magic "QRF1"          4  2  format version       6  2  kind of body
-//!  8 16  cluster id           24  8  from                32  8  to
-//! 40 16  sender's store       56  8  its boot counter    64  8  its boot nonce
-//! 72  4  length of the body   76  4  CRC32C of bytes 0..76 and the body
-//! 80  .. body: one prost message          all numbers little-endian
-//! ```
-//!
-//! Each field above has its offset and its size in bytes. The *boot counter* counts the openings of
-//! the sender's store, and the *boot nonce* is a random number that tells two boots with the same
-//! counter apart.
+//! Invariant: a frame is fully validated before it is used, and bytes from a peer never reach
+//! raft's own protobuf parser.
 //!
 //! Two other formats share the transport with frames, and are told apart by their magic numbers:
 //! the pieces of a large frame (`fragment`), and the messages with which a stopping host asks

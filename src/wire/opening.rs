@@ -1,13 +1,8 @@
 //! The handshake between members, which detects wiped and rolled-back stores
 //! (docs/design/identity.md, "Greetings").
 //!
-//! - A *boot* is one opening of a member's store, and an [`Opening`] is the state with which it
-//!   starts.
-//! - A member *pins* the store and the latest boot of each peer, and rejects another store under
-//!   that id, or a boot that does not descend from the pinned one. These pins are on the member's
-//!   own disk, and are separate from the store ids that the leader records in the replicated log.
-//! - A [`DurablePromise`] is state that a peer has reported as durable, which no later boot may
-//!   lack.
+//! A [`Pin`] is on the member's own disk, and is separate from the store id that the leader records
+//! in the replicated log.
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;

@@ -1,10 +1,5 @@
-//! The parts of a read round that concern the leader's permit (docs/design/outage.md).
-//!
-//! With automatic recovery, an instance may replace a cluster whose record in the anchor has not
-//! been renewed for the *cluster wait*. The leader therefore serves only while it has a *permit*,
-//! which a renewal gives it. While the anchor is unreachable, the leader can extend the permit with
-//! the voters' *promises* to wait longer before a recovery. The state of the permit and the
-//! promises travel with a *read round*, a member's request for the leader's commit index.
+//! The parts of a read round that concern the leader's permit: its state, and the promises with
+//! which the voters extend it (docs/design/outage.md).
 
 use std::time::Duration;
 

@@ -1,18 +1,5 @@
-//! The messages with which a host that wants to stop asks the other voters whether they are up
-//! (docs/design/frames.md, "Reports"). Hosts exchange them directly, so they never reach a node.
-//!
-//! ```text
-//! request    0 4 magic "QRV1"   4 4 CRC32C of the rest   8 16 cluster id   24 8 boot nonce
-//!           32 8 time of the request in microseconds            all numbers little-endian
-//! response  the same, then   40 8 the sender's id   48 .. from the leader, the synced voters' ids
-//! ```
-//!
-//! Each field above has its offset and its size in bytes. If a synced voter has permission to stop,
-//! the leader repeats that voter's id at the end. Releases before 0.5 read the ids as a set, so
-//! they ignore the repetition.
-//!
-//! A voter is *synced* if it has caught up with the leader. Voters take turns to stop, and the one
-//! whose turn it is has *permission* to do so.
+//! The messages with which a host that wants to stop asks the other voters whether they are up, and
+//! their encoding (docs/design/frames.md, "Reports").
 
 use std::{collections::BTreeSet, time::Duration};
 

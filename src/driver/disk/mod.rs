@@ -4,13 +4,8 @@
 //! [`JobRunner`] owns the log and runs the jobs: within the host's turn, on a driver's disk thread
 //! (`queue`), or in closures that an executor runs (`spawned`).
 //!
-//! A write that lacks disk space or file descriptors waits and is retried. The host keeps running
-//! meanwhile, as it does while a disk hangs. On the disk thread, all writes that arrive during one
-//! fsync share the next one (group commit).
-//!
-//! Each write comes with a *token*, by which the host confirms it to the node. A *chore* is slow
-//! file work of the log that runs as a background task. A *scrub* rereads stored data to detect
-//! damage. A *lone* write is a small one of an otherwise idle member.
+//! A write that lacks disk space or file descriptors waits and is retried (docs/design/run-loop.md,
+//! "Slow and full disks").
 //!
 //! Invariants: jobs run, and their results are reported, in the order of submission. No job or
 //! commit starts once the [`ClosedFlag`] is set.

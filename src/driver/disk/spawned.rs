@@ -80,8 +80,8 @@ struct State {
     is_writer_spawned: bool,
     /// Whether a closure was dropped or has panicked, so that no further result is certain to come.
     is_broken: bool,
-    /// Bounded by the node's writes in flight and the log's outstanding *chores*, slow file work
-    /// that runs elsewhere and whose results come back as jobs.
+    /// Bounded by the node's writes in flight and the log's outstanding chores, whose results come
+    /// back as jobs.
     jobs: Vec<Job>,
     results: VecDeque<JobResult>,
     disk_use: DiskUse,

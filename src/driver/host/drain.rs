@@ -1,9 +1,4 @@
 //! Passes the node's output to the transport, the disk and the waiting handles.
-//!
-//! To *drain* the node is to take its `Ready`s until it has none. To *pump* is to submit the
-//! requests that wait in the host, such as the next request of a recipe that has just had a
-//! response. The *view* is the copy of the tree that handles read without a turn. The *server*
-//! serves clients in other processes.
 
 use super::Host;
 use crate::{
@@ -131,7 +126,8 @@ impl Host {
         }
     }
 
-    /// Submits the requests that wait in the host. Returns whether this gave the node work.
+    /// Submits the requests that wait in the host, such as the next request of a recipe that has
+    /// just had a response. Returns whether this gave the node work.
     fn pump(&mut self) -> bool {
         let from_handles = self.dispatcher.pump(&mut self.node);
         let from_server = self.server.pump(&mut self.node, &mut self.dispatcher.routes);
@@ -176,7 +172,6 @@ impl Host {
                 JobResult::Broken(why) => self.node.disk_failed(why),
                 JobResult::SnapshotDropped => self.node.snapshot_dropped(),
                 JobResult::Chore(chore) => {
-                    // A chore is slow file work of the log.
                     self.outstanding_log_tasks += 1;
                     self.background_tasks.push(BackgroundTask::log(chore));
                 }

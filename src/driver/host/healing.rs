@@ -1,10 +1,5 @@
-//! The steps that a self-healing host takes for its supervisor (docs/design/identity.md, "Servers
-//! that lose their store").
-//!
-//! A *server* is a process with a fixed number. If it loses its store, it must join under a new
-//! member id, whose remainder modulo [`MODULUS`] is still that number. The [`Supervisor`] decides
-//! when a server does that, and which membership changes the leader makes for it. A *joiner* is a
-//! node that waits to be added to a running cluster, and never bootstraps one.
+//! The steps that a self-healing host takes for its [`Supervisor`] (docs/design/identity.md,
+//! "Servers that lose their store").
 //!
 //! Invariant: only a node without cluster state and without writes in flight is replaced. The next
 //! node uses the same open store, which then records the new id.

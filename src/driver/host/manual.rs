@@ -1,8 +1,5 @@
-//! A *manual* host: one without a transport, on the application's own loop. The application sends
-//! and receives the messages itself.
-//!
-//! A write that one turn issues is persisted at the start of the next. The application has sent the
-//! messages of the first turn by then, so the leader and its followers write in parallel.
+//! A host without a transport, whose messages the application sends and receives itself
+//! (docs/design/run-loop.md, "Manual hosts").
 
 use std::{
     future::Future,

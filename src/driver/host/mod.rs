@@ -5,10 +5,6 @@
 //! a turn are in `steps` (input and timeouts), `ticks` and `drain` (output), and those of optional
 //! features in `healing`, `stopping` and `manual`. `builder`, `open` and `variants` create hosts.
 //!
-//! A node is *blocked* while it takes no input, because it must wait for a write to its disk. A
-//! *view* is an immutable copy of the tree, which the host *publishes* so that handles can read
-//! without a turn. A *scrub* rereads stored data to detect damage.
-//!
 //! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
 
@@ -147,7 +143,7 @@ pub struct Host {
     next_permission_release: Duration,
     /// The earliest time at which the permission to stop is renewed again.
     next_permission_renewal: Duration,
-    /// The state of a *manual* host, whose messages the application sends. `None` if the host has a
+    /// The state of a manual host, whose messages the application sends. `None` if the host has a
     /// transport.
     manual: Option<Manual>,
 }
@@ -418,7 +414,8 @@ impl Host {
         }
     }
 
-    /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
+    /// Publishes a view of the tree, which handles read without a turn. It does so only while there
+    /// are readers, because sharing the tree slows writes.
     fn publish_view(&mut self, now: Duration) {
         let published = &self.shared.published;
         // A handle has read the view, or has asked for one, since the last turn.

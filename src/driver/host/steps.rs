@@ -1,9 +1,8 @@
 //! The steps in which a host's turn takes input, and serves the handles. [`HandleLoop`] has their
-//! order. Each step returns whether it has left work for another turn.
+//! order.
 //!
-//! A node is *blocked* while it waits for its disk, and takes no input meanwhile. An *address* is
-//! the name that the transport has for a peer. With self-healing that is a server number, which can
-//! stand for several member ids.
+//! An *address* is the name that the transport has for a peer. With self-healing that is a server
+//! number, which can stand for several member ids.
 
 use std::{sync::Arc, time::Duration};
 
@@ -113,8 +112,6 @@ impl HandleLoop for Host {
 
     fn deliver_responses(&mut self, now: Now) -> bool {
         let has_more = self.drain() || (self.node.has_more() && !self.node.is_blocked());
-        // The view is the copy of the tree that handles read without a turn. A scrub rereads stored
-        // data to detect damage.
         self.publish_view(now.mono);
         self.scrub(now.mono);
         has_more

@@ -1,8 +1,5 @@
-//! The host's part in the permission to stop (docs/design/instances.md, "Permission to stop").
-//!
-//! A voter asks for that permission in its pre-stop probe. The permission is a znode that names one
-//! voter at a time, so that a rolling restart never loses the quorum. `probes` has the request.
-//! This file has the upkeep that needs the host's turns.
+//! The upkeep of the permission to stop that needs the host's turns (docs/design/instances.md,
+//! "Permission to stop"). `probes` has the request for it.
 
 use std::time::Duration;
 

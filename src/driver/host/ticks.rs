@@ -1,8 +1,5 @@
 //! The scheduling of ticks (docs/design/run-loop.md, "Idle members").
 //!
-//! Waking up costs an idle member more than its work does, so it sleeps through ticks that would do
-//! nothing. Those are *deferred*, and run when it wakes.
-//!
 //! Invariants: a late turn takes one tick, with the actual time. Deferred ticks run before any
 //! input that arrived after they were due.
 

@@ -1,7 +1,5 @@
 //! The metrics of a host, which are counted as events occur and published once per second.
-//!
-//! A *series* is one metric with one set of labels. A gauge that no longer applies is *retired*: it
-//! gets a value that triggers no alert. docs/observing.md describes the metrics.
+//! docs/observing.md describes them.
 //!
 //! Invariant: a request costs only a few additions here, and a drain of the node two clock reads.
 

@@ -1,8 +1,7 @@
 //! The metrics of a `Member` while it has no node.
 //!
 //! Without these, a member that cannot join its cluster would publish nothing, and trigger no
-//! alert. To *retire* a gauge is to give it a value that triggers none, because a series cannot be
-//! deleted.
+//! alert.
 
 use std::time::Duration;
 

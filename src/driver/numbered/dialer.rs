@@ -1,11 +1,7 @@
 //! The members that a server dials, if its transport names them by their ids.
 //!
-//! The addresses come from the configuration and from the replicated state, which also lists the
-//! servers that have since joined or moved.
-//!
-//! A *server* has a fixed number, and takes a new member id whenever it loses its store. The new id
-//! is the *successor* of the old one. A *given* address is from the configuration, and a *recorded*
-//! one from the replicated state.
+//! The addresses are *given* by the configuration, or *recorded* in the replicated state, which
+//! also lists the servers that have since joined or moved.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -37,8 +33,9 @@ pub(super) struct Dialer {
     id: NodeId,
     /// The configured addresses, including that of this server.
     given: Addresses,
-    /// The new id and the address of each server that has answered a dial of its old id, by server
-    /// number. An entry is removed when that new id becomes a member.
+    /// The new id (the *successor* of the old one) and the address of each server that has answered
+    /// a dial of its old id, by server number. An entry is removed when that new id becomes a
+    /// member.
     successors: SmallMap<u64, (NodeId, String)>,
     /// The ids that the transport has been told to dial.
     links: SmallMap<NodeId, PeerAddresses>,

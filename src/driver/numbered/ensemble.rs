@@ -1,8 +1,7 @@
 //! The configuration of a numbered server, and that of its member.
 //!
-//! A *server* has a fixed number, and takes a new member id whenever it loses its store. *Ensemble*
-//! is ZooKeeper's word for the servers of a cluster, and an *observer* is one that is configured
-//! not to vote.
+//! *Ensemble* is ZooKeeper's word for the servers of a cluster, and an *observer* is one that is
+//! configured not to vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,6 @@
 //! The policy for servers with fixed numbers (docs/design/identity.md, "Servers that lose their
 //! store").
 //!
-//! A server keeps its number for life, but Raft must not see one id with two stores. The first
-//! member id of a server is its number. After the loss of its store, it takes a random multiple of
-//! [`MODULUS`] plus its number, so that the last digits still identify the server.
-//!
 //! A [`Supervisor`] makes all decisions of a server, for `quorate serve` and for a self-healing
 //! host. [`StoreDir`] and [`Controller`] carry them out on a directory and on the membership.
 //!

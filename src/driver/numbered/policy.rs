@@ -3,10 +3,6 @@
 //! It adds observers, replaces the members of servers that have lost their stores, and rebuilds a
 //! cluster that was restored or imported on one server. Each step follows from the current state
 //! alone, so a new leader continues where the previous one stopped.
-//!
-//! A *server* has a fixed number, and takes a new member id whenever it loses its store. An
-//! *observer* is a server that is configured as a learner. An *applicant* is an empty member that
-//! waits to be added, and a *synced* one has caught up with the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,9 +3,8 @@
 //! This only chooses the kind of member. Whether a founder then bootstraps is up to the bootstrap
 //! check of its node.
 //!
-//! A *founder* may bootstrap a new cluster. A *joiner* never does, and waits to be added to an
-//! existing one. A store that has met a cluster must never become a founder's, because it could
-//! then start a second cluster.
+//! Invariant: a store that has met a cluster never becomes a founder's, because it could then start
+//! a second cluster.
 
 use crate::{id::NodeId, node::Restored};
 
@@ -42,9 +41,9 @@ pub enum StartCause {
 pub struct Deployment {
     /// Whether the server listens for other servers.
     pub has_peer_address: bool,
-    /// Whether the server must not found a new cluster: it is told to join, is an observer
-    /// (ZooKeeper's term for a server without a vote), has been removed, or has data of ZooKeeper
-    /// that an empty cluster would hide. This has no effect on a store that has data.
+    /// Whether the server must not found a new cluster: it is told to join, is an observer, has
+    /// been removed, or has data of ZooKeeper that an empty cluster would hide. This has no effect
+    /// on a store that has data.
     pub joins: bool,
 }
 

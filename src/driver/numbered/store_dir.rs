@@ -1,8 +1,7 @@
 //! Opening, discarding and setting aside the store in the data directory of a server.
 //!
-//! A *server* has a fixed number, and takes a new member id whenever it loses its store. A store is
-//! *discarded* only if it has no data. That of a removed member is *set aside* in a subdirectory,
-//! where an operator can still recover it.
+//! A store is discarded only if it has no data. That of a removed member is set aside in a
+//! subdirectory, where an operator can still recover it.
 
 use std::{
     fmt, io,

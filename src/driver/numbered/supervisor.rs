@@ -4,9 +4,6 @@
 //! The supervisor's *owner*, which is `quorate serve` or a host, opens the store and reports it
 //! with [`Supervisor::open`], runs the member, reports its status regularly, and reports its end.
 //! The supervisor answers each report with the next step, so the owner decides nothing by itself.
-//!
-//! A *server* has a fixed number, and runs one member at a time. If the cluster rejects the id of
-//! an empty member, the server starts another under a new id.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 

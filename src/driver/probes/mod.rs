@@ -3,10 +3,6 @@
 //! The host copies its status into [`Probes`] as it turns, so a probe never waits for the host to
 //! answer. A `Member` has probes of its own, and shares the rules in `health`, `stopping` and
 //! `permission` with these.
-//!
-//! A voter may stop only with the cluster's *permission*, which one voter at a time holds. Before
-//! it asks for that, it requests a *report* from each other voter, to learn that they are up. The
-//! leader's report also lists the voters that are *synced*, which means that they have caught up.
 
 mod health;
 mod permission;

@@ -1,10 +1,6 @@
 //! A process's knowledge of its own permission to stop, and the release and renewal of that
 //! permission (docs/design/instances.md, "Permission to stop"). `stopping` has the request for it.
 //!
-//! The permission is the znode [`STOPPING`], whose data is the id of its *holder*. One voter at a
-//! time holds it, so that a rolling restart never loses the quorum. A guard on the znode's creation
-//! zxid limits a write to the permission that was read, and excludes any later one.
-//!
 //! Invariant: no release is in flight while a request is. The release could delete the permission
 //! that the request has just obtained, and two voters would then stop at once.
 

@@ -1,9 +1,5 @@
 //! The exchange in which a host that wants to stop asks the other voters whether they are up
-//! (docs/design/frames.md, "Reports"). [`ReportMessage`] has the format.
-//!
-//! A request and its response have the same type. The response repeats the request's `nonce` and
-//! `asked_at`, by which the requester discards responses to an earlier boot or an earlier question.
-//! It adds the sender's id and, from the leader, the voters that have caught up.
+//! (docs/design/frames.md, "Reports"). Both directions use a [`ReportMessage`].
 
 use std::{collections::BTreeSet, time::Duration};
 

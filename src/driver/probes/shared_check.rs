@@ -1,8 +1,5 @@
-//! A check whose result all concurrent callers share.
-//!
-//! An orchestrator calls a *pre-stop probe* before it stops an instance, and the probe asks for the
-//! permission to stop, which voters take one at a time. With a shared check, overlapping calls make
-//! only one such request.
+//! A check whose result all concurrent callers share, so that overlapping pre-stop probes make only
+//! one request for the permission to stop.
 
 use std::sync::{Arc, OnceLock};
 

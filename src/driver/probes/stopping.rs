@@ -1,14 +1,8 @@
-//! The request for the permission to stop, which one voter at a time holds in `/quorate/stopping`
-//! (docs/design/instances.md, "Permission to stop").
-//!
-//! A request waits until the other voters are a quorum, creates the znode, and checks the quorum
-//! again. A host and a `Member` differ only in how they learn the state of the other [`Voters`].
+//! The request for the permission to stop (docs/design/instances.md, "Permission to stop"). A host
+//! and a `Member` differ only in how they learn the state of the other [`Voters`].
 //!
 //! No step has a time limit of its own, because its duration depends on the network and the disks.
 //! All steps share one deadline.
-//!
-//! A voter is *synced* if the leader reports that it has caught up. To *probe* a voter is to ask it
-//! directly whether it is up.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

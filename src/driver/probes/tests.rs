@@ -1,11 +1,7 @@
-//! The conclusions that the probes draw from the status and from the reports of other voters.
+//! The conclusions that a host's probes draw from the status and from the reports of other voters
+//! (docs/design/instances.md, "Permission to stop").
 //!
-//! These are the probes of a `Host` for an orchestrator. One voter at a time holds the *permission*
-//! to stop, and gets it only if the *remainder*, which is the other voters, is a quorum. A member
-//! whose disk hangs cannot write the permission, and *withdraws* from the cluster instead.
-//!
-//! A voter is *synced* if the leader reports that it has caught up. A *stranger* is a member of
-//! another cluster with the same name. The tests edit the status that the probes have last seen.
+//! The tests edit the status that the probes have last seen.
 
 use super::*;
 use crate::{ClusterId, Config, Host, node::MemberEntry, store::MemoryStore};

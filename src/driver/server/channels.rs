@@ -2,12 +2,8 @@
 //! "Over a message transport").
 //!
 //! This module is to such clients what `tcp::remote_connections` is to those on TCP. It turns their
-//! packets into [`ConnectionEvent`]s, and the messages of a [`RemoteQueue`] into packets. The
-//! member gives each connection a *token*, which all of its later packets carry.
-//!
-//! A [`Channel`] retransmits and orders the packets of one connection, and a [`ConnectionBacklog`]
-//! holds the messages that wait for it. The client's *nonce* identifies its request to open a
-//! channel.
+//! packets into [`ConnectionEvent`]s, and the messages of a [`RemoteQueue`] into packets. Each
+//! connection has a [`Channel`] and a [`ConnectionBacklog`].
 //!
 //! Invariants: a token is never reused, so a delayed packet cannot repeat a request. A connection
 //! that stays silent is closed. No requests are read from a client that does not read its

@@ -1,9 +1,8 @@
 //! The clients of gateways: their requests, in order, and the events for each gateway.
 //!
-//! A gateway serves another protocol, such as ZooKeeper's, on behalf of its own clients. Each
-//! client has one session, and gets its responses in the order of its requests. The gateway itself
-//! gets all changes of the tree. While the node is crowded, requests wait here instead of being
-//! refused, and the clients take turns.
+//! Each client has one session, and gets its responses in the order of its requests. The gateway
+//! itself gets all changes of the tree. While the node is crowded, requests wait here instead of
+//! being refused, and the clients take turns.
 //!
 //! The node is *crowded* while half of its capacity for pending requests is in use. Even then, it
 //! has a *reserve* for the small requests of clients that have nothing in flight. In a
@@ -615,7 +614,7 @@ impl Client {
     }
 
     /// Submits a request to attach `session`, and keeps it for retries. Each attachment of a
-    /// session needs a higher *epoch* than the last.
+    /// session needs a higher epoch than the last.
     fn attach(
         &mut self,
         session: SessionId,

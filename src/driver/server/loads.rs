@@ -1,5 +1,4 @@
-//! The report of the *load* of each client: the counts of its reads, writes, bytes and events,
-//! which `quorate clients` shows.
+//! The list of a member's clients and their load, which `quorate clients` shows.
 
 use std::{cmp::Reverse, mem};
 

@@ -1,11 +1,8 @@
-//! The serving of clients in other processes: those of gateways, and remote clients.
+//! The serving of clients in other processes: remote clients, and those of a `Gateway`.
 //!
 //! Only a member serves clients, so this code works with the node itself. It shares the
 //! dispatcher's routing tables, because a session has one owner, whether a handle or a connection.
 //! The member numbers the writes of a gateway's clients, whereas remote clients number their own.
-//!
-//! A *gateway* is an adapter for another protocol, such as the ZooKeeper listener. A *remote
-//! client* speaks this crate's own protocol, over TCP or over the host's transport.
 
 mod channels;
 mod gateways;

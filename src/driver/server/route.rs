@@ -1,5 +1,4 @@
-//! The identification of a remote client that uses the application's transport (a *worker*), and
-//! the means to reply to it.
+//! The identification of a worker, and the means to reply to it.
 
 use std::{fmt, sync::Arc};
 

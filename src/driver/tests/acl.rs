@@ -3,11 +3,6 @@
 //! The user `ann` owns `/ann`, whose ACL admits only its creator. `owner` and `session` have her
 //! identity, and `world` and `stranger` have none. "Hers" in an `expect` means that she has the
 //! right, and "open" that everybody has it.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
-//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
-//! must succeed or fail.
 
 use testkit::log::LogCapture;
 

@@ -2,18 +2,6 @@
 //!
 //! `arm` sets the faults of a disk in memory, and an empty list repairs it. The number in a fault
 //! says which of the following operations it hits.
-//!
-//! After a session's write is refused, its later writes are *withheld* until the application has
-//! read that refusal. They would otherwise leave a *hole* in the order of its writes.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
-//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
-//! must succeed or fail. Setting an entry of `hosts` to `None` is a crash. `board` is the network,
-//! and `wall_ms: 7` an arbitrary wall-clock time.
-//!
-//! The log is a sequence of *segments*. It prepares a *spare* one in advance, and a *scrub* rereads
-//! old ones to find corruption. Both are background tasks, which a turn returns as `housework`.
 
 use std::path::Path as FsPath;
 

@@ -1,15 +1,7 @@
 //! Tests that gateway clients and handles share one session table.
 //!
-//! A *gateway* lets an adapter, such as the ZooKeeper listener, run the sessions of its own clients
-//! on a host. It numbers them freely, and 7 is the usual one here. Each attachment of a session has
-//! a higher *epoch* than the last.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
-//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
-//! must succeed or fail. `sole_voter` is a testbed with one host. Taking a host out of `hosts`
-//! stalls it. A gateway calls its clients *guests*, and the argument of `gateway` is a callback for
-//! new events.
+//! A gateway numbers its clients (guests) freely, and 7 is the usual number here. The argument of
+//! `gateway` is a callback for new events.
 
 use super::*;
 use crate::{

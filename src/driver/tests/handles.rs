@@ -1,9 +1,4 @@
 //! Misuse of handles, and their use at awkward times.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
-//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
-//! must succeed or fail. Setting an entry of `hosts` to `None` is a crash.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,9 +1,5 @@
-//! Idle hosts, turned as a driver does: on input and at their requested wakeup time.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. Setting an entry of `hosts` to `None` is a crash. A host's *signal* records that it
-//! has input, and `request_turn` raises it. An idle host may sleep through ticks, which it takes
-//! later with their due times. `wall_ms: 7` is an arbitrary wall-clock time.
+//! Idle hosts, turned as a driver does: on input and at their requested wakeup time
+//! (docs/design/run-loop.md, "Idle members").
 
 use std::{
     pin::pin,

@@ -3,10 +3,7 @@
 //! Regular keep-alives are a third of the TTL apart. The tests run until 100 ms before one is due,
 //! disturb the next 200 ms, and check at every tick how long the lease is still guaranteed.
 //!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `board` is their network. `forced_refusal` makes a node refuse all requests with the
-//! given error. A *gateway* runs the sessions of an adapter's clients, its *guests*, here one with
-//! the number 7.
+//! `forced_refusal` makes a node refuse all requests with the given error.
 
 use super::*;
 use crate::{

@@ -1,13 +1,4 @@
 //! Tests of the handles of additional leases.
-//!
-//! A session can grant leases with TTLs of their own, which own znodes and end with it. A lease is
-//! *suspended* while its holder cannot be sure that it lives, and *lost* once it has ended.
-//!
-//! A `Testbed` has three hosts in virtual time, with the ids 1 to 3, so `leader % 3 + 1` is a
-//! follower. `client(n)` and `session(n)` are on member `n`, the latter with a TTL of 3 s. `wait`
-//! and `until` turn the hosts until there is a result. The text of an `expect` says why the call
-//! must succeed or fail. `board` is their network. The `until` of a lease or a session is the
-//! earliest time at which it can expire.
 
 use super::*;
 use crate::client::{Lease, LeaseState, SessionKey};

@@ -1,8 +1,4 @@
 //! The exact values of metrics, in virtual time. `tests/metrics.rs` has those of real members.
-//!
-//! A `Testbed` has three hosts with the ids 1 to 3, and `board` is their network. Setting an entry
-//! of `hosts` to `None` is a crash, and taking it out for a while is a stall. `unturned` creates
-//! the hosts without running a turn.
 
 use std::collections::BTreeMap;
 

@@ -1,16 +1,12 @@
 //! Tests of hosts in one process, both under drivers and turned manually.
 //!
-//! Most tests use a `Testbed`: hosts with the ids 1 to 3, turned on one thread in virtual time. A
-//! tick is 10 ms, so a request times out after 2 s. An argument `n` is a member id, and
-//! `leader % 3 + 1` is the id of a follower. Setting an entry of `hosts` to `None` is a crash, and
-//! taking it out for a while is a stall.
+//! Most tests here and in the submodules use a `Testbed`: hosts with the ids 1 to 3, turned on one
+//! thread in virtual time. A tick is 10 ms, so a request times out after 2 s. An argument `n` is a
+//! member id, and `leader % 3 + 1` is the id of a follower. Setting an entry of `hosts` to `None`
+//! is a crash, and taking it out for a while is a stall.
 //!
 //! `board` is the network in memory, and a `line` one host's transport on it. The wall-clock time,
 //! `wall_ms: 7`, is arbitrary. The text of an `expect` says why the call must succeed or fail.
-//!
-//! After a session's write is refused, its later writes are *withheld* until the application has
-//! read that refusal. They would otherwise leave a *hole* in the order of its writes. A watch
-//! is *armed* once it is registered. `housework` is the background tasks that a turn returns.
 
 mod acl;
 pub(crate) mod failures;

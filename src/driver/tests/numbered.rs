@@ -1,15 +1,10 @@
 //! The decisions of a numbered server, and their effect on its directory (docs/design/identity.md,
 //! "Servers that lose their store").
 //!
-//! A *server* keeps its number, which is also its first member id. After the loss of its store it
-//! takes a new id, its *successor*, that is equal modulo `MODULUS`. An *observer* is configured as
-//! a learner, an *applicant* waits to be added, and a *synced* member has caught up.
-//!
 //! Most tests build a `Scene` in which a change is due, and then edit one fact at a time.
 //!
-//! The *supervisor* makes these decisions, and the *controller* submits its membership changes.
-//! The *policy* is its rules. `Scene::add_member` takes whether the member votes, and `connect`
-//! whether the handshake has completed. A `Testbed` runs hosts in virtual time.
+//! `Scene::add_member` takes whether the member votes, and `connect` whether the handshake has
+//! completed.
 
 use std::{collections::BTreeSet, io, path::Path as FsPath};
 

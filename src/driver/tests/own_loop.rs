@@ -1,12 +1,6 @@
 //! The contract of a turn with the application's own loop.
 //!
-//! A *worker* is a `ClientHost`: a remote client on the application's transport, here with frames
-//! of at most 1,200 bytes. With *disk jobs*, the application runs the host's disk operations
-//! itself. The clock of a loop may have any origin, so some tests start it at an arbitrary 2^30 s.
-//!
-//! `Testbed::sole_voter` is one host with the id 1 in virtual time, whose `step` is a tick of 10
-//! ms. `end_with_violation` ends a node as if an invariant were violated. `arm` sets the faults of
-//! a disk in memory. `wall_ms: 7` is an arbitrary wall-clock time.
+//! The clock of a loop may have any origin, so some tests start it at an arbitrary 2^30 s.
 
 use std::{
     pin::pin,

@@ -1,12 +1,8 @@
 //! A member's responses to the messages of remote clients.
 //!
-//! The tests pass messages straight to a host, without a link or sockets. A *claim* is the
-//! ephemeral znode by which a session holds a lock, whose removal the member must report
-//! (docs/design/claims.md). A client of release 0.5 tracks one with a watch.
-//!
-//! A `Testbed` runs a host in virtual time, in steps of 10 ms. The `number` of a message also names
-//! the watch or the claim that it registers. The second argument of `Watch::of` is its credit.
-//! A *gateway* runs the sessions of an adapter's clients, such as those of ZooKeeper.
+//! The tests pass messages straight to a host, without a link or sockets. The `number` of a message
+//! also names the watch or the claim that it registers. The second argument of `Watch::of` is its
+//! credit.
 
 use super::*;
 use crate::{

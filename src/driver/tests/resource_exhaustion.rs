@@ -1,11 +1,9 @@
 //! A member keeps running when it is out of disk space or file descriptors.
 //!
-//! `on_disks` returns a `Testbed` of three hosts in virtual time, and their disks in memory. The
-//! ids are 1 to 3, so `leader % 3 + 1` is a follower. `make(client, path, bytes)` creates a znode
-//! of that size, and `ended` returns why a node has stopped, if it has. A segment of the log has 64
-//! KiB, and the log keeps a *spare* one ready. `arm` sets the faults of a disk, each of which
-//! begins at the operation with its number. The text of an `expect` says why the call must succeed
-//! or fail.
+//! `on_disks` returns a `Testbed` and its disks in memory. `make(client, path, bytes)` creates a
+//! znode of that size, and `ended` returns why a node has stopped, if it has. A segment of the log
+//! has 64 KiB. `arm` sets the faults of a disk, each of which begins at the operation with its
+//! number.
 
 use testkit::log::LogCapture;
 

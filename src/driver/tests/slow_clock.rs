@@ -1,8 +1,6 @@
 //! A host whose caller supplies a time that falls behind the machine's clock.
 //!
-//! The handles measure their leases on the machine's clock, which `Client::now` reads. A lease
-//! is *suspended* while its holder cannot be sure that it lives. `wall_ms: 7` is an arbitrary
-//! wall-clock time.
+//! The handles measure their leases on the machine's clock, which `Client::now` reads.
 
 #![expect(clippy::disallowed_methods, reason = "the machine's clock must really advance")]
 

@@ -1,12 +1,5 @@
-//! The request for the permission to stop, mostly with a fixed verdict about the other voters.
-//!
-//! One voter at a time holds the *permission*, as the znode `/quorate/stopping`. It gets that only
-//! if the *remainder*, which is the other voters, is a quorum.
-//!
-//! A `Testbed` runs hosts in virtual time: three with the ids 1 to 3, or the one of `sole_voter`.
-//! Its `finish` turns them until a future is ready. A `Permission` is one process's own knowledge
-//! of whether it holds the permission. The znode is *stale* if it names a member whose process was
-//! not granted it.
+//! The request for the permission to stop, mostly with a fixed verdict about the other voters
+//! (docs/design/instances.md, "Permission to stop").
 
 use super::*;
 use crate::{

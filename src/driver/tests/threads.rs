@@ -1,14 +1,5 @@
-//! Running drivers under disk stalls and thread panics.
-//!
-//! These tests use real threads and real time. A driver has one thread for its run loop and one for
-//! its disk. The loop's thread performs a *lone write*, which is a small write of an otherwise idle
-//! member, itself. If that stalls, the other thread takes over the loop (docs/design/run-loop.md,
-//! "Lone writes").
-//!
-//! After a session's write is refused, its later writes are *withheld*, because they would leave
-//! a *hole* in its order. A node ends with `TokenDropped` if a write never reports its outcome.
-//! `board` is a network in memory, and a `line` one host's transport on it. With `patient_limits`,
-//! no request times out. The text of an `expect` says why the call must succeed or fail.
+//! Running drivers under disk stalls and thread panics, with real threads and in real time
+//! (docs/design/run-loop.md, "Lone writes").
 
 use std::{
     fmt, io,

@@ -1,14 +1,9 @@
 //! The channels of a remote client on the application's message transport.
 //!
 //! The [`Dialer`] decides which members to contact, as it does for TCP. This file carries out its
-//! actions, with a [`Channel`] in place of each socket. A *dial* is an attempt to open a channel:
-//! the client repeats `Open` with a *nonce* that identifies the attempt, until the member responds
-//! with `Accept` and the channel's *token*. Packets with another token belong to an earlier
-//! channel.
-//!
-//! A channel is a reliable connection that carries the link's *frames*, which are batches of
-//! requests or responses. It cuts them into *segments*, which fit into the messages of the
-//! transport.
+//! actions, with a [`Channel`] in place of each socket. To dial, the client repeats `Open` until
+//! the member responds with `Accept`. Packets with another token than that of the `Accept` belong
+//! to an earlier channel.
 
 use std::{fmt, mem, time::Duration};
 

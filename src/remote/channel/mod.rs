@@ -1,19 +1,13 @@
 //! Reliable connections between clients and members, over a transport that may lose, duplicate and
 //! reorder messages (docs/design/remote.md, "Over a message transport").
 //!
-//! A [`Channel`] works like a small TCP. It cuts each frame into numbered segments, sends one in
-//! each packet, and repeats those that the peer does not acknowledge. This file has the receiving
-//! half, and `sender` the sending half. `client` opens a client's channels, and
-//! `driver::server::channels` accepts them on a member.
-//!
-//! A *frame* is one unit of the remote protocol, of any size. The *segment window* is the range of
-//! [`WINDOW_SEGMENTS`] segment numbers that the receiver buffers. It advances only as frames are
-//! consumed, so a receiver that stops reading also stops the sender.
+//! This file has the receiving half of a [`Channel`], and `sender` the sending half. `client` opens
+//! a client's channels, and `driver::server::channels` accepts them on a member.
 //!
 //! Invariants: each frame is delivered at most once, and in order. No packet exceeds the size
-//! limit. At most a window of segments and one incomplete frame are buffered in each direction.
-//! The order is asserted in `next_frame`, the size is asserted in `encode`, and the buffers are
-//! checked by `check_invariants`.
+//! limit. At most [`WINDOW_SEGMENTS`] segments and one incomplete frame are buffered in each
+//! direction. The order is asserted in `next_frame`, the size is asserted in `encode`, and the
+//! buffers are checked by `check_invariants`.
 
 mod client;
 mod packet;

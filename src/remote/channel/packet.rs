@@ -1,19 +1,5 @@
-//! The messages of a channel, and their encoding.
-//!
-//! A channel is a reliable connection over a transport that may lose or damage messages. The
-//! client's *nonce* identifies its request for a channel, and the member's *token* identifies the
-//! channel from then on.
-//!
-//! Each field below has its offset, its size in bytes, and its content.
-//!
-//! ```text
-//! all     0 4 magic "QRC1"   4 4 CRC32C of the rest   8 1 kind       all numbers little-endian
-//! open    9 8 nonce   17 4 size limit
-//! accept  9 8 nonce   17 4 size limit   21 8 token
-//! close   9 8 token
-//! ack     9 8 token   17 8 next segment   25 32 bitmap of the received segments from there on
-//! data    like ack, then   57 8 number of the segment   65 .. its bytes
-//! ```
+//! The messages of a channel, and their encoding (docs/design/remote.md,
+//! "Over a message transport").
 
 use std::ops::Range;
 
@@ -165,7 +151,7 @@ fn size_limit(rest: &mut &[u8]) -> Option<usize> {
     Some(bytes)
 }
 
-/// The number of segments that may be sent and not yet consumed.
+/// The size of the *segment window*: the number of segments that may be sent and not yet consumed.
 pub(super) const WINDOW_SEGMENTS: usize = 256;
 /// The size of a data packet without its segment's bytes.
 pub(super) const HEADER_BYTES: usize = 65;

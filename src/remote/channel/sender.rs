@@ -1,11 +1,9 @@
 //! The sending half of a channel: segmentation, retransmission and congestion control.
 //!
-//! A frame is cut into numbered *segments*. Each sending of a segment is a *transmission*, and has
-//! a number of its own. A segment counts as lost if a later transmission was acknowledged and it
-//! has had time to arrive, or if nothing was acknowledged within the retransmission timeout. The
-//! peer acknowledges a segment when it has *received* it, and again when it has *consumed* it,
-//! which is when its owner reads the frame. The *segment window* has the segments that are not
-//! consumed yet, and at most `WINDOW_SEGMENTS` of them.
+//! Each sending of a segment is a *transmission*, and has a number of its own. A segment counts as
+//! lost if a later transmission was acknowledged and it has had time to arrive, or if nothing was
+//! acknowledged within the retransmission timeout. The peer acknowledges a segment when it has
+//! *received* it, and again when it has *consumed* it, which is when its owner reads the frame.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,8 +1,7 @@
 //! Tests of two channels on a bad link, in virtual time.
 //!
-//! A channel cuts *frames* into *segments*, sends one in each *packet*, and repeats those that are
-//! not acknowledged. The link has a round trip of 80 ms. `Channel::new` takes an arbitrary token,
-//! the size limit of a packet, and the first estimate of the round trip.
+//! The link has a round trip of 80 ms. `Channel::new` takes an arbitrary token, the size limit of a
+//! packet, and the first estimate of the round trip.
 
 use std::collections::VecDeque;
 

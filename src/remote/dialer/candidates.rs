@@ -1,7 +1,4 @@
 //! The addresses that a client knows, and the order in which it dials them.
-//!
-//! An address is *given* by the application, or learned from a member. It is *due* once its backoff
-//! has passed. The *preferred* addresses are the given ones and those of voters.
 
 use std::time::Duration;
 
@@ -195,8 +192,9 @@ impl CandidateAddress {
         }
     }
 
-    /// Returns whether the address is dialed before those of learners. Learners come and go, and
-    /// nothing answers at the address of one that has gone.
+    /// Returns whether the address is *preferred*: it is given or a voter's, and so is dialed
+    /// before those of learners. Learners come and go, and nothing answers at the address of one
+    /// that has gone.
     fn is_preferred(&self) -> bool {
         self.is_given || self.is_voter || Mutant::DialsOneByOne.active()
     }

@@ -5,12 +5,7 @@
 //! carries out the actions of [`Dialer::poll`].
 //!
 //! To *dial* is to connect to an address and complete the handshake, after which the socket is
-//! *established*. Dials overlap: each runs alone for a short time, its *stagger*, before the next
-//! one starts. An established socket that the link does not use is a *spare*.
-//!
-//! The link judges its member by the state that the member reports. It either *accepts* the member,
-//! which ends the search, or asks to *leave* it. A member *declines* a client by closing the
-//! connection, or by saying that it cannot serve, for example without a leader.
+//! *established*. The link then either *accepts* the member, which ends the search, or leaves it.
 //!
 //! Invariant: the link uses at most one socket. The others stay open until the link has accepted
 //! its member, because the first member to respond may be unable to serve. Checked by
@@ -193,7 +188,7 @@ impl Dialer {
         self.candidates.next_due().max(self.staggered_until()).max(paused_until)
     }
 
-    /// Returns whether a socket is established that the link does not use.
+    /// Returns whether there is a *spare*: an established socket that the link does not use.
     fn has_spare_socket(&self) -> bool {
         let mut others = self.sockets.iter().filter(|(id, _)| Some(**id) != self.current);
         others.any(|(_, socket)| socket.dial_time.is_some())
@@ -215,7 +210,9 @@ impl Dialer {
             if self.was_declined_at_once { self.dial_time / 2 * 3 } else { Duration::ZERO };
         let mut until = opened_at.saturating_add(stagger.max(STAGGER));
         // If no dial has succeeded for a while, most of the known addresses are likely to be out of
-        // date, so the remaining ones are dialed in quick succession.
+        // date, so the remaining ones are dialed in quick succession. Members before 0.4 list
+        // departed learners, and do not mark the voters, so many silent addresses may precede one
+        // that answers.
         if let Some(since) = self.dialing_since {
             let hurry_after = (2 * self.dial_time).clamp(HURRY_AFTER_MIN, HURRY_AFTER_MAX);
             until = until.min(since.saturating_add(hurry_after));
@@ -352,6 +349,7 @@ pub(crate) const STAGGER: Duration = Duration::from_millis(250);
 /// The time between dials after a failure, or when none has succeeded for a while.
 const STAGGER_MIN: Duration = Duration::from_millis(25);
 /// The limits of the time without a successful dial after which `STAGGER_MIN` applies. Within them,
-/// that time is twice the duration of the last successful dial.
+/// that time is twice the duration of the last successful dial, because a slow dial shows that live
+/// members need longer to answer too.
 const HURRY_AFTER_MIN: Duration = Duration::from_millis(750);
 const HURRY_AFTER_MAX: Duration = Duration::from_millis(1_500);

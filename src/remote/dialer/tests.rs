@@ -1,10 +1,7 @@
 //! Tests of the dialing policy, against members that behave in a fixed way.
 //!
-//! To *dial* is to connect and complete the handshake. A client that has lost its member waits at
-//! random for up to 300 ms, so 310 ms is the bound for an undisturbed move: it adds two of the
-//! test's steps of 5 ms. Each dial runs alone for the *stagger* of 250 ms before the next one
-//! starts. The *given* addresses are those of the application, and the others are learned from
-//! members.
+//! A client that has lost its member waits at random for up to 300 ms, so 310 ms is the bound for
+//! an undisturbed move: it adds two of the test's steps of 5 ms.
 //!
 //! The first argument of `Scene::new` and `Scene::connected` is the random seed.
 

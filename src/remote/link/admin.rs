@@ -1,12 +1,8 @@
 //! Admin requests: for a member's status, its image, the load of its clients, or a leadership
 //! transfer.
 //!
-//! An *image* is a copy of the whole replicated state. A response arrives in chunks, and the link
-//! asks for each chunk after the first, so a large one does not delay other responses.
-//!
-//! The connection is `Up` while its member has a leader and serves all requests. It is `Leaderless`
-//! while the link stays with a member that has none, only for the sake of admin requests. Requests
-//! are identified by the link's numbers for them, which are also their tickets.
+//! A response arrives in chunks, and the link asks for each chunk after the first, so a large one
+//! does not delay other responses. The number of a request is also its ticket.
 
 use std::time::Duration;
 

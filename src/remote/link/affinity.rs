@@ -1,9 +1,5 @@
 //! The choice of the cluster that a client belongs to (docs/design/remote.md, "Staying in one
 //! cluster").
-//!
-//! A *lineage* identifies the history of a cluster. A restore, a rescue or a recovery starts a new
-//! one, which lists the earlier ones as its *predecessors*. A client *pins* the first lineage that
-//! it meets, so that a stale address cannot lead it into an unrelated cluster.
 
 use thiserror::Error;
 

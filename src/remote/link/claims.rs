@@ -1,9 +1,5 @@
 //! The tracking of claims across failovers (docs/design/claims.md, "Remote clients").
 //!
-//! A *claim* is the ephemeral znode by which a session holds a lock. A renewal of the session must
-//! never extend a claim that another client has removed. The member therefore tracks each claim,
-//! and a new member *checks* that the claim still exists before the link reports further renewals.
-//!
 //! A claim has an entry among the link's watches, because the link falls back on a watch while its
 //! member is older than release 0.6. The link's number for that entry identifies the claim.
 

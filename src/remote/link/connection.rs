@@ -1,19 +1,6 @@
-//! The changes of a link's [`ConnectionState`]: whether to use a member, and when to leave it.
-//!
-//! A member begins each connection by reporting its state. It reports again when that state
-//! changes, and at intervals while it cannot serve. A report may be stale, so the link also sends
-//! *probes*: linearizable reads, which only a member with a quorum can answer
+//! The changes of a link's [`ConnectionState`]: whether to use a member, and when to leave it
 //! (docs/design/remote.md, "Rules", rule 3). `liveness` detects a member that does not respond at
-//! all, and measures the *slack*: the extra time that slow commits need.
-//!
-//! A member that *refuses* clients reports a reason, for example that it is stopping. The link
-//! *pins* the lineage of its cluster, and accepts no unrelated one (see `affinity`).
-//!
-//! A connection is `New` until the member has reported its state, and `Up` while the member serves
-//! requests. It is `Leaderless` while the link stays only for admin requests, such as one for the
-//! status, and `Leaving` while a member that refuses clients answers its last requests. `Left`
-//! makes the dialer close it. The reason `CANNOT_SERVE` stands for every case in which the member's
-//! own report has made it unusable.
+//! all, and `affinity` one of another cluster.
 
 use std::time::Duration;
 

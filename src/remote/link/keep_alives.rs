@@ -1,13 +1,7 @@
 //! The keep-alives of sessions and of their leases (docs/design/remote.md, "Rules", rules 3 and 4).
 //!
-//! The client's handles request a keep-alive after each third of a TTL. The member's response is
-//! its *confirmation*, which the link reports to the handles as a *renewal* with a new deadline.
-//! The link leaves a member that is late with a confirmation, while there is still time to renew
-//! the lease elsewhere. The *slack* is the extra time that it allows for slow commits (see
-//! `liveness`).
-//!
-//! Keep-alives are identified by the link's numbers for them. A *ping* is a read that the member
-//! answers alone, and a *probe* is one that needs a quorum.
+//! The member's response to a keep-alive is its *confirmation*, which the link reports to the
+//! handles as a *renewal* with a new deadline.
 //!
 //! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
 //! one confirms it. Waiting for the handles' next keep-alive instead would use up a third of the

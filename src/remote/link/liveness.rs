@@ -1,11 +1,5 @@
-//! Detection of a member that has stopped responding (docs/design/remote.md, "Choosing a member").
-//!
-//! If a response is due and nothing arrives, the link sends a *ping*: a read that the member can
-//! answer alone. It leaves a member that then stays silent. This module also measures how long a
-//! commit takes. The *slack* that follows from this lengthens the link's other timeouts.
-//!
-//! A *dial* is the establishment of a connection, including its handshake. A *probe* is a read that
-//! needs a quorum (see `connection`).
+//! Detection of a member that has stopped responding, and the measurements that lengthen the link's
+//! timeouts (docs/design/remote.md, "Choosing a member").
 
 use std::time::Duration;
 

@@ -9,12 +9,6 @@
 //! of [`Link`] for one topic each. The rules that comments cite by number are in
 //! docs/design/remote.md, "Rules".
 //!
-//! The *host* is the loop that owns the link, and the *handles* are the application's `Client` and
-//! the values that derive from it. The *dialer* chooses the member, and owns the policy for
-//! connections. To *arm* a watch is to register it with the member, and an *established* watch has
-//! been registered at least once. To *leave* a member is to give up its connection and fail over to
-//! another. A *scan* reads many znodes from one snapshot, a *page* at a time.
-//!
 //! Invariants: each submitted request other than a keep-alive is answered exactly once, and a
 //! session's writes keep their sequence numbers across connections until answered. Both are checked
 //! by `Link::check_invariants`. A write without a session is never resent. Asserted in

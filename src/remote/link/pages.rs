@@ -3,9 +3,6 @@
 //! Every requested page delays the responses that are sent behind it, such as those to writes. The
 //! responses to keep-alives overtake queued pages, unless the client or the member is of a release
 //! before 0.5.
-//!
-//! A *scan* reads many znodes from one snapshot, a page at a time. The first page creates that
-//! snapshot on the member. Requests are identified by the link's numbers for them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,13 +1,10 @@
 //! Requests that a member refuses (docs/design/remote.md, "Refusals").
 //!
-//! A refused request has had no effect. The writes of a session have consecutive *sequence
-//! numbers*, so a refusal also concerns the writes that were sent behind it. If the link retries
-//! the request, those are *superseded*: their responses are discarded, and they are sent again. If
-//! it reports the refusal, they are *withheld*: they fail without being applied.
+//! A refusal also concerns the writes that were sent behind the refused request. If the link
+//! retries the request, those are *superseded*: their responses are discarded, and they are sent
+//! again. If it reports the refusal, they are withheld.
 //!
-//! To *leave* a member is to give up its connection and fail over to another. `Detach::Moved` ends
-//! a session for this client only. The session remains until it expires. Requests are identified by
-//! the link's numbers for them.
+//! `Detach::Moved` ends a session for this client only. The session remains until it expires.
 //!
 //! Invariant: a session's write that has timed out is applied before its later ones, or the session
 //! ends. It is never dropped. Asserted in `drop_unapplied`.

@@ -1,16 +1,9 @@
-//! The reads and writes of a link, from their submission until they are answered or time out.
+//! The reads and writes of a link, from their submission until they are answered or time out
+//! (docs/design/remote.md, "Rules").
 //!
 //! A request is checked, and stored as [`Pending`]. It is sent as soon as the link has a member and
 //! its session is attached there, and again after each failover if that is safe. `responses` and
 //! `refusals` handle the member's answer.
-//!
-//! Requests are identified by the link's numbers for them. A session's writes also have consecutive
-//! *sequence numbers*. The cluster retains the reply to each until the client *acknowledges* it, so
-//! a write that is sent again is answered without being applied twice. The rules that comments cite
-//! by number are in docs/design/remote.md, "Rules".
-//!
-//! A *scan* reads many znodes from one snapshot, a *page* at a time. `pages` limits the pages in
-//! flight, because each delays the responses behind it.
 
 use std::time::Duration;
 

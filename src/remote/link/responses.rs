@@ -2,8 +2,6 @@
 //!
 //! Some failures describe only the current member or attachment. They are not passed on: the
 //! request stays pending, and is sent again. `refusals` handles the requests that a member refuses.
-//! To *leave* a member is to give up its connection and fail over to another. `note_zxid` records
-//! the newest state that the application has seen, so that no later read is older.
 //!
 //! A member sends a `Reply` for each write and each failure, and for a read whose result could also
 //! be that of an operation in a transaction. The results of other reads arrive as `Found`.
@@ -133,8 +131,7 @@ impl Link {
         if self.finish_probe(number) {
             return self.finish_rollback_check(zxid);
         }
-        // No caller waits for the response to a read that has timed out, or to a ping, which is the
-        // link's own test of whether the member responds.
+        // No caller waits for the response to a read that has timed out, or to a ping.
         let Some(Pending { operation: PendingOperation::Read(read), .. }) =
             self.pending.get(&number)
         else {

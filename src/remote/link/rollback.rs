@@ -1,8 +1,5 @@
 //! Detection of a cluster that has lost changes which this client has seen (docs/design/remote.md,
 //! "A cluster that was rolled back").
-//!
-//! That happens if all data directories are replaced with older copies. The cluster then issues the
-//! same zxids again, so the client's sessions and watch positions have lost their meaning.
 
 use super::{ConnectionState, Link};
 use crate::{
@@ -89,5 +86,5 @@ impl Link {
 }
 
 /// The limit of deferred messages. It is far more than the responses to all attach requests and
-/// pings (the link's tests of whether the member responds), which are sent during the check.
+/// pings, which are sent during the check.
 const DEFERRED_MAX: usize = 1 << 18;

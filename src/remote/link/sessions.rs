@@ -1,14 +1,8 @@
-//! Sessions that are attached to the current member again on each new connection.
-//!
-//! Each attachment has a higher epoch than the last. The upper bits of an epoch identify the
-//! *holder*, which is the client that uses the session, and the lower bits count that holder's
-//! attempts (docs/design/remote.md, "Rules", rule 6). A link can therefore tell its own earlier
-//! attempt from another client's.
+//! Sessions that are attached to the current member again on each new connection
+//! (docs/design/remote.md, "Rules", rule 6).
 //!
 //! A *call* is a pending request of the application, unlike the attach requests that the link makes
-//! by itself. A call that *takes over* a session passes its *key*: the id, the secret, and the
-//! epoch that the previous holder has reported. The cluster refuses an attach whose epoch is not
-//! above the current one with `Moved`, which names the current epoch.
+//! by itself.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -462,8 +456,7 @@ impl Link {
     }
 }
 
-/// The time that a member gets to open or attach a session. The *slack*, which is the extra time
-/// that the measured commits call for, is added to it.
+/// The time that a member gets to open or attach a session. The slack is added to it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time for which a takeover that has timed out can be repeated. It is the longest TTL that a
 /// cluster grants by default, and nothing renews the session meanwhile.

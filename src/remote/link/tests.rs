@@ -1,23 +1,13 @@
-//! Tests of the link's choice of cluster and member, and of its state across a failover.
+//! Tests of the link's choice of cluster and member, and of its state across a failover
+//! (docs/design/remote.md).
 //!
-//! The tests play both sides of a `Link`, in virtual time: they call it as the handles would, read
-//! what it sends, and `tell` it the member's messages. A response repeats the *number* of its
-//! request, and 0 is that of a message that answers none. Calling `connected` again is a failover.
-//! The link *leaves* a member by giving a `reason_to_leave`.
+//! The tests here and in the submodules play both sides of a `Link`, in virtual time: they call it
+//! as the handles would, read what it sends, and `tell` it the member's messages. Calling
+//! `connected` again is a failover. The link leaves a member by giving a `reason_to_leave`.
 //!
-//! The terms are those of docs/design/remote.md:
-//!
-//! - A *lineage* identifies the history of a cluster, and lists its *predecessors*. A member with
-//!   lineage 0 has no history yet.
-//! - A *ping* is a read that the member answers alone. It is sent after 200 ms of silence, and has
-//!   500 ms. A *probe* needs a quorum. It is sent every 3 s, and has 3 s.
-//! - The *slack* is the extra time for slow commits: 1.5 times the last measured one.
-//! - The protocol versions 1 to 5 are those of the releases 0.2 to 0.6.
-//! - A *scan* reads many znodes in *pages*. Its first page has no `snapshot`, and the *later* ones
-//!   name that of the first. A window limits the pages in flight.
-//!
-//! The argument of `send` is the size limit of a frame, which these tests never reach. Every
-//! transaction counts as a *write*, even one that has only an `Op::Get`.
+//! A member with lineage 0 has no history yet. The argument of `send` is the size limit of a frame,
+//! which these tests never reach. Every transaction counts as a write, even one that has only an
+//! `Op::Get`.
 
 mod claims;
 mod connection;

@@ -1,15 +1,8 @@
 //! The pace of a session whose backlog a member has refused (docs/design/remote.md, "Refusals").
 //!
-//! After an outage, the requests of a session reach the member in one burst, which may exceed a
-//! limit. The link then sends them again at an even rate. Each refusal lowers that rate, and time
-//! without one raises it.
-//!
 //! A refusal costs two round trips in which nothing is accepted: one until the link learns of it,
 //! and one until the requests sent meanwhile have been answered. The pace should therefore cause
 //! few refusals.
-//!
-//! The *backlog* is the session's requests that wait in the link, and the *pace* is the rate at
-//! which they are sent.
 
 use std::time::Duration;
 
@@ -189,8 +182,8 @@ impl Link {
     fn send_batch(&mut self, session: SessionId) {
         // The throttle is taken out meanwhile, because it would make `send_request` do nothing.
         let Some(mut throttle) = self.throttles.remove(&session) else { return };
-        // A *superseded* request is in flight behind a refused one. It is sent again only after its
-        // response has arrived, and no later request may overtake it.
+        // A superseded request is sent again only after its response has arrived, and no later
+        // request may overtake it.
         if !self.may_send() || self.requests_of(session).any(|(_, pending)| pending.is_superseded) {
             throttle.due_at = self.now.saturating_add(PAUSE);
             self.throttles.insert(session, throttle);

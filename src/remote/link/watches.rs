@@ -1,16 +1,12 @@
 //! Watches that resume from their last position, the *cursor*, on each new connection
 //! (docs/design/remote.md, "Rules", rule 5).
 //!
-//! To *arm* a watch is to request it from the member. *Credit* is the number of events that may
-//! still be delivered: the application gives it to the link, which grants it to the member. A
-//! *follower* keeps a local copy of some znodes. Its watch begins with those znodes, its *content*.
+//! To *arm* a watch is to register it with the member. The application gives credit to the link,
+//! which grants it to the member.
 //!
 //! After a failover, an established watch *lags* until the new member has replayed the events that
-//! it has missed. No request is sent meanwhile, so that events still precede responses.
-//!
-//! A *progress notification* says that a watch has delivered all events up to a zxid. It costs one
-//! credit, and is also how the link learns that a replay has ended. Watches are identified by the
-//! link's numbers for them. To *leave* a member is to close the connection and find another member.
+//! it has missed. A progress notification tells the link that the replay has ended. Like an event,
+//! it costs one credit.
 
 use std::num::NonZeroU32;
 
@@ -433,8 +429,8 @@ impl Link {
         if let Some(state) = self.watches.get_mut(&number) {
             state.first_events.extend(events);
         }
-        // The response to a probe, the link's periodic check of its member, may be queued behind
-        // these events, so their arrival extends the wait for it.
+        // The response to a probe may be queued behind these events, so their arrival extends the
+        // wait for it.
         self.restart_probe_timeout();
     }
 

@@ -1,12 +1,4 @@
 //! The windows of both directions of a connection (docs/design/flow-control.md, "Windows").
-//!
-//! A window limits the bytes in flight. A keep-alive can overtake the requests that wait in the
-//! link, but not the data in the network, so the windows keep that data small.
-//!
-//! A *flow* is one session, all requests without a session, or all requests that open one. Flows
-//! take turns, and one whose next request has no room is *parked* until a response arrives. A
-//! *list* is a request whose response has many znodes. Requests are identified by the link's
-//! numbers for them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -341,7 +333,8 @@ fn flow_of(session: Option<SessionId>) -> Flow {
     }
 }
 
-/// Returns whether the response lists znodes: the children of one, or the content of a follower.
+/// Returns whether this is a *list*, a request whose response lists znodes: the children of one, or
+/// the content of a follower.
 fn is_list(what: &ClientPayload) -> bool {
     matches!(
         what,

@@ -1,12 +1,7 @@
 //! How flow control counts each message (docs/design/flow-control.md, "Windows").
 //!
-//! A member stops reading from a connection that has too many unanswered requests, and then reads
-//! no keep-alives either. A link's send window keeps its requests below the member's limit only if
-//! both sides count the same messages, so both ask this module. Its matches have no wildcard arm: a
-//! new kind of message does not compile until it has a class.
-//!
-//! The *window* is the limit on a link's requests in flight. A *claim* is the znode by which a
-//! session holds a lock, and a member checks it before a renewal may extend that lock.
+//! A link and its member must count the same messages, so both ask this module. Its matches have no
+//! wildcard arm: a new kind of message does not compile until it has a class.
 
 use super::{ClientPayload, ServerPayload};
 use crate::request::Request;

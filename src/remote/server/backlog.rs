@@ -2,13 +2,7 @@
 //! (docs/design/flow-control.md, "From a member to a client").
 //!
 //! The transport passes each request to [`ConnectionBacklog::received`] and each response to
-//! [`ConnectionBacklog::push`], and builds its frames with [`ConnectionBacklog::fill`]. A response
-//! waits in one of three queues, so that the confirmation of a keep-alive never waits behind data,
-//! and events and small responses need not wait behind large values.
-//!
-//! The client's *receive window* is the total number of bytes that it has allowed the member to
-//! send. A *claim* is the znode by which a session holds a lock. Requests and watches are
-//! identified by the client's numbers for them.
+//! [`ConnectionBacklog::push`], and builds its frames with [`ConnectionBacklog::fill`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},

@@ -1,6 +1,4 @@
 //! The queue from a host to the code that owns the connections of gateway or remote clients.
-//!
-//! A *gateway* serves the clients of another protocol, such as ZooKeeper's.
 
 use std::{
     mem,

@@ -1,10 +1,7 @@
 //! `Client::connect`, and the thread of a remote client.
 //!
-//! The thread turns a `LinkLoop`, the host that runs the calls of handles on the client's *link*:
-//! the sans-IO state of its connection to a member. [`Sockets`] connects that link to the network.
-//!
-//! An `EventLoop` waits for socket events, and passes each to the `net::Service` that has
-//! registered the socket. That trait is unrelated to the crate's public `Service`.
+//! The thread turns a `LinkLoop`, whose link [`Sockets`] connects to the network. The trait
+//! `net::Service` is unrelated to the crate's public `Service`.
 
 mod sockets;
 

@@ -1,8 +1,5 @@
-//! The sockets of a remote client, which carry out the actions of its dialer.
-//!
-//! The [`Link`] is the client's side of the protocol, and the [`Dialer`] decides which members to
-//! dial, and when. Neither performs I/O. A *dial* is an attempt to reach one `host:port`, from the
-//! name lookup to the end of the handshake.
+//! The sockets of a remote client, which carry the frames of its [`Link`], and carry out the
+//! actions of its [`Dialer`].
 
 use std::{fmt, io, net::SocketAddr, time::Duration};
 

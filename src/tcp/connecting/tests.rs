@@ -1,8 +1,4 @@
 //! Tests of dialing several addresses.
-//!
-//! A *dial* tries the addresses in order, and puts those that have failed before last. Each attempt
-//! runs alone for a time, its *stagger*, before the next one starts. That is `STAGGER` (250 ms), or
-//! `STAGGER_BEFORE_FAILED` (600 ms) if the next address has failed before.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::disallowed_types, reason = "a listener that does not accept")]

@@ -1,14 +1,7 @@
-//! Peers whose addresses change or are stale.
+//! Peers whose addresses change or are stale (docs/design/frames.md, "Changing addresses").
 //!
-//! `relocate` sets the address for later attempts, and unlike `connect` keeps a working connection.
-//! A peer *makes contact* by connecting to this member. The *silence limit* (`silence_max`), after
-//! which a connection without responses is closed, never expires here. A listener that is never
-//! read stands for a frozen or dead process.
-//!
-//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
-//! its outgoing connection. With `patient` options no timeout expires, and with `short_handshakes`
-//! only that of a handshake, after 300 ms. A handshake is a *hello* from the dialer and a *welcome*
-//! in response. The dialer then sends a liveness *probe* every 50 ms.
+//! `silence_max` never expires here. A listener that is never read stands for a frozen or dead
+//! process.
 
 use super::*;
 

@@ -2,12 +2,6 @@
 //!
 //! `Certificates::sample` takes the authority, the names in the certificate, a subject, and the
 //! year of expiry. A member of the cluster `tests` needs the name `member.tests`.
-//!
-//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
-//! its outgoing connection. With `patient` options it has no credentials, and no timeout expires.
-//! An `Initiator` makes a handshake by hand: `start` takes the id that it addresses and whether it
-//! claims to be a member, and `finish` proves a secret and returns the verdict. A member that
-//! addresses `ANY_NODE` makes a discovery request, which `answer_requests` answers with the byte 1.
 
 use testkit::log::LogCapture;
 

@@ -1,10 +1,6 @@
 //! Links with a long round trip or little bandwidth.
 //!
-//! `member(id, options)` starts a transport without a node, and `peer(id)` returns the status of
-//! its outgoing connection. With `patient` options no timeout expires. A dialer sends
-//! liveness *probes* on its connection, and closes it if no answer arrives within `silence_max`,
-//! the *silence limit*. The method `probe` instead sends a discovery request, which
-//! `answer_requests` answers with the byte 1.
+//! The method `probe` sends a discovery request. All other probes here are liveness probes.
 
 use std::{net::Shutdown, sync::mpsc};
 

@@ -1,10 +1,6 @@
-//! Many clients that connect at once.
+//! Many clients that connect at once (docs/design/frames.md, "Admission of handshakes").
 //!
-//! `member(id, options)` starts a transport without a node. An `Initiator` makes a handshake by
-//! hand, as a remote client or with `start(member, to, is_member)`. A member that addresses
-//! `ANY_NODE` makes a discovery request, which `answer_requests` enables. The handshake stays open
-//! after the member's challenge, until `finish` proves the secret and returns the verdict of the
-//! member's *welcome*.
+//! The handshake of an `Initiator` stays open after the member's challenge, until its `finish`.
 
 use super::*;
 

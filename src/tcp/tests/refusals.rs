@@ -1,11 +1,4 @@
 //! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
-//!
-//! A member *returns* small frames on the incoming connection of a peer that it does not dial.
-//!
-//! `member(id, options)` starts a transport without a node. `peer(id)` returns the status of its
-//! outgoing connection, and `inbound` that of the incoming ones. With `patient` options no timeout
-//! expires, and with `short_handshakes` only that of a handshake, after 300 ms. A handshake is
-//! a *hello* from the dialer, and a *welcome* with the verdict in response.
 
 use testkit::log::LogCapture;
 

@@ -1,7 +1,4 @@
 //! Transport setup: options, member lists, and mismatches with the host.
-//!
-//! `member(id, options)` starts a transport without a node, and `inbox(capacity)` returns an inbox
-//! and its reader. `patient` options have no timeouts, and a `probe_interval` of 50 ms.
 
 use super::*;
 use crate::{

@@ -1,8 +1,7 @@
-//! Admin requests of remote clients: for the member's status, its *image* (a copy of the whole
-//! replicated state), the *load* of its clients, or a leadership transfer.
+//! Admin requests of remote clients: for the member's status, its image, the load of its clients,
+//! or a leadership transfer.
 //!
-//! A response is sent in chunks, each when the client asks for it. `number` is always the client's
-//! number for its request.
+//! A response is sent in chunks, each when the client asks for it.
 
 use bytes::Bytes;
 

@@ -2,10 +2,6 @@
 //!
 //! The node tracks the claims of all clients in the same way. A client of release 0.5 asks for a
 //! watch instead, and gets the messages of a watch.
-//!
-//! A *claim* is the ephemeral znode by which a session holds a lock. The member tells the client of
-//! its removal before any later renewal, so that a renewal never extends a lost lock. `number` is
-//! always the client's number for the claim.
 
 use super::{RemoteClient, RemoteServer};
 use crate::{

@@ -5,9 +5,8 @@
 //! through a [`RemoteQueue`]. A connection can use only the sessions that it has attached.
 //!
 //! A connection is identified by a [`ConnectionId`]: the id of its transport's queue, and its
-//! number there. The parameter `number` is the client's own number for a request, a watch or a
-//! keep-alive. The *initial content* of a watch is the
-//! znodes that it covers, which a client needs to keep a copy of them.
+//! number there. Here and in the submodules, the parameter `number` is the client's own number for
+//! a request, a watch, a claim or a keep-alive.
 
 mod admin;
 mod claims;
@@ -506,7 +505,7 @@ impl RemoteServer {
         let registered = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
-            // To *arm* a watch is to register it. This also returns the tree as of that moment.
+            // This registers the watch, and also returns the tree as of that moment.
             node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match registered {

@@ -1,10 +1,5 @@
 //! Requests to open a session that another client may still use (docs/design/sessions.md,
 //! "A repeated secret").
-//!
-//! An open with the secret of an existing session is taken for a retry, and returns that session.
-//! If two clients shared its attachment, they would use the same sequence numbers. Whenever an
-//! earlier client may still use the attachment, the member therefore first attaches the session for
-//! a new *holder*, with a higher epoch that ends the earlier attachment.
 
 use super::RemoteServer;
 use crate::{

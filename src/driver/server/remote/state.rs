@@ -1,8 +1,7 @@
 //! The state that a member reports to its clients: when they connect, and when it changes.
 //!
-//! A client stays only with a member whose state has a leader and no *refusal*, a reason why the
-//! member does not serve clients. Sending any other state therefore makes it move to another
-//! member.
+//! A client stays only with a member whose state has a leader and no refusal. Sending any other
+//! state therefore makes it move to another member.
 
 use std::{mem, time::Duration};
 

@@ -1,11 +1,4 @@
 //! The claims of a session, on members of this release and of older ones (docs/design/claims.md).
-//!
-//! A *claim* is the znode by which a session holds a lock. After a failover, the link reports no
-//! renewal of the session until the new member has checked the claims that were granted.
-//!
-//! The tests play the member, and `tell` the link its messages. `move_session` and `move_to` fail
-//! over to another member, and confirm the session's attachment there. `armed(5)` registers a watch
-//! at zxid 5, as `establish` does for a new watch, and the argument of `node_watch` is the credit.
 
 use super::{fixtures::*, *};
 use crate::request::{Claim, ClaimStatus};

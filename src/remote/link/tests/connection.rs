@@ -1,17 +1,5 @@
-//! The choice of a member, the timeouts for leaving it, and the check for a rollback.
-//!
-//! A member that is behind a zxid which the client has seen may only lag, or its cluster may have
-//! been *rolled back* to older data. The link tells the two apart with a probe.
-//!
-//! The tests play the member, and `tell` the link its messages, each with the number of the request
-//! that it answers. A member first reports its *state*, under the number 0. A *ping* is a read that
-//! the member answers alone. It is sent after 200 ms of silence, and has 500 ms. A *probe* needs a
-//! quorum. It is sent every 3 s, and has 3 s. `time_to_leave` returns the milliseconds until the
-//! link leaves a member that answers nothing, except pings if its argument is `true`.
-//!
-//! `connect` fails over to a member at zxid 100, `member_at` takes another zxid, and `see` lets the
-//! client see one. The numbers passed to `write` and `put` are sizes, and that of `node_watch` is
-//! the credit. `establish` registers a watch at zxid 5. The session has the id 7 and the epoch 1.
+//! The choice of a member, the timeouts for leaving it, and the check for a rollback
+//! (docs/design/remote.md, "Choosing a member").
 
 use super::{fixtures::*, *};
 

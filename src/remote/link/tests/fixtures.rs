@@ -2,8 +2,7 @@
 //!
 //! A `u64` that a request returns is its number, which the member's response repeats. The usual
 //! session has the id 7 and the epoch 1, and the usual znode is `/a`. `tell` delivers a message of
-//! the member with such a number, or with 0 if it answers no request. The link tests its member
-//! with two reads: a *ping*, which the member answers alone, and a *probe*, which needs a quorum.
+//! the member with such a number, or with 0 if it answers no request.
 
 use bytes::Bytes;
 

@@ -1,14 +1,4 @@
 //! Watches that begin with the content of their znodes, and are loaded again after a gap.
-//!
-//! A *follower* keeps a local copy of znodes. After a failover, the new member *replays* the events
-//! that it has missed, unless they are *compacted*, which means gone from the history. An *edit* is
-//! an event that has only the changed lines of a value, relative to its *base*.
-//!
-//! The tests play the member, and `tell` the link its messages. The first number of `armed`,
-//! `content`, `progress` and `changes` is a zxid. `content` also takes znodes and whether the chunk
-//! is the last, and `changes` a count of events. `connect` fails over to a member at the zxid
-//! `APPLIED`, `see` lets the client see a zxid, and `run_for` returns the requests that the link
-//! sends meanwhile. The numbers passed to `write` and `node_watch` are a size and a credit.
 
 use super::{fixtures::*, *};
 use crate::remote::edits::{Base, EditEncoder};

@@ -1,14 +1,4 @@
 //! The renewal of sessions and leases across members (rule 3 of docs/design/remote.md).
-//!
-//! A *move* attaches a session to the next member. The *short TTL* is one below the cluster's
-//! minimum, for a fast takeover, which needs version 4 of the protocol.
-//!
-//! The tests play the member, and `tell` the link its messages, each with the number of the request
-//! that it answers, or 0 if it is unsolicited. `connect` fails over to the next member, and
-//! `run_for` returns the requests that the link sends meanwhile. The session has the id 7, the
-//! epoch 1 and a `TTL` of 6 s. The last number of `session_write` and `close` is a sequence number.
-//! The *slack* is the extra time that a member gets to confirm a keep-alive if commits are slow:
-//! three times the duration of the last measured commit.
 
 use super::{fixtures::*, *};
 use crate::id::LeaseId;

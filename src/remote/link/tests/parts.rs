@@ -1,9 +1,6 @@
 //! Transactions whose events arrive in several messages.
 //!
 //! Each part but the last is a `FirstEvents`, and the last is an `Events`.
-//!
-//! The tests play the member, and `tell` the link its messages. `fail_over` connects to the next
-//! member. The link *leaves* a member that sends nothing for too long.
 
 use super::*;
 use crate::op::{Event, EventKind};

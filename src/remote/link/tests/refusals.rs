@@ -1,13 +1,4 @@
 //! Requests that a member refuses (docs/design/remote.md, "Refusals").
-//!
-//! After an outage, the *backlog* of a session reaches the member in one burst, and may exceed its
-//! rate limit. The link then *pauses* the session, and sends the requests again at an even *pace*.
-//!
-//! The tests play the member, and `tell` the link its messages. `move_session` fails over to
-//! another member, and `run_for` lets time pass. Both return the requests that the link sends. The
-//! last number of `session_write` and `close` is a sequence number. `rate_limited` takes the
-//! allowed requests per second, and the delay before a retry. The session has a TTL of 6 s, and a
-//! request times out after 10 s.
 
 use super::{fixtures::*, *};
 

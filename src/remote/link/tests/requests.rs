@@ -1,11 +1,4 @@
 //! The limits, the order and the outcomes of reads and writes.
-//!
-//! The tests play the member, and `tell` the link its messages, each with the number of the request
-//! that it answers, or 0 if it answers none. `connect` and `move_session` fail over to the next
-//! member. `all_sent`, `sent` and `numbers` take the link's requests, which then count as sent. The
-//! numbers passed to `write` and `put` are sizes, and the last one of `session_write` and `close`
-//! is a sequence number. `armed`, `changes`, `progress`, `content` and `see` take a zxid first, and
-//! `node_watch` a credit.
 
 use bytes::Bytes;
 

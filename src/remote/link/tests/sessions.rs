@@ -1,17 +1,5 @@
 //! Opening sessions, and attaching them to the next member (rules 1 and 6 of
 //! docs/design/remote.md).
-//!
-//! Each attachment has a higher *epoch*. Its upper bits identify the *holder*, which is the client
-//! that uses the session, and its lower 20 bits count that holder's attempts. A client *takes over*
-//! a session with its *key*. It first checks the key with an attach at epoch 1, which must fail
-//! with `Moved` and so reveals the current epoch.
-//!
-//! The tests play the member, and `tell` the link its messages, each with the number of the request
-//! that it answers. `connect` fails over to the next member, and returns what the link sends to it.
-//! `move_session` also confirms the attachment there. `attach_request` finds the request to attach
-//! among sent messages, and returns its number and epoch. The session has the id 7, and starts at
-//! epoch 1. The number passed to `attached` is an epoch, and that of `take_over` is the epoch of
-//! the key.
 
 use super::{fixtures::*, *};
 use crate::{

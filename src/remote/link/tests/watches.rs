@@ -1,14 +1,4 @@
 //! The position, the credit and the refusals of a watch (rule 5 of docs/design/remote.md).
-//!
-//! *Credit* is the number of events that a watch may still deliver, and the argument of
-//! `node_watch`. A *progress* notice costs one too. `changes(zxid, count)` is a transaction with
-//! `count` events. After a failover, the new member *replays* the missed events, with a credit of
-//! at most 1,024 that shrinks to an eighth with each failed replay.
-//!
-//! The tests play the member, and `tell` the link its messages, each with the number of its watch,
-//! or 0 if it is unsolicited. `establish` registers a watch at zxid 5, and `armed`, `progress` and
-//! `see` take a zxid. `connect` fails over to a member at the zxid `APPLIED`, and returns what the
-//! link sends to it.
 
 use std::num::NonZeroU32;
 

@@ -1,28 +1,11 @@
 //! The windows of a connection, and the *patience* of a link: the time for which it waits for a
 //! busy member before it moves to another (docs/design/flow-control.md, "Windows").
 //!
-//! A *window* limits the bytes in flight in one direction. It starts at 128 KiB, so one write of
-//! 200,000 bytes fills it, and grows with the measured throughput. A member stops reading at 1,024
-//! unanswered requests, so the link keeps fewer in flight. The link sets the window from the member
-//! by sending its *end*: the total number of bytes that the member may have sent on the connection.
+//! A window starts at 128 KiB, so one write of 200,000 bytes fills it. A chunk for an unknown
+//! number, such as 9 or 99, only serves to use up the window from the member.
 //!
-//! A *flow* is one session, or all requests without one. A *light* flow has fewer than four small
-//! requests in flight, and may pass a full window. A chunk for an unknown number, such as 9 or 99,
-//! only serves to use up the window from the member.
-//!
-//! The tests play the member. Requests are identified by their numbers, and 0 stands for no
-//! request. The shared fixtures are these:
-//!
-//! - `write(link, bytes)` submits a write without a session, and returns its number.
-//! - `numbers` and `all_sent` take the messages that the link is ready to send.
-//! - `tell(link, number, payload)` delivers a message from the member.
-//! - `fail_over` connects to the next member, and returns the messages that the link sends it.
-//! - `member(name, lineage, predecessors)` is the state that a serving member announces.
-//! - `open_session(link, ttl, delay)` connects, and opens a session whose response takes `delay`.
-//! - `open(link, id, ttl)` opens a session on the connected member.
-//!
-//! `TTL` is 6 s. The numbers in `keep_alive(session, 1, 0)` are the epoch and the last acknowledged
-//! sequence number, and the number in `Watch::of` and `node_watch` is the credit.
+//! The numbers in `keep_alive(session, 1, 0)` are the epoch and the last acknowledged sequence
+//! number, and the number in `Watch::of` is the credit.
 
 use std::collections::BTreeSet;
 

@@ -3,17 +3,7 @@
 //!
 //! The tests pass requests to `receive` and responses to `push`, and check the numbers of the
 //! messages that are sent. 1 is the watch of the fixture, 9 is usually a keep-alive, and 0 stands
-//! for no request. The response to a keep-alive is its *confirmation*, or *renewal*.
-//!
-//! The client's *receive window* is the total of bytes that it allows the member to send. Queued
-//! events are limited to 32 MiB, from which the largest transaction is *exempt*. The member stops
-//! reading at 1,024 unanswered requests. A *claim* is the znode by which a session holds a lock,
-//! and a *check* is the request to track one.
-//!
-//! A *value* is the data in the response to a read. Large values wait in a queue of their own, so
-//! that events and the responses of other *flows* (sessions) can pass them. A client may take the
-//! events of one transaction in *parts* of about `PART_BYTES`, and may ask for *edits*, which are
-//! only the changed lines of a value.
+//! for no request.
 
 use std::sync::Arc;
 
