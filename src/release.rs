@@ -1,7 +1,5 @@
-//! Release numbers of this crate, as exchanged between members and recorded in the log.
-//!
-//! The *rules* of a release are the way in which it applies the log. A cluster keeps the rules of
-//! an earlier release until its upgrade is finished, so that all members compute the same state.
+//! Release numbers of this crate, as exchanged between members and recorded in the log
+//! (docs/design/releases.md).
 
 use std::fmt;
 

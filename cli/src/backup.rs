@@ -1,4 +1,4 @@
-//! The `backup` command, which saves an *image*: a snapshot of the cluster's whole state.
+//! The `backup` command, which saves an image of the cluster's whole state.
 
 use std::{
     fs::File,

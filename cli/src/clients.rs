@@ -2,11 +2,6 @@
 //!
 //! Each member keeps running totals for its connections. The command samples them twice, and prints
 //! the differences as rates (docs/design/operating.md, "Load").
-//!
-//! A `Fleet` sends a request to every member, and `Loads` has each member's totals or its error.
-//! `Instances` has the *reports*, the znodes in which sessions publish the names of their
-//! instances. The number passed to `format::text` is the length at which a text is cut, for
-//! readability only.
 
 use std::{
     cmp::Reverse,

@@ -1,8 +1,5 @@
 //! The recent elections. Each member reports its own *account* of how it lost a leader, and this
 //! module merges them.
-//!
-//! `Statuses` has the status of every member that has answered. The number passed to `format::text`
-//! is the length at which a text is cut, for readability only.
 
 use std::collections::BTreeMap;
 

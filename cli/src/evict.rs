@@ -1,12 +1,8 @@
-//! The `evict` command, which takes claims from a holder that hangs.
+//! The `evict` command, which takes claims from a holder that hangs (docs/design/operating.md,
+//! "Eviction").
 //!
-//! A *claim* is the znode of a holder or a waiter. An eviction replaces it with a *placeholder*,
-//! which keeps the next holder out until the evicted one's lease has certainly ended
-//! (docs/design/operating.md, "Eviction"). A session's *report* is the znode in which an instance
-//! publishes its name, and a *selector* is a value of `--instance`.
-//!
-//! A *survey* is one reading of all jobs in a subtree, with their claims and the reports.
-//! `Survey::settled` first gives new sessions the time to write their reports.
+//! An eviction replaces the claim with a placeholder, which keeps the next holder out until the
+//! evicted one's lease has certainly ended. A *selector* is a value of `--instance`.
 
 use std::{collections::BTreeSet, time::Duration};
 

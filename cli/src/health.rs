@@ -1,7 +1,4 @@
 //! The `health` command.
-//!
-//! A *trouble* is a problem that a member's status shows, as a sentence for the operator.
-//! `status::current` returns a status only after a quorum has confirmed a read.
 
 use std::time::Duration;
 

@@ -9,6 +9,7 @@ use quorate::{NodeId, node::Status};
 
 use crate::format;
 
+/// The addresses that messages add to the ids of members.
 #[derive(Clone, Default)]
 pub(crate) struct MemberNames {
     addresses: BTreeMap<NodeId, String>,

@@ -2,9 +2,6 @@
 //!
 //! A cluster that serves ZooKeeper clients lists its servers in the znode `/zookeeper/config`, from
 //! which the other servers learn the address of a new one.
-//!
-//! `status::current` returns a status after a quorum has confirmed that the member is up to date.
-//! `MemberNames` adds a member's address to its id in messages.
 
 use std::{
     thread,

@@ -1,7 +1,4 @@
 //! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
-//!
-//! `plain` escapes the characters that are unsafe on a terminal, and `line` also escapes newlines
-//! and tabs. `note` prints to standard error.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},

@@ -1,9 +1,8 @@
-//! The `rescue` command, which talks to a running `Member` through files in its data directory.
+//! The `rescue` command, which talks to a running `Member` through files in its data directory
+//! (docs/design/instances.md, "Rescue").
 //!
-//! A *rescue* starts a new cluster from a survivor of one that has lost its quorum for good
-//! (docs/design/instances.md, "Rescue"). The command writes the request to `RESCUE`, which the
-//! instance deletes when it takes it. The instance reports in `RESCUE.result`, whose lines are the
-//! state (`pending`, `done` or `refused`), the request and an explanation.
+//! The command writes the request to `RESCUE`, which the instance deletes when it takes it. The
+//! instance reports in `RESCUE.result`. For the formats, see docs/design/storage.md, "Files".
 
 use std::{
     collections::BTreeSet,

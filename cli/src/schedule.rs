@@ -1,10 +1,5 @@
-//! The `schedule` command.
-//!
-//! The instances that run a schedule are its *candidates*, of which one leads. The command writes
-//! znodes that the leader obeys (docs/design/schedules.md, "Control").
-//!
-//! A *survey* is one reading of the jobs at a path, with their claims and the names of their
-//! instances. `Survey::settled` first gives new candidates the time to publish their names.
+//! The `schedule` command, which writes znodes that the schedule's leader obeys
+//! (docs/design/schedules.md, "Control").
 
 use std::time::SystemTime;
 

@@ -1,8 +1,6 @@
 //! The `status` command, and the status queries of other commands.
 //!
 //! A *trouble* is a problem that a member's status shows, as a sentence for the operator.
-//! `Statuses::asked` is the status of the member that the command is connected to, and
-//! `MemberNames` adds a member's address to its id.
 
 use std::{
     collections::BTreeSet,

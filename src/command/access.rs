@@ -1,12 +1,4 @@
 //! Conversions between protobuf messages and ACLs, identities and quotas.
-//!
-//! A *principal* is the party to which an entry of an ACL applies. A *digest* is ZooKeeper's term
-//! for a user name with a password hash, and a *subject* is the name in a certificate. `World`
-//! stands for all clients, `Auth` for the client that sets the ACL, and `Ip` for the addresses that
-//! share the first `bits` bits of `addr`.
-//!
-//! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
-//! the member. Any other error makes every member ignore the command.
 
 use std::net::IpAddr;
 

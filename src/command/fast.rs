@@ -10,9 +10,7 @@
 //! are below 16, so a key is one byte. A field with the value 0 or without content is omitted,
 //! unless it is optional.
 //!
-//! A `Step` is an operation with a flag for *null* data, which ZooKeeper clients tell from empty
-//! data. The field of null data is omitted, and `Step::given` returns `None` for it. The *open* ACL
-//! grants all permissions to everyone, and is encoded as a flag.
+//! The field of null data is omitted, and the open ACL is encoded as a flag.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};

@@ -1,13 +1,8 @@
-//! Log entries, their commands, and their codec.
+//! Log entries, their commands, and their codec (docs/design/tree.md, "Entries and commands").
 //!
-//! An entry has a version, the amount by which the replicated clock advances, and a batch of
-//! commands that is decoded lazily. Decoding validates every field, so the state machine only
-//! receives commands that it can apply. The *replicated clock* is the state machine's time, against
-//! which sessions and leases expire. Only entries advance it, so it is the same on every member.
-//!
-//! A command of an unknown version or kind stops the member, because a later release would apply
-//! it. One with an invalid field is ignored, identically on every member (docs/design/tree.md,
-//! "Entries and commands").
+//! Decoding validates every field, so the state machine only receives commands that it can apply. A
+//! decoder must return [`CommandError::UnknownKind`] for any value that a later release may have
+//! defined, which stops the member. An invalid field makes every member ignore the command.
 //!
 //! An `origin` names the member, the boot and the request that the reply belongs to.
 //! `SessionTxn` and `CloseSession` need none, because the session, its `epoch` and the sequence

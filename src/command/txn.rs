@@ -1,13 +1,7 @@
 //! Conversions between transactions and protobuf messages.
 //!
-//! The fields and their numeric codes are described in proto/quorate.proto. A [`Step`] is an
-//! operation, with a flag for *null* data, which ZooKeeper clients tell from empty data. The *open*
-//! ACL grants all permissions to everyone, and a create encodes it as the flag `open`. A lease id
-//! of 0 stands for no lease. The flag `zookeeper` marks the transaction of a ZooKeeper client,
-//! whose version counters are 32 bits wide.
-//!
-//! A decoder returns `UnknownKind` for a value that a later release may have defined, which stops
-//! the member. Any other error makes every member ignore the command.
+//! The fields and their numeric codes are described in proto/quorate.proto. A create encodes the
+//! open ACL as the flag `open`, and a lease id of 0 stands for no lease.
 
 use std::time::Duration;
 

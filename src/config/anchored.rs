@@ -1,8 +1,4 @@
 //! The configuration of the first member of a cluster with an anchor (docs/design/anchor.md).
-//!
-//! An *anchor* is a store outside the cluster, whose *record* names the one cluster that may serve.
-//! When that cluster is lost, an instance founds a successor, whose zxids are higher than those of
-//! the lost cluster.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,7 @@
 //! The table of resource limits, and of the settings on which a cluster must agree.
 //!
 //! A *replicated* limit applies to the whole cluster. The *intervals* are the tick interval, the
-//! election timeout and the renewal interval, for which the leader collects keep-alives. The
-//! *digest* is the hash by which members compare their states, and includes all these settings.
+//! election timeout and the renewal interval. The digest of the state includes all these settings.
 
 use std::time::Duration;
 

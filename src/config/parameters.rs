@@ -1,8 +1,6 @@
 //! Validation and comparison of the parameters that all replicas must agree on.
 //!
-//! `Parameters` is generated from the table in `limits.rs`. Times are in microseconds. `renewal_us`
-//! is the *renewal interval*, for which the leader collects keep-alives before it proposes them.
-//! The *replicated clock* is the state machine's time, which log entries advance.
+//! `Parameters` is generated from the table in `limits.rs`. Times are in microseconds.
 
 use thiserror::Error;
 

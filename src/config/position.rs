@@ -1,17 +1,16 @@
 //! The position of a schedule, in the form that outlives a cluster (docs/design/schedules.md, "A
 //! lost tree").
 //!
-//! A *position* is a short form of the znodes in which a schedule tracks its runs. The record in
-//! the *anchor*, a store outside the cluster, carries the positions. A successor that starts with
-//! an empty tree stores each in a znode, from which the schedule continues. Only the schedule knows
-//! the meaning of the data.
+//! Only the schedule knows the meaning of a position's data.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use crate::path::Path;
 
-/// The position of one schedule.
+/// The *position* of one schedule: a short form of its progress, which the anchor's record carries.
+/// A successor that starts with an empty tree stores it in a znode, from which the schedule
+/// continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct StoredPosition {
     /// A hash of the schedule's path. Every client can read the positions, while an ACL may hide

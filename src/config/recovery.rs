@@ -1,12 +1,4 @@
 //! The wait of automatic recovery, and the times that follow from it (docs/design/recovery.md).
-//!
-//! A cluster with an *anchor* keeps one record outside the cluster. With automatic recovery, its
-//! leader renews that record like a lease, and any instance may replace the cluster once the record
-//! has not been renewed for the *wait*. Each renewal gives the leader a *permit* to serve, which
-//! ends so early that all leases have expired when the wait has passed.
-//!
-//! Each instance has its *own wait*, from `Builder::recover_after`. All members obey the replicated
-//! *cluster wait* instead, which the leader sets to its own.
 
 use std::time::Duration;
 

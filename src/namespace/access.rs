@@ -1,11 +1,7 @@
 //! ACL enforcement. All permission checks are in this module (docs/design/access.md).
 //!
-//! An *open* ACL grants everything to everybody. It is not stored, so `None` stands for it. Any
-//! other ACL is *restrictive*. `who` is always the set of identities whose permissions are checked.
-//!
-//! `Special` has the attributes that few znodes use, among them the ACL and `aversion`, the number
-//! of its changes. A `Detail` says how much of a change an event shows: only the path, also the
-//! value after the change, or the values before and after it.
+//! An open ACL is not stored, so `None` stands for it. Any other ACL is *restrictive*. `who` is
+//! always the set of identities whose permissions are checked.
 
 use std::cell::OnceCell;
 use std::{collections::BTreeMap, mem, sync::Arc};

@@ -1,13 +1,8 @@
 //! The initial state of a cluster with an anchor, its cluster wait for automatic recovery, and its
 //! limits on TTLs (docs/design/anchor.md).
 //!
-//! Such a cluster may replace a lost one, its *predecessor*. It starts with an empty tree, or with
-//! the tree of a *survivor*, which is a remaining member of the predecessor.
-//!
-//! A schedule keeps its progress in znodes. So that this progress outlives the tree,
-//! the anchor has a short form of it, the schedule's *position*. A position is *exact* if the
-//! schedule cannot have moved since. The *downtime* is the period between the two clusters, whose
-//! runs a schedule without a position reports as unknown (docs/design/schedules.md, "A lost tree").
+//! Such a cluster starts with an empty tree, or with that of a survivor. For the positions of
+//! schedules and the downtime, see docs/design/schedules.md, "A lost tree".
 
 use super::{
     Ancestry, Frozen, Namespace, access::Actor, history::History, sessions::Sessions,

@@ -456,8 +456,8 @@ impl Hash {
         self.transience(stat.is_transient);
     }
 
-    /// Hashes whether a znode is a *transient* container, which is removed together with its last
-    /// child. Releases before 0.8 do not hash this flag, and never see a znode that has it.
+    /// Hashes whether a znode is a transient container. Releases before 0.8 do not hash this flag,
+    /// and never see a znode that has it.
     fn transience(&mut self, is_transient: bool) {
         if is_transient {
             self.word(1);

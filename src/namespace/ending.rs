@@ -1,8 +1,7 @@
 //! Closing and expiry of sessions and leases, and reaping of containers and TTL znodes. Each of
 //! these is one transaction, which includes deleting the affected znodes.
 //!
-//! To *reap* a znode is to delete it because its TTL, or the grace period of an empty container,
-//! has ended. The leader proposes each expiry and reaping, and applying the command checks it again
+//! The leader proposes each expiry and reaping, and applying the command checks it again
 //! (docs/design/sessions.md, "Expiry").
 
 use std::sync::Arc;

@@ -1,11 +1,5 @@
-//! Transaction execution: checks the guards, then applies the operations atomically at one zxid.
-//!
-//! See docs/design/tree.md, "One transaction". A *move* gives a znode another owner, by deleting it
-//! and creating it again.
-//!
-//! Each comparison with a `Release` keeps the behaviour of earlier releases while their members may
-//! still run, because all members must reach the same state (docs/design/releases.md, "Rules in
-//! force").
+//! Transaction execution: checks the guards, then applies the operations atomically at one zxid
+//! (docs/design/tree.md, "One transaction").
 
 use std::time::Duration;
 
@@ -696,8 +690,8 @@ fn stat_field(stat: &Stat, field: Field) -> u64 {
     }
 }
 
-/// Returns the maximum size of the results: half of the session's *reply window*, its cache of
-/// unacknowledged replies, so that other replies still fit.
+/// Returns the maximum size of the results: half of the session's reply window, so that other
+/// replies still fit.
 fn results_bytes_max(parameters: &Parameters) -> u64 {
     parameters.window_bytes_max / 2
 }

@@ -1,9 +1,7 @@
 //! The history of recent changes, for resuming watches and for historical reads
 //! (docs/design/watches.md, "The history").
 //!
-//! The history is replicated state. It is trimmed during apply, by count and size only, so every
-//! replica can resume the same watches. Its *floor* is the latest zxid whose changes are not
-//! retained.
+//! The history is replicated state. Its *floor* is the latest zxid whose changes are not retained.
 //!
 //! Invariants:
 //! - Changes are in the order in which they were applied, and all are after the floor.
@@ -48,7 +46,7 @@ pub(crate) struct Change {
     pub(super) parent: Parent,
     /// For a deletion or a quota change, the previous quota.
     pub(super) metered: Option<Box<Metered>>,
-    /// The change's contribution to the digest, the hash by which members compare their states.
+    /// The change's contribution to the digest.
     pub(super) hash: u64,
 }
 
@@ -89,7 +87,7 @@ impl Change {
     }
 
     /// Returns whether this change adds a container or a TTL znode to the tree, which the cluster
-    /// may later delete, or *reap*, by itself.
+    /// may later reap.
     pub(crate) fn creates_reapable(&self) -> bool {
         let is_reapable = |value: &Value| value.lifetime() != Lifetime::Unlimited;
         self.after.as_ref().is_some_and(is_reapable)

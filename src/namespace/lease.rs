@@ -4,9 +4,8 @@
 //! moves with the session's attachment, and ends no later than the session. Sessions and leases
 //! share one id sequence, so a single id identifies a znode's owner.
 //!
-//! An *ephemeral* znode is deleted when its lease ends. `base_us` is always the time on the
-//! replicated clock from which a TTL counts. Each change of a lease subtracts its old hash from
-//! `sum`, the sessions' part of the state digest, and adds the new one.
+//! Each change of a lease subtracts its old hash from `sum`, the sessions' part of the state
+//! digest, and adds the new one.
 //!
 //! Invariants:
 //! - A session lists exactly the leases that refer to it, and all of them are newer than it.

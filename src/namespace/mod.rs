@@ -1,20 +1,9 @@
-//! The replicated state machine: the tree of znodes, the sessions and the history of changes.
+//! The replicated state machine: the tree of znodes, the sessions and the history of changes
+//! (docs/design/tree.md).
 //!
-//! It is pure and deterministic: the same commands produce byte-identical state on every replica.
-//! It has no clock (each entry carries the time), no randomness and no I/O, and never iterates over
-//! a map in hash order. It is independent of Raft and of the cluster's membership.
-//!
-//! Terms of this module:
-//! - The *rules* of a release are its behaviour of the state machine. Members of different releases
-//!   must reach the same state, so a change of behaviour is guarded by a comparison with the
-//!   replicated `release` (docs/design/releases.md, "Rules in force").
-//! - The *replicated clock*, `clock_us`, is the sum of the advances of all entries. Every deadline
-//!   is a time on that clock.
-//! - A *container* is a znode that the cluster deletes, or *reaps*, once it has been empty for a
-//!   grace period. A znode with a TTL is reaped too.
-//! - A session has its own lease, and can be granted *additional* leases.
-//! - A *plain* transaction is one outside any session.
-//! - The *origin* of a command without a sequence number names the member that has submitted it.
+//! It is pure and deterministic, and independent of Raft and of the cluster's membership. Members
+//! of different releases must reach the same state, so each change of behaviour is guarded by a
+//! comparison with the replicated `release` (docs/design/releases.md, "Rules in force").
 //!
 //! Invariants, in addition to those of the submodules:
 //! - A failed command changes neither the tree nor the set of sessions, and consumes no zxid.
@@ -391,9 +380,7 @@ impl Namespace {
         self.state.digest()
     }
 
-    /// Returns the *mark* (unrelated to that in an anchor): a digest that omits the parameters, and
-    /// is cheap enough for every transaction. After a divergence, members compare their marks to
-    /// find the first bad transaction.
+    /// Returns the [mark](Frozen::mark) of the state.
     pub(crate) fn mark(&self) -> u64 {
         self.state.mark()
     }
@@ -432,8 +419,7 @@ impl Namespace {
         crate::id::NodeId::new(std::str::from_utf8(holder.data()).ok()?.parse().ok()?)
     }
 
-    /// Returns whether the parent of the *session reports* exists, and has a restrictive ACL. Those
-    /// are the reserved znodes in which services describe their sessions to an operator.
+    /// Returns whether the parent of the sessions' reports exists, and has a restrictive ACL.
     pub(crate) fn protects_session_reports(&self) -> bool {
         let parent = self.state.tree.get(crate::op::reserved::SESSIONS);
         parent.is_some_and(|znode| znode.acl().is_some())
@@ -602,8 +588,7 @@ impl Namespace {
             (SequenceAdmission::Next, who) => {
                 let result = self.execute(txn, &Actor { session: Some(id), who });
                 let reply = self.reply(result);
-                // A fingerprint is a hash that tells a retry from another transaction with the same
-                // number. Members before 0.8 keep none, and must reach the same snapshots and
+                // Members before 0.8 keep no fingerprints, and must reach the same snapshots and
                 // digests.
                 let keeps_fingerprints = self.state.release >= Release::V0_8;
                 let fingerprint = keeps_fingerprints.then(|| Fingerprint::of(txn));

@@ -1,11 +1,6 @@
 //! The changes that a large transaction has pushed out of the history, which a member keeps for a
 //! short time for its watches (docs/design/watches.md, "Large transactions").
 //!
-//! Such a transaction would otherwise end every watch that is not exactly up to date. A transaction
-//! is *large* if it takes more than half of the history. For a while, the member then keeps changes
-//! as if the limits of the history were greater by that size, the *allowance*. A *floor* is the
-//! latest zxid whose changes are gone.
-//!
 //! These changes are not replicated, and are not part of any snapshot.
 //!
 //! Invariants:

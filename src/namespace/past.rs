@@ -1,7 +1,5 @@
-//! Historical reads of the tree, at any zxid that the history retains.
-//!
-//! An earlier tree is not stored. It is made by undoing the later changes, newest first, in a copy
-//! of the current tree (docs/design/watches.md, "The past").
+//! Historical reads of the tree, at any zxid that the history retains (docs/design/watches.md, "The
+//! past").
 
 use std::{collections::BTreeSet, fmt};
 

@@ -1,9 +1,8 @@
 //! The inherited positions of schedules, and their deletion with the schedule's subtree
 //! (docs/design/schedules.md, "Resetting").
 //!
-//! A *position* is a short form of a schedule's znodes, which the anchor has carried over from the
-//! previous cluster. It waits in a reserved znode until the schedule starts again. That znode is
-//! named by a *key*, the hash of the schedule's path.
+//! An inherited position waits in a reserved znode, which is named by its key, until the schedule
+//! starts again.
 
 use super::{
     history::Change,

@@ -1,8 +1,7 @@
 //! The search for missing parents, and the validation of a put that creates its znode.
 //!
-//! A put is a write that sets a znode's data, or creates the znode and its missing parents. Such a
-//! put may create many znodes, but a single operation that fails must change nothing. All checks
-//! therefore run before the first znode is created.
+//! Such a put may create many znodes, but a single operation that fails must change nothing. All
+//! checks therefore run before the first znode is created.
 
 use crate::{
     config::Parameters,

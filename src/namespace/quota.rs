@@ -1,8 +1,4 @@
-//! Quotas: usage tracking and enforcement for subtrees.
-//!
-//! Usage is tracked only where a quota is set, so a tree without quotas has no overhead. Quotas can
-//! be nested, and all of them apply. A *hard* quota refuses the write that would exceed it, and a
-//! *soft* one is only reported. A path with a quota is *metered*.
+//! Quotas: usage tracking and enforcement for subtrees (docs/design/access.md, "Quotas").
 //!
 //! Invariant: the usage of each quota is that of the znodes at and below its path.
 

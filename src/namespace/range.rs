@@ -1,8 +1,5 @@
-//! Selection of the znodes that the deletion of a range removes.
-//!
-//! A *range* selects children of one znode by name, together with their descendants. Without a
-//! limit, it is deleted completely or not at all. With a limit, only its first znodes are deleted,
-//! and the client repeats the operation (docs/design/tree.md, "Ranges and leased puts").
+//! Selection of the znodes that the deletion of a range removes (docs/design/tree.md, "Ranges and
+//! leased puts").
 
 use std::sync::Arc;
 

@@ -1,8 +1,4 @@
 //! A standalone state machine for benchmarks, without a log or a codec.
-//!
-//! `seq` is the sequence number of a session's transaction, and `acked` the number up to which the
-//! client has the replies. `look_ahead` prefetches znodes, as a node does before it applies an
-//! entry.
 
 use crate::{
     command::{Command, KeepAlive},

@@ -1,6 +1,4 @@
-//! The replies that a session caches until its client acknowledges them.
-//!
-//! A retried write gets its cached reply, and is not applied again (docs/design/sessions.md,
+//! The replies that a session caches until its client acknowledges them (docs/design/sessions.md,
 //! "Sequence numbers").
 
 use std::{collections::VecDeque, sync::Arc};
@@ -26,8 +24,7 @@ pub(super) struct Replies {
 #[derive(Clone)]
 struct Entry {
     reply: Cached,
-    /// A hash of the transaction, which tells a retry from another transaction with the same
-    /// sequence number. `None` if the transaction was applied before the rules of 0.8.
+    /// `None` if the transaction was applied before the rules of 0.8.
     fingerprint: Option<Fingerprint>,
 }
 

@@ -1,8 +1,5 @@
-//! The initial state of a cluster restored from a backup (docs/design/snapshots.md, "Backups").
-//!
-//! A *rescue* is a restore from the state of a surviving member. Either begins a new *lineage*,
-//! which is the random id that tells one cluster's zxids from those of another. The cluster whose
-//! state it continues is its *predecessor*.
+//! The initial state of a cluster that is restored from a backup, or rescued
+//! (docs/design/snapshots.md, "Backups").
 
 use std::sync::Arc;
 

@@ -5,8 +5,9 @@
 //! They are only a cache, so dropping one fails a scan at worst.
 //!
 //! A snapshot shares its memory with the tree, and so costs only the data that later changes have
-//! replaced. Each change is charged to the newest snapshot. When a snapshot is dropped, the next
-//! older one takes over the charge for the data that both held.
+//! replaced. Several snapshots can hold the same replaced data, which must count only once. Each
+//! change is therefore charged to the newest snapshot. When a snapshot is dropped, the next older
+//! one takes over the charge for the data that both held.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 

@@ -1,10 +1,5 @@
-//! Sessions: leases on the replicated clock, with exactly-once, in-order execution.
-//!
-//! See docs/design/sessions.md for the rules. Each command of a session has a sequence number. Its
-//! reply is cached until the client acknowledges it, so that a retry is answered and not applied
-//! again. The cached replies are the session's *reply window*, whose count and size are limited.
-//! The *replicated clock* is the time that log entries advance, and is the same on all members at
-//! each entry.
+//! Sessions: leases on the replicated clock, with exactly-once, in-order execution
+//! (docs/design/sessions.md, "Sequence numbers").
 //!
 //! Invariants:
 //! - A session caches exactly the replies to the sequence numbers after `acked`, up to `last_seq`.
@@ -187,8 +182,7 @@ impl Session {
         self.replies.push(reply, fingerprint);
     }
 
-    /// Returns the cached reply to `seq`, and its *fingerprint*: a hash of the transaction, which
-    /// tells a retry from another transaction with the same number.
+    /// Returns the cached reply to `seq`, and its fingerprint.
     pub(super) fn cached(&self, seq: u64) -> Option<(&Reply, Option<Fingerprint>)> {
         let index = seq.checked_sub(self.acked)?.checked_sub(1)?;
         self.replies.get(usize::try_from(index).ok()?)
@@ -257,7 +251,8 @@ struct Who {
     hash: u64,
 }
 
-/// The inputs for checking a command against the session's reply window.
+/// The inputs for checking a command against the session's *reply window*: its cached replies,
+/// whose count and size are limited.
 #[derive(Clone, Copy)]
 pub(super) struct ReplyWindow {
     /// The client has all replies up to this sequence number.

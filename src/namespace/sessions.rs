@@ -1,11 +1,7 @@
-//! The set of sessions, with indexes by secret and by deadline.
+//! The set of sessions, with indexes by secret and by deadline (docs/design/sessions.md).
 //!
-//! See docs/design/sessions.md for the rules. `base_us` is always the time on the replicated clock
-//! from which a TTL counts. The methods for additional leases are in `lease`.
-//!
-//! The *origin*, or `Opener`, of a request to open a session is the member and boot that have
-//! submitted it. A client chooses a new secret for each session, so an open with a known secret is
-//! a retry. Keep-alives have sequence numbers, which start again in each epoch.
+//! `base_us` is always the time on the replicated clock from which a TTL counts. The methods for
+//! additional leases are in `lease`.
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other. `ttl_counts` counts the sessions.
@@ -273,8 +269,7 @@ impl Sessions {
     }
 
     /// Caches the reply to a transaction that was [begun](Self::begin), and consumes its sequence
-    /// number. `fingerprint` is a hash of the transaction, which tells a retry from another
-    /// transaction with the same number.
+    /// number.
     pub(super) fn record(&mut self, id: SessionId, reply: Reply, fingerprint: Option<Fingerprint>) {
         if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
             session.record(reply, fingerprint);

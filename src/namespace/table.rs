@@ -2,7 +2,7 @@
 //!
 //! A persistent hash table that grows and shrinks by one bucket at a time (linear hashing, Litwin
 //! 1980), so no insertion is slow. Znodes contain their paths, so a slot is barely larger than the
-//! znode; a trie of fixed arrays has four times the overhead.
+//! znode.
 //!
 //! The table is never iterated, so its layout does not affect the state. Each process uses a random
 //! hash seed, so clients cannot choose colliding paths.

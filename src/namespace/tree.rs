@@ -4,10 +4,8 @@
 //! children. The table is never iterated: traversals go from a znode to its children, in byte
 //! order.
 //!
-//! To *reap* a znode is to delete it because its TTL, or the grace period of an empty container,
-//! has ended. Each change subtracts the old hashes of a znode from `sum`, the tree's part of the
-//! state digest, and adds the new ones. It also yields a [`Change`], for watches and for undoing
-//! it.
+//! Each change subtracts the old hashes of a znode from `sum`, the tree's part of the state digest,
+//! and adds the new ones. It also yields a [`Change`], for watches and for undoing it.
 //!
 //! Invariants:
 //! - `schedules` has the path of each znode whose data is the marker of a schedule, and no other.

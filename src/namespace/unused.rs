@@ -1,5 +1,5 @@
-//! The early removal of empty transient containers, which bounds their number
-//! (docs/design/tree.md, "The parents of a lock").
+//! The early removal of empty transient containers, which bounds their number (docs/design/tree.md,
+//! "Too many unused containers").
 
 use std::{sync::Arc, time::Duration};
 

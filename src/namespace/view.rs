@@ -1,8 +1,7 @@
 //! Point-in-time reads of the tree, from any thread.
 //!
-//! A *historical* view has been rewound to an earlier zxid. It must not show a znode that its
-//! reader has since lost the permission to read, so it also checks the ACLs of the current tree
-//! (docs/design/watches.md, "Who may learn of a change").
+//! A *historical* view has been rewound to an earlier zxid, and also checks the ACLs of the current
+//! tree (docs/design/watches.md, "Who may learn of a change").
 
 use std::{fmt, ops::Bound, sync::Arc};
 

@@ -1,7 +1,6 @@
 //! Depth-first traversal of a tree, with children in byte order.
 //!
-//! A znode stores the names of its children in *runs*: strings of sorted names, each followed by a
-//! slash. Unlike an iterator, a walk borrows nothing, so it can be stored beside its tree.
+//! Unlike an iterator, a walk borrows nothing, so it can be stored beside its tree.
 
 use std::sync::Arc;
 

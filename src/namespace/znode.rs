@@ -1,9 +1,6 @@
 //! The in-memory representation of a znode.
 //!
-//! The attributes have ZooKeeper's names. `czxid`, `mzxid` and `pzxid` are the transactions that
-//! created the znode, last set its data, and last changed its children. `version`, `cversion` and
-//! `aversion` count the changes of its data, its children and its ACL. *Null* data differs from
-//! empty data only for ZooKeeper clients.
+//! The attributes have the names and the meanings of the fields of a `Stat`.
 //!
 //! A [`Znode`] dereferences to its [`Value`], and that to its [`Attributes`].
 
@@ -49,7 +46,7 @@ struct Header {
     attributes: Attributes,
     /// The length of the path. The path comes first in the value's bytes, then the data.
     path_bytes: u16,
-    /// Whether the data is null.
+    /// Whether the data is null, which only ZooKeeper clients tell from empty data.
     null: bool,
 }
 
@@ -212,8 +209,8 @@ impl Znode {
     }
 
     /// Returns the time at which the znode's TTL or grace period ends, if one is running. The
-    /// cluster deletes, or *reaps*, the znode after that time and a safety margin, because the
-    /// replicated clock may lag. A znode with children is never reaped.
+    /// cluster reaps the znode after that time and a safety margin, because the replicated clock
+    /// may lag. A znode with children is never reaped.
     pub(super) fn lifetime_end(&self, grace_us: u64) -> Option<u64> {
         let special = self.special.as_ref()?;
         if self.children() > 0 {

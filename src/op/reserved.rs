@@ -1,8 +1,8 @@
 //! The znodes that members maintain themselves, and the operations that would interfere with them.
 //!
 //! A transaction of a client is checked against these rules when it is submitted. Besides the
-//! members' znodes, they protect the *reports* below [`SESSIONS`], each of which only its own
-//! session may write.
+//! members' znodes, they protect the reports below [`SESSIONS`], each of which only its own session
+//! may write.
 
 use super::{Check, ChildRange, CreateMode, Guard, Op};
 use crate::{id::SessionId, path::Path};

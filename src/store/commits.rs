@@ -1,7 +1,5 @@
-//! The division of a write into commits of bounded size.
-//!
-//! A commit is one atomic call of [`Store::commit`]. Each ends by rewriting the *header*, the
-//! record that has the hard state and a digest of all other records.
+//! The division of a write into calls of [`Store::commit`] of bounded size, each of which ends by
+//! rewriting the header.
 
 use std::mem;
 

@@ -1,14 +1,8 @@
 //! The conformance check for implementations of [`Store`].
 //!
-//! It gives the same writes to the store under test and to a [`MemoryStore`]. After each step, it
-//! reopens both and compares the recovered states.
-//!
-//! The `MemoryStore` is called the *model*. The steps build on each other, so their log indexes and
-//! terms continue from one to the next.
-//!
-//! `entries` takes a range of indexes, their Raft term, and the size of each entry's data. `stage`
-//! takes the index of a snapshot and its number of chunks. `HardState::new` takes the term, the
-//! member that was voted for, and the commit index.
+//! It gives the same writes to the store under test and to a [`MemoryStore`], the *model*. After
+//! each step, it reopens both and compares the recovered states. The steps build on each other, so
+//! their log indexes and terms continue from one to the next.
 
 use std::{
     ops::RangeInclusive,

@@ -1,18 +1,12 @@
-//! The translation of a node's writes into records, and their replay.
+//! The translation of a node's writes into records, and their replay (docs/design/storage.md,
+//! "Other stores").
 //!
 //! Invariants:
 //! - Every commit rewrites the header. After it, the store has a prefix of the write's parts.
 //! - The stored entries are consecutive, so obsolete ones are removed oldest first.
 //!
-//! The *header* is the record with the hard state, the position of the snapshot, and the *digest*:
-//! the sum of the checksums of all other records. The *local record* is the member's own
-//! unreplicated data. Snapshots alternate between two key ranges, the *slots*. A record is
-//! *obsolete* if it is a compacted entry or a chunk of a former snapshot. To *seal* a record is to
-//! add its format and checksum. See docs/design/storage.md, "Other stores".
-//!
 //! The *parts* of a write are its snapshot steps, its local record, its entries and its hard state,
-//! in that order. A write that needs several commits stores them in that order too, so that after a
-//! crash the commit index never exceeds the stored entries.
+//! in that order.
 
 use std::{
     collections::BTreeMap,

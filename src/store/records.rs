@@ -1,10 +1,6 @@
 //! The keys and the encoding of the records in a store (docs/design/storage.md, "Other stores").
 //!
-//! Every record starts with a format byte and a CRC32C of its key and body. Numbers are
-//! little-endian.
-//!
-//! To *seal* a body is to add that prefix. The *local record* is the member's own unreplicated
-//! data, and a snapshot is *staged* while it is being written.
+//! Numbers are little-endian.
 
 use std::ops::Range;
 
@@ -142,7 +138,8 @@ pub(super) fn decode_entry(key: u64, mut body: Bytes) -> Option<LogEntry> {
     Some(LogEntry::new(key - ENTRIES.start, term, kind, body))
 }
 
-/// Creates the record whose body is the concatenation of `parts`.
+/// Creates the record whose body is the concatenation of `parts`, by adding the format byte and the
+/// checksum.
 pub(super) fn seal(key: u64, parts: &[&[u8]]) -> Bytes {
     let body_bytes: usize = parts.iter().map(|part| part.len()).sum();
     let mut record = Vec::with_capacity(PREFIX_BYTES + body_bytes);

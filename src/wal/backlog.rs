@@ -1,11 +1,8 @@
 //! Reading a long log in pieces (docs/design/storage.md, "Opening").
 //!
-//! Recovery, the reading of the log when a store is opened, verifies all of it, but keeps only its
-//! end. The committed entries before that are read a second time while the node applies them.
-//!
-//! The entries that stay in memory are *retained*. One that is dropped from them is *released*, and
-//! the released entries form the *backlog*. A *batch* is the data of one write to the log, and the
-//! *manifest* lists the log's files and snapshots, the current snapshot first.
+//! Recovery verifies the whole log, but keeps only the [`RetainedEntries`]. An entry that is
+//! dropped from those is *released*. The released entries form the *backlog*, which is read a
+//! second time while the node applies it.
 
 use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
 
@@ -98,9 +95,8 @@ pub(super) fn backlog(
                 take(mem::take(&mut piece));
             }
         };
-        // A limit of 0 releases every entry as soon as it is committed. Opening has already
-        // checked that no durable batch is missing, so this pass needs no watermark (the last batch
-        // known to be durable).
+        // A limit of 0 releases every entry as soon as it is committed. Opening has already checked
+        // that no durable batch is missing, so this pass needs no watermark.
         let no_watermark = 0;
         let rest = recover::recover(
             &*fs,

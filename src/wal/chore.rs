@@ -1,9 +1,4 @@
 //! Background file maintenance, which runs on another thread so that it does not delay log writes.
-//!
-//! A *chore* is one such task. A *segment* is a file of the log, and a *spare* is a segment file
-//! that is ready before the log needs it. To *scrub* a file is to read it back and verify its
-//! checksums, which finds bit rot before a restart depends on the data. A *batch* is the data of
-//! one write to the log, and is identified by its log sequence number (LSN).
 
 use std::{
     fmt, io,
@@ -56,7 +51,7 @@ pub(super) enum Work {
     Verify(SnapshotFile),
     /// Removes files that are no longer referenced.
     Remove(Vec<String>),
-    /// Verifies part of a full segment or a finished snapshot.
+    /// Verifies part of a full segment or a finished snapshot (storage rule S12).
     Scrub(Scrub),
 }
 

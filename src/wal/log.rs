@@ -1,16 +1,5 @@
-//! The open log: appending batches to segments, and scheduling maintenance tasks.
-//!
-//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
-//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
-//! *segments*. The last segment is *active*, the earlier ones are *full*, and a *spare* is a file
-//! that is ready to become the next one. The *manifest* lists the live segments and snapshots.
-//!
-//! A batch holds log entries, Raft's *hard state* (term, vote and commit index) and the *local
-//! record*, which is the member's own unreplicated data. A snapshot is *staged* from the time at
-//! which its file is complete until the manifest lists it. A *chore* is a maintenance task, such as
-//! a *scrub*, which reads files back to find bit rot. An error is *transient* (`is_passing`) if it
-//! is a lack of space, descriptors or memory that has left durable data intact. Any other error
-//! *poisons* the log, which then refuses all writes. See docs/design/storage.md.
+//! The open log: appending batches to segments, and scheduling maintenance tasks
+//! (docs/design/storage.md).
 
 mod install;
 mod room;
@@ -65,13 +54,12 @@ pub struct Wal {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     options: WalOptions,
-    /// The directory lock, held while the log is open. The file contains the watermark, the LSN of
-    /// the last synced batch.
+    /// The directory lock, held while the log is open. The file contains the watermark.
     lock: Box<dyn FsFile>,
     manifest: Manifest,
     /// The temporary file that holds disk space for the next manifest.
     reservation: Option<Reservation>,
-    /// Computes the stamp with which each sector names the batch that wrote it.
+    /// Computes the stamps of the sectors.
     stamps: Stamps,
     /// The live segments, oldest first. The last one is active.
     segments: VecDeque<Segment>,

@@ -1,8 +1,5 @@
 //! The manifest: a small file that lists the store's live files. For the layout, see
 //! docs/design/storage.md, "Manifest".
-//!
-//! The log is a series of *batches*, each appended by one write and numbered by its log sequence
-//! number (LSN). They are stored in numbered files, the *segments*.
 
 use std::{io, path::Path};
 
@@ -22,13 +19,12 @@ pub(super) struct Manifest {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) store: StoreId,
-    /// A random number that is mixed into the *stamps*. Each sector of a segment starts with a
-    /// stamp, which identifies the batch that wrote it.
+    /// A random number that is mixed into the stamps of the sectors.
     pub(super) key: u64,
     pub(super) boot: Boot,
     /// The first live segment. Earlier ones are obsolete.
     pub(super) first_segment: u64,
-    /// The log sequence number (LSN) of the first batch in `first_segment`.
+    /// The LSN of the first batch in `first_segment`.
     pub(super) first_lsn: u64,
     /// The segment being appended to, or `first_segment - 1` if there is none yet.
     pub(super) active_segment: u64,

@@ -1,10 +1,7 @@
-//! Classification of directory entries by name.
+//! Classification of directory entries by name (docs/design/storage.md, "Files").
 //!
 //! A data directory can be shared with other programs, so an entry belongs to the store only if
 //! its whole name is one that the log generates.
-//!
-//! A *segment* is a file of the log, and a *spare* is a preallocated file that will become one. The
-//! *manifest* lists the live segments and snapshots. See docs/design/storage.md, "Files".
 
 use crate::wal::{
     log::SPARE_PREFIX,

@@ -1,12 +1,5 @@
-//! Opening a store: locking, verifying and syncing it, and incrementing its boot counter.
-//!
-//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
-//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
-//! *segments*. The *manifest* lists the live segments and snapshots, and the *watermark* in the
-//! lock file is the LSN of a batch that is known to have been synced. The *tail* is the end of the
-//! last segment, where a crash may have left an incomplete batch. Opening *cuts* that off. A
-//! *spare* is an unused segment file, and a snapshot is *staged* if it is complete but not listed.
-//! *Recovery* is the reading of the segments. See docs/design/storage.md, "Opening".
+//! Opening a store: locking, verifying and syncing it, and incrementing its boot counter
+//! (docs/design/storage.md, "Opening").
 
 use std::{io, path::Path, sync::Arc};
 
@@ -72,8 +65,8 @@ pub(super) fn open(
         manifest.tail_cut_lsn = recovered.next_lsn;
         manifest.write(&*fs, dir)?;
     } else if recovered.local_after_cut {
-        // The node has written its local record (its own unreplicated data) since an earlier cut.
-        // That local record says whether it may vote, so the manifest need not remember the cut.
+        // The node has written its local record since an earlier cut. That local record says
+        // whether it may vote, so the manifest need not remember the cut.
         manifest.tail_cut_lsn = 0;
     }
     make_tail_durable(&*fs, dir, &manifest, &recovered)?;
@@ -151,7 +144,7 @@ fn new_manifest(
         cluster,
         node,
         store: StoreId::from_bytes(random_bytes(options, "store", 0)?),
-        // This is the key of the stamps, by which each sector names the batch that wrote it.
+        // This is the key of the stamps.
         key: u64::from_le_bytes(random_bytes(options, "key", 0)?),
         boot: Boot { counter: 0, nonce: 0 },
         // Segments and batches are numbered from 1. There is no active segment yet.

@@ -1,7 +1,4 @@
 //! The options and the status of a log.
-//!
-//! The log is stored in preallocated files, the *segments*. A *spare* is an unused segment, and a
-//! *batch* is the data of one write. *Recovery* is the reading of the log when a store is opened.
 
 use crate::wal::{WalError, sector::SECTOR};
 
@@ -19,7 +16,7 @@ pub struct WalOptions {
     /// existing log. The default of 32 MiB is lowered to as little as 4 MiB while snapshots and
     /// writes are small, so that a small state wastes little space. Any other value is not lowered.
     pub segment_bytes: u64,
-    /// The maximum number of obsolete segments that are kept for reuse.
+    /// The maximum number of *spares*: obsolete segments that are kept for reuse.
     pub spares_max: usize,
     /// Whether [`Restored::entries`](crate::node::Restored::entries) holds only the last 2 MiB of
     /// the committed entries. [`Node::open`](crate::node::Node::open) then reads and applies the

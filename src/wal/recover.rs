@@ -1,21 +1,12 @@
-//! Log recovery: reads the segments and classifies a damaged tail, without modifying any file.
-//!
-//! A *batch* is the unit that one write appends to the log and syncs. Batches are numbered
-//! consecutively by their log sequence number (LSN), and are stored in preallocated files, the
-//! *segments*. Every sector has a *stamp* that names the batch that wrote it. The *tail* is all
-//! that follows the last valid batch of the last, *active* segment.
+//! Log recovery: reads the segments and classifies a damaged tail, without modifying any file
+//! (docs/design/storage.md, "Rules").
 //!
 //! **Each batch is written and synced before the next one starts.** A sector of batch `n + 1`
 //! therefore proves that batch `n` was durable. If batch `n` is then invalid, it is corrupt, and
 //! recovery fails with a typed error.
 //!
-//! Only the last batch can be torn. It counts as torn if one of its sectors was never written,
-//! unless the watermark shows that it was synced. If all its sectors were written but the checksum
-//! fails, or if a sector has an invalid stamp, the batch may have been acknowledged. It is
-//! truncated (*cut*) too, and `is_cut_ambiguous` reports this.
-//!
-//! The *watermark*, an LSN that is recorded outside the segments after each sync, can prove that a
-//! batch was durable although it looks torn or was never written.
+//! The *tail* is all that follows the last valid batch of the active segment. Only the last batch
+//! may be truncated, or *cut*, and `classify_tail` decides whether it may have been acknowledged.
 
 use std::path::PathBuf;
 
@@ -62,7 +53,7 @@ pub(super) struct Recovered {
     pub(super) retained: RetainedEntries,
     /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
-    /// The latest hard state and local record (the member's own unreplicated data).
+    /// The latest hard state and local record.
     pub(super) carried: Carried,
     /// The offset and raw bytes of the last batch in the active segment. Opening writes them again,
     /// because a failed fsync of the previous process may have left them only in the page cache.
@@ -403,7 +394,7 @@ impl Reader {
     }
 
     /// Counts the items in the segment from its readable batch headers, without verifying the
-    /// batches. An item is an entry, a hard state or a local record.
+    /// batches.
     fn items(&self, sequence: u64) -> Result<usize, WalError> {
         let mut items = 0;
         let mut at = SECTOR as u64;

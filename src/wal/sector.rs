@@ -1,15 +1,5 @@
-//! Sector stamps. A sector is the unit in which a disk can tear a write.
-//!
-//! Every sector of a segment starts with a stamp, derived from the store's key and the log sequence
-//! number (LSN) of the batch that wrote the sector. The mapping is a bijection, so a stamp
-//! identifies its batch, and client data never occupies a stamp's position.
-//!
-//! Recovery can therefore distinguish a sector that a crash left unwritten (zeros, or an older
-//! batch) from a corrupt one. This separates a torn write, which was never acknowledged, from
-//! corruption.
-//!
-//! A *batch* is the unit that one write appends to a segment, a file of the log. See
-//! docs/design/storage.md, "Segments".
+//! Sector stamps, by which recovery tells a sector that a crash has left unwritten from a corrupt
+//! one (docs/design/storage.md, "Segments").
 
 /// The number of bytes that the disk is assumed to write atomically.
 pub(super) const SECTOR: usize = 512;

@@ -1,11 +1,5 @@
-//! The encoding of segment headers and batches. For the layout, see
-//! docs/design/storage.md, "Segments".
-//!
-//! A *segment* is a file of the log. A *batch* is the unit that one write appends to it, and is
-//! numbered by its log sequence number (LSN). Its *items* are log entries, Raft's hard state and
-//! the *local record*, which is the member's own unreplicated data. Each sector starts with a
-//! *stamp* that names its batch. The hard state and the local record are *carried*: the first batch
-//! of each segment repeats them. All numbers are little-endian.
+//! The encoding of segment headers and batches. For the layouts, see docs/design/storage.md,
+//! "Segments" and "Batches".
 
 use bytes::Bytes;
 

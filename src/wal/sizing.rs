@@ -2,9 +2,6 @@
 //!
 //! A segment is removed only as a whole, so a small state needs small segments. Starting a segment
 //! costs several syncs, so large batches need large segments.
-//!
-//! A *segment* is a file of the log, a *batch* is the data of one write, and a *spare* is an unused
-//! segment file that is kept for reuse.
 
 use crate::wal::{
     WalOptions, manifest::Manifest, options::SEGMENT_BYTES_DEFAULT, recover::Segment,

@@ -1,8 +1,4 @@
 //! Writing, finishing and verifying snapshot files (docs/design/storage.md, "Snapshot files").
-//!
-//! A snapshot is written to a temporary file. *Finishing* adds the header, syncs the file and gives
-//! it its final name. It becomes the current snapshot only when the manifest, the store's list of
-//! live files, has it.
 
 use std::{
     io,

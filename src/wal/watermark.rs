@@ -1,10 +1,7 @@
-//! The watermark: the log sequence number (LSN) of the last synced batch, recorded outside the
-//! log's files, the segments. A batch is the data of one write.
+//! The watermark in the lock file, by which recovery detects that the last synced batch was lost
+//! (docs/design/storage.md, "Watermark").
 //!
-//! Zeros at the end of a segment look the same whether a batch was never written or was destroyed
-//! later. The watermark tells the two apart. It is written to the lock file after each sync and is
-//! never synced itself, so it can be stale or missing, but it is never ahead of the durable log.
-//! For the layout, see docs/design/storage.md, "Watermark".
+//! Invariant: it can be stale or missing, but is never ahead of the durable log.
 
 use std::path::Path;
 

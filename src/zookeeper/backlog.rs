@@ -1,12 +1,6 @@
 //! The notifications that do not fit into one turn of the listener's event loop
 //! (docs/design/zookeeper.md, "The backlog").
 //!
-//! A *notification* is the message that tells a ZooKeeper client that one of its watches has fired.
-//! A turn is *busy* once it has passed on `busy_threshold` of them. A connection that gets many
-//! notifications in a busy turn begins to *lag*: its later changes and responses wait in one queue,
-//! in the member's order. All other connections are *current*: they get theirs as they arrive,
-//! however long that queue is.
-//!
 //! Invariant: each connection gets its notifications and responses in the member's order. Only the
 //! confirmation of a keep-alive, which the client does not see, passes them.
 
@@ -35,7 +29,8 @@ pub(crate) trait Connections {
     fn open(&mut self, id: u64) -> Option<&mut Connection>;
 }
 
-/// The changes and responses that lagging connections have yet to get.
+/// The changes and responses that lagging connections have yet to get. All other connections are
+/// *current*.
 ///
 /// In each turn, pass the member's events to [`notify`](Self::notify) and [`answer`](Self::answer),
 /// and then call [`catch_up`](Self::catch_up).

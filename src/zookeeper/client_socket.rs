@@ -1,8 +1,4 @@
 //! A client's socket, together with its sans-IO [`Connection`] and its statistics.
-//!
-//! A socket is *touched* when it has work, which the listener then does in its next pass over the
-//! touched sockets. It *lingers* after its last output, until the client has closed its side too
-//! (docs/design/zookeeper.md, "Closing connections").
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -28,9 +24,11 @@ pub(super) struct ClientSocket {
     pub(super) traffic: Traffic,
     #[cfg(feature = "tls-no-provider")]
     pub(super) tls: ClientTls,
-    /// Whether the socket is in the listener's list of touched sockets, so that it is added once.
+    /// Whether the socket is *touched*: it has work, and is in the list of sockets that the
+    /// listener serves next. The flag keeps it from being added twice.
     pub(super) touched: bool,
-    /// The deadline for the client to close its side, once all output has been sent.
+    /// The deadline for the client to close its side, once all output has been sent. Until then the
+    /// socket *lingers*.
     pub(super) lingers_until: Option<Duration>,
 }
 

@@ -79,8 +79,8 @@ impl PacketCursor {
 
 /// Returns the size of the packet at the start of `output`, including its 4-byte length prefix.
 ///
-/// The response to a four-letter word, a command for monitoring, is plain text without a prefix.
-/// The result is then arbitrary, which is harmless, because that text may be split anywhere.
+/// The response to a four-letter word is plain text without a prefix. The result is then arbitrary,
+/// which is harmless, because that text may be split anywhere.
 fn packet_bytes(output: &[u8]) -> usize {
     let length = output.first_chunk().map(|prefix| i32::from_be_bytes(*prefix));
     length.map_or(output.len(), |length| usize::try_from(length).unwrap_or(0) + 4)

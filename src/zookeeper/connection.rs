@@ -4,12 +4,6 @@
 //! socket, clock or thread, and is independent of other connections. Its *owner* is the code that
 //! does this, usually the listener.
 //!
-//! - An *xid* is the number by which the client matches a response with its request.
-//! - A *slot* is the place of a pending request in the order of responses.
-//! - A *view* is an immutable copy of the tree, from which the connection answers complex reads.
-//! - A *listing* is such a read that may visit many znodes. Connections take turns to start them.
-//! - A *four-letter word* is a command for monitoring, which is sent in place of the handshake.
-//!
 //! Invariants:
 //! - Responses are sent in request order. An event is queued as soon as it is delivered.
 //! - A write is not submitted while an earlier sync is pending. The member answers the reads
@@ -111,8 +105,7 @@ pub struct Connection {
     /// The number of listings that the connection may start without waiting for its turn: any
     /// number if the owner does not schedule them, and otherwise one or none.
     listing_allowance: ListingAllowance,
-    /// Whether this connection's responses and notifications wait in the listener's backlog, a
-    /// queue for connections that get more notifications than one turn can pass on.
+    /// Whether this connection's responses and notifications wait in the listener's backlog.
     lags: bool,
     /// Whether the next write waits, because earlier ones have left very many notifications in the
     /// listener's backlog.

@@ -1,9 +1,5 @@
 //! Creates the store of a new cluster from a tree of ZooKeeper (docs/design/zookeeper.md,
 //! "Importing").
-//!
-//! No write can set a znode's versions, so the znodes are encoded directly as a snapshot. A real
-//! member first restores an empty backup, which gives the store a cluster and ZooKeeper's last
-//! zxid. The snapshot then replaces that member's state.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -1,14 +1,9 @@
-//! The listener for ZooKeeper clients, which runs on the driver's event loop.
+//! The listener for ZooKeeper clients, which runs on the driver's event loop
+//! (docs/design/zookeeper.md, "One request").
 //!
-//! It performs socket I/O and runs a [`Connection`](super::Connection) for each socket. Requests go
-//! to the member in one batch per turn, and responses and events also come back in batches.
-//!
-//! - The *gateway* is the channel to the member. It delivers responses and changes in one stream.
-//! - A socket is *touched* when it has work, which is then done in `serve`.
-//! - A *four-letter word* is a command for monitoring, which is sent in place of the handshake.
-//! - The *system znodes* are `/zookeeper` and its children. Requests are held back until they
-//!   exist, at which point the listener is *established*.
-//! - A listener that is stopping *drains*: it only completes the requests in flight.
+//! It performs socket I/O and runs a [`Connection`](super::Connection) for each socket. It reaches
+//! the member through a [`Gateway`]. A listener that is stopping *drains*: it only completes the
+//! requests in flight.
 
 mod accept;
 mod events;
@@ -433,9 +428,7 @@ impl Server {
             client_socket.connection.tick(now);
             held_bytes += client_socket.connection.held_bytes();
             let has_lingered_enough = client_socket.lingers_until.is_some_and(|until| now >= until);
-            // Skip idle connections, which are usually the vast majority. A socket that *lingers*
-            // has sent its last output, and waits until a deadline for the client to close its
-            // side.
+            // Skip idle connections, which are usually the vast majority.
             if has_lingered_enough
                 || client_socket.connection.wants_service()
                 || self.drain_deadline.is_some()

@@ -1,5 +1,5 @@
-//! The order in which connections start their listings, the reads that may visit many znodes
-//! (docs/design/flow-control.md, "The ZooKeeper port").
+//! The order in which connections start their listings (docs/design/flow-control.md, "The ZooKeeper
+//! port").
 //!
 //! The member's responses for all connections arrive in one queue, and the response to a listing
 //! can take long to build. Only a few listings may therefore be in flight at a time, so that they
@@ -36,9 +36,8 @@ impl Listings {
         if self.waiting.is_empty() {
             return None;
         }
-        // A connection *lags* if it gets so many notifications that its responses wait in the
-        // listener's backlog. Its listings take no places, because they would keep them for as long
-        // as their responses wait there.
+        // The listings of a lagging connection take no places, because they would keep them for as
+        // long as their responses wait in the backlog.
         let in_flight = |id: &u64| match find(*id) {
             Some(connection) if !connection.lags() => connection.listings_in_flight(),
             _ => 0,

@@ -1,9 +1,7 @@
 //! Access to a listener's readiness and metrics from other threads.
 //!
 //! `quorate serve` answers HTTP probes and metrics requests with a [`Monitor`]. A *scrape* is one
-//! request for the metrics, which are the text of ZooKeeper's command `mntr`. A listener is
-//! *established* once it has created `/zookeeper/config`, and holds back its clients' requests
-//! until then.
+//! request for the metrics, which are the text of the four-letter word `mntr`.
 
 use std::{
     sync::{

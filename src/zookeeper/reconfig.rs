@@ -1,16 +1,10 @@
-//! Membership changes through ZooKeeper's `reconfig`.
+//! Membership changes through ZooKeeper's `reconfig`, in the steps that the documentation of the
+//! parent module lists under "Membership". A failure does not roll back the earlier steps.
 //!
-//! Members change one at a time, so a `reconfig` of several is not atomic. New members are first
-//! added as learners. Their addresses are then published in `/zookeeper/config` so that peers can
-//! reach them, and they are promoted once they have caught up. Leaving members are removed last. A
-//! failure does not roll back the earlier steps.
+//! ZooKeeper's *observer* is a learner here. Clients name a server by its number, which is the
+//! member id modulo `Status::id_modulus`, or the id itself if there is no modulus.
 //!
-//! ZooKeeper's *observer* is a learner here. Clients name a *server* by its number, which stays the
-//! same, while the server takes a new member id whenever it loses its store. The number is the id
-//! modulo `Status::id_modulus`, or the id itself if there is no modulus.
-//!
-//! A server is written as `ID=HOST:PORT:ELECTION_PORT[:ROLE][;CLIENT_ADDRESS]`. In this file,
-//! `Err(None)` means that the outcome of the change is unknown.
+//! In this file, `Err(None)` means that the outcome of the change is unknown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

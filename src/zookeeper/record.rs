@@ -1,6 +1,5 @@
 //! The records of ZooKeeper 3.9's client protocol (`zookeeper.jute`).
 //!
-//! An *xid* is the number of a request, and a *multi* is a request that has a list of operations.
 //! Strings and buffers borrow from the packet. Paths and ACLs are not validated here.
 //!
 //! The first group of records and the two of the handshake can hold passwords, so their `Debug` is

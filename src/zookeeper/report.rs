@@ -1,4 +1,4 @@
-//! Responses to four-letter words, ZooKeeper's commands for monitoring.
+//! Responses to four-letter words.
 //!
 //! Tools parse these responses, so names and formats are ZooKeeper's. A value that has no
 //! counterpart here is a constant.

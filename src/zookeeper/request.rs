@@ -1,7 +1,7 @@
 //! Encoding and decoding of requests.
 //!
-//! A packet starts with its *xid*, the number by which the client matches the response, and an
-//! operation code. A *multi* is a request that contains further requests, its *parts*.
+//! A packet starts with its xid and an operation code. A *multi* is a request that contains further
+//! requests, its *parts*.
 
 use crate::{
     config::TXN_OPS_MAX,

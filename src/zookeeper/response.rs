@@ -1,7 +1,6 @@
 //! Encoding and decoding of responses.
 //!
-//! A *multi* is a request that contains further requests, its *parts*. In its response, each part
-//! has a header, and a further header ends the list.
+//! In the response to a multi, each part has a header, and a further header ends the list.
 
 use crate::zookeeper::{
     code::{ErrorCode, OpCode},

@@ -1,8 +1,5 @@
 //! The format of `/zookeeper/config`: one line per member, followed by a version.
 //!
-//! A server has a fixed *number*, ZooKeeper's `myid`, but takes a new member id whenever it loses
-//! its store. All its ids are equal to that number modulo a large constant.
-//!
 //! The znode names each member by its id, from which the servers learn whom to dial. ZooKeeper's
 //! clients get the numbers instead, because some read each into 32 bits.
 

@@ -1,7 +1,4 @@
 //! The parts of a listener that concern the membership, for simulated servers.
-//!
-//! The znode `/zookeeper/config` lists the members and their addresses, and a `reconfig` is
-//! ZooKeeper's request to change the membership.
 
 use std::{collections::BTreeMap, task::Waker, time::Duration};
 

@@ -1,11 +1,8 @@
 //! A connection's queue of pending requests, and their translation into transactions and reads.
 //!
 //! Responses must be sent in the order of the requests, so each request takes a *slot* in the
-//! queue. A *view* is an immutable copy of the tree, from which the connection itself answers the
-//! reads that the member has no operation for. A *part* is one request within a `multi`, and
-//! becomes up to two *steps* of the transaction. A transaction is marked `for_zookeeper`, which
-//! gives it ZooKeeper's 32-bit versions and sequence numbers. A `sync` is a client's request that
-//! the member catch up with the leader.
+//! queue. The connection itself answers, from a view, the reads that the member has no operation
+//! for. Each part of a multi becomes up to two steps of the transaction.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Batched status queries for four-letter words, ZooKeeper's commands for monitoring.
+//! Batched status queries for four-letter words.
 //!
 //! At most one query is in flight, regardless of the number of clients. Words that arrive in the
 //! meantime share the next query.

@@ -1,8 +1,9 @@
 //! Creation of the `/zookeeper` znodes, and maintenance of `/zookeeper/config`.
 //!
 //! The *system znodes* are `/zookeeper` and its children `quota` and `config`. The last, the
-//! *configuration*, lists the members and their addresses. Every listener maintains it, with two
-//! activities that run side by side:
+//! *configuration*, lists the members and their addresses. A listener holds its clients' requests
+//! back until these znodes are complete, and is then *established*. Every listener maintains the
+//! configuration, with two activities that run side by side:
 //!
 //! - `Step` creates the znodes, and then rewrites the configuration whenever it is outdated.
 //! - `refresh_config` keeps a local copy, from which the application learns whom to dial.

@@ -8,7 +8,7 @@ use crate::zookeeper::{code::OpCode, record::RequestHeader};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// The number of packets received. A four-letter word, a command for monitoring, counts as one.
+    /// The number of packets received. A four-letter word counts as one.
     pub received: u64,
     /// The number of bytes received.
     pub received_bytes: u64,

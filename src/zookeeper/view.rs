@@ -1,9 +1,7 @@
 //! Reads that are served from a view: children, ACLs, `multiRead` and the restoration of watches.
 //!
-//! A view is an immutable copy of the tree, which the member takes when it serves the request, so
-//! the view has the state between the responses before and after that request. A view checks ACLs
-//! for the identities that it was taken for. A `Numbering` maps member ids to the server numbers
-//! that clients see in `/zookeeper/config`.
+//! The member takes the view when it serves the request, so the view has the state between the
+//! responses before and after that request.
 
 use bytes::Bytes;
 

@@ -5,9 +5,8 @@
 //! znodes of a subtree, but not `NodeChildrenChanged`. A connection gets each event once, even if
 //! several of its watches match.
 //!
-//! A connection that gets very many notifications [lags](super::backlog): its changes wait in a
-//! queue, the *backlog*. Its watches are in a separate [`Lane`], and are triggered when a change
-//! leaves that queue.
+//! The watches of a connection that [lags](super::backlog) are in a separate [`Lane`], and are
+//! triggered when a change leaves the backlog.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,15 +1,7 @@
-//! The `drain` and `undrain` commands.
+//! The `drain` and `undrain` commands (docs/design/operating.md, "The authority for a drain").
 //!
 //! A drained instance gives up its leaderships, schedules and partitions, which are the jobs that
-//! *can move*. A drain is stored as a znode, its *marker*, which names the instance. The place of
-//! the marker gives its *scope*. A marker below `/quorate/drained` covers the jobs that are open to
-//! all clients, and any other covers the subtree of its parent (docs/design/operating.md, "The
-//! authority for a drain"). A *claim* is the znode with which an instance holds or waits for a job.
-//! The *report* of a session is a znode with the name of its instance.
-//!
-//! A *survey* is one reading of all jobs in a subtree, with their claims, the reports and the
-//! markers. `Survey::hidden` counts the znodes that ACLs hide from it. `Survey::settled` first
-//! gives new sessions the time to write their reports. `Placement` chooses the scopes.
+//! *can move*.
 
 mod placement;
 

@@ -1,9 +1,5 @@
-//! The choice and the creation of a drain's *markers*, the znodes that tell instances with one name
-//! to give up jobs (docs/design/operating.md, "The authority for a drain").
-//!
-//! The place of a marker gives its *scope*: the subtree of its parent or, below `/quorate/drained`,
-//! the jobs that are open to all clients ([`DrainScope::Open`]). An instance obeys a marker only if
-//! everyone who could have created it may also change the job.
+//! The choice and the creation of a drain's markers (docs/design/operating.md, "The authority for a
+//! drain").
 //!
 //! Each job gets the widest scope that its instances obey and in which the caller may create a
 //! znode, so that the drain also covers jobs that start later. Only the cluster knows what the

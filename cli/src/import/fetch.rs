@@ -1,9 +1,5 @@
 //! Reads the tree of a running server into memory, so that `offline.rs` can write it to a new
 //! store. An import with `--to` copies into a running cluster instead, and does not use this file.
-//!
-//! The `Tally` counts the znodes with each outcome for the summary. `Tally::abandon` reports a
-//! znode that is left out with its descendants, which fails the import unless the user accepts that
-//! loss.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -1,8 +1,4 @@
 //! Selects the znodes of a tree for a new store, and reports those that cannot be copied.
-//!
-//! `Policy` has the user's rules, such as `--skip` and `--map-acl`, and `Tally` has the counts for
-//! the summary. `contains(top, path)` tests whether `path` is in the subtree at `top`.
-//! `SYSTEM_ROOT` is `/zookeeper`, which each cluster maintains itself.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,6 +1,4 @@
 //! Jobs as JSON. Ids and tokens are strings, because many parsers round large numbers.
-//!
-//! A `Survey` is one reading of all jobs. Its `instances` name the owner of each claim.
 
 use quorate::service::{
     ScheduleEntry,

@@ -1,7 +1,4 @@
-//! The `jobs` command, which shows what runs where.
-//!
-//! It prints a [`Survey`], which is one reading of all jobs in a subtree. `Survey::hidden` counts
-//! the znodes whose subtrees an ACL keeps it from reading.
+//! The `jobs` command, which prints a [`Survey`] to show what runs where.
 
 pub(crate) mod json;
 mod terminal;

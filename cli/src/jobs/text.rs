@@ -1,11 +1,7 @@
-//! Jobs as tables. A *claim* is the znode of a holder, a waiter or a member of a *group*, the
-//! instances that share a set of partitions.
+//! Jobs as tables. A *group* is the instances that share a set of partitions.
 //!
 //! A terminal gets the jobs with problems first, and a coloured row for each problem. A pipe gets
 //! them in the order of their paths. The page of `quorate ui` reuses the cells.
-//!
-//! A `Survey` is one reading of all jobs. Its `instances` name the owner of each claim. The number
-//! passed to `format::text` is the length at which a text is cut, for readability only.
 
 use anstyle::{AnsiColor, Style};
 use quorate::service::{

@@ -7,9 +7,8 @@
 //! seen that change. The configuration may list servers that have yet to join, as after a restore.
 //! The addresses in a line are the operator's, and are never changed.
 //!
-//! In ZooKeeper's words, a *participant* is a voter, an *observer* is a learner, and
-//! `dynamicConfigFile` has a line `server.N` for each. A server keeps its *number* N for life, but
-//! takes a new member id after the loss of its store, so it can briefly have two ids.
+//! `dynamicConfigFile` has a line `server.N` for each participant (voter) and observer (learner). A
+//! server that has lost its store can briefly have two member ids.
 
 use std::{
     collections::BTreeMap,

@@ -1,13 +1,9 @@
 //! Turns the znodes of a scan into jobs, with the reads that confirm each kind.
 //!
-//! A *claim* is the znode of a holder, a waiter or a group's member. A [`Part`] is a child of a
-//! recipe's znode with a fixed name, such as `owners`. A recipe with parts keeps its claims below
-//! them, and names its kind in the data of its own znode. Locks and elections have no such data,
-//! and are recognized by the names of their claims. Curator and kazoo are ZooKeeper's libraries for
-//! Java and Python, whose recipes are recognized too.
-//!
-//! The `Index` has what the scan has found: the possible claims by their parent, the `candidates`
-//! whose data may name a recipe, and the paths of the jobs that have recently `failed`.
+//! A [`Part`] is a child of a recipe's znode with a fixed name, such as `owners`. A recipe with
+//! parts keeps its claims below them, and names its kind in the data of its own znode. Locks and
+//! elections have no such data, and are recognized by the names of their claims. The recipes of
+//! Curator and kazoo are recognized too.
 
 use std::str;
 

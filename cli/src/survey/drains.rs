@@ -1,10 +1,5 @@
-//! The drain *markers*, and the jobs for which they count. A marker is a znode that tells the
-//! instances with one name to give up jobs. An instance publishes its name in its
-//! session's *report*.
-//!
-//! A marker's place gives its *scope*: the subtree of its parent or, below `/quorate/drained`, the
-//! jobs that are open to all clients. It has *authority* over a job only if everyone who could have
-//! created it may also change that job (docs/design/operating.md, "The authority for a drain").
+//! The markers of drains, and the jobs for which they count (docs/design/operating.md, "The
+//! authority for a drain").
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! The recent failures of leaders and partitions (docs/design/operating.md, "The last failure").
 //!
 //! A failure leaves up to two traces. The instance writes a znode with a TTL, which has the error.
-//! It also adds a line to its session's *report*, the znode in which it describes itself. That line
-//! omits the error, and identifies the job only by the checksum of its path.
+//! It also adds a line to its session's report. That line omits the error, and identifies the job
+//! only by the checksum of its path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

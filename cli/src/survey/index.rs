@@ -1,9 +1,7 @@
 //! The znodes of a scan that may belong to recipes, selected by their names and stats alone.
 //!
-//! A *claim* is the znode of a holder, a waiter or an instance that shares in a set of partitions.
 //! A scan has the size of each znode's data, but not the data, so `assemble.rs` confirms the
-//! `candidates` with reads. kazoo is ZooKeeper's library for Python, whose semaphores have a layout
-//! of their own.
+//! `candidates` with reads. The semaphores of kazoo have a layout of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +13,8 @@ use quorate::{
 
 use super::{Claim, failures::FailureZnode};
 
+/// What a scan has found: the possible claims by their parent, and the other znodes that may belong
+/// to jobs.
 pub(super) struct Index {
     /// The possible claims, by their parent.
     pub(super) claims: BTreeMap<Path, Vec<Claim>>,

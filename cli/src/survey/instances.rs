@@ -1,8 +1,7 @@
 //! The names of the processes that own sessions.
 //!
-//! A service describes itself and its claims in a znode, its session's *report*
-//! (docs/design/operating.md, "The report of a session"). Other owners, such as ZooKeeper clients,
-//! are known only by their connections.
+//! A service names itself in its session's report (docs/design/operating.md, "The report of a
+//! session"). Other owners, such as ZooKeeper clients, are known only by their connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +17,7 @@ use quorate::{
 use super::{Claim, index};
 use crate::{failure::Failure, fleet::Loads, format};
 
+/// The reports of the sessions, and the other evidence of who owns each.
 #[derive(Default)]
 pub(crate) struct Instances {
     /// Each report, with the time at which it was written.

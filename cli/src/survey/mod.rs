@@ -1,10 +1,8 @@
-//! A *survey* is one reading of the state of all jobs, as the tree shows it
-//! (docs/design/operating.md, "Discovery").
+//! Surveys, which find all jobs and their state in the tree (docs/design/operating.md,
+//! "Discovery").
 //!
 //! A scan fills an `Index` with the znodes that may belong to jobs, and `assemble` confirms them.
-//! The *reports* in which sessions describe themselves then name the owner of each *claim*, which
-//! is the znode of a holder or a waiter. A *marker* is a znode with which `quorate drain` tells an
-//! instance to give up jobs. kazoo is ZooKeeper's library for Python.
+//! The reports of the sessions then name the owner of each claim.
 
 mod assemble;
 mod drains;
@@ -32,6 +30,8 @@ pub(crate) use self::{
 };
 use crate::{failure::Failure, fleet::Fleet, format};
 
+/// One reading of the state of all jobs in a subtree, with their claims, the reports and the
+/// markers of drains.
 pub(crate) struct Survey {
     /// The time at which it was taken, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,

@@ -1,5 +1,4 @@
-//! The conditions of a job that need an operator. A *report* is the znode in which a session
-//! publishes the name of its instance.
+//! The *problems* of a job: its conditions that need an operator.
 
 use std::time::Duration;
 

@@ -1,8 +1,5 @@
 //! The problems of jobs in Prometheus's format. They are read from the cluster, so they are
 //! reported even if every instance of the application is dead.
-//!
-//! A *survey* is one reading of all jobs, with their claims, their problems and the names of their
-//! instances. `Latest` has the last one that succeeded.
 
 use std::{fmt::Write as _, io, net::SocketAddr, sync::Arc};
 

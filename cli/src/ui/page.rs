@@ -1,7 +1,4 @@
 //! The frame of each page, and its address.
-//!
-//! A *survey* is one reading of all jobs, with their claims, their problems and the names of their
-//! instances. `Latest` has the last one that succeeded, and the error of a later one.
 
 use maud::{DOCTYPE, Markup, html};
 

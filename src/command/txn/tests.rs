@@ -1,7 +1,4 @@
 //! Tests of the conversions between transactions and their protobuf messages in the log.
-//!
-//! A *step* is an operation together with its null flag. *Null data* is ZooKeeper's absent data,
-//! which differs from empty data.
 
 use super::*;
 use crate::op::{Acl, Quota};

@@ -1,14 +1,7 @@
 //! Conversions between the state's types and snapshot items.
 //!
-//! Each value has exactly one encoding: the decoder re-encodes every item and compares the bytes.
-//! The fields and their numeric codes are described in proto/quorate.proto. Neither an id nor a
-//! *fingerprint* (the hash of a transaction that is kept with its reply) can be 0, so 0 stands for
-//! `None`.
-//!
-//! In the protobuf message of a znode, `since_us` is the start of its TTL or grace period, and
-//! `next_sequence` the number of its next sequential child. A znode's `listing` has that number,
-//! its pzxid and its cversion. The *opener* of a session is the member and boot on which it was
-//! opened.
+//! Each value has exactly one encoding. The fields and their numeric codes are described in
+//! proto/quorate.proto. Neither an id nor a fingerprint can be 0, so 0 stands for `None`.
 
 mod page;
 mod reply;
@@ -220,8 +213,7 @@ pub(crate) fn stat_from_proto(proto: &proto::StatRecord) -> Option<Stat> {
             0 => None,
             owner => Some(LeaseId::new(owner)?),
         },
-        // Only a TTL znode has a TTL. Only a container can be transient, which means that it is
-        // removed together with its last child.
+        // Only a TTL znode has a TTL. Only a container can be transient.
         lifetime: match (proto.lifetime, proto.ttl_ms, proto.transient) {
             (0, 0, false) => Lifetime::Unlimited,
             (1, 0, _) => Lifetime::Container,

@@ -1,11 +1,10 @@
 //! Validates a snapshot's items in order, and builds the state from them.
 //!
 //! The input is untrusted: order, parents, counts, owners and limits are all checked. The state may
-//! be older than its current limits, so it is checked against `widest`, the most permissive value
-//! that each limit has had.
+//! be older than its current limits, so it is checked against `Frozen::widest`.
 //!
 //! Each `take` method returns the item that the encoder would write for the decoded value. The
-//! caller compares that *canonical* item with the input, which rejects any other encoding.
+//! caller compares that canonical item with the input, which rejects any other encoding.
 
 use std::{num::NonZeroU64, sync::Arc};
 
@@ -323,7 +322,7 @@ impl SnapshotBody {
             reply.zxid >= session.opened && reply.zxid <= self.state.zxid,
             "the reply's zxid is not valid",
         )?;
-        // A fingerprint is a hash of the transaction. 0 stands for none.
+        // 0 stands for no fingerprint.
         let fingerprint = NonZeroU64::new(item.fingerprint).map(Fingerprint);
         check(
             fingerprint.is_none() || self.state.release >= Release::V0_8,
@@ -442,8 +441,8 @@ impl SnapshotBody {
         )?;
         check(
             // `since_us` is the start of a TTL, or of an empty container's grace period. Neither an
-            // ephemeral znode nor the root can have one. A *transient* container, which is removed
-            // together with its last child, exists only under the rules of 0.8 or later.
+            // ephemeral znode nor the root can have one. A transient container exists only under
+            // the rules of 0.8 or later.
             item.since_us <= state.clock_us
                 && (!stat.is_transient || state.release >= Release::V0_8)
                 && (item.since_us == 0 || stat.lifetime != Lifetime::Unlimited)

@@ -5,10 +5,6 @@
 //! thus has the state after the change, and an item stores only the state before it. Redundant
 //! fields, such as the stat of an existing znode, are verified when the item is re-encoded and
 //! compared.
-//!
-//! A `Listing` is the metadata of a znode's children, and `Special` has the attributes that few
-//! znodes use. Among those are `aversion`, the number of changes of the ACL, and `since_us`, the
-//! start of a TTL or a grace period. *Null* data is a ZooKeeper client's absence of data.
 
 use std::sync::Arc;
 

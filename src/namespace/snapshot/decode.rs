@@ -1,9 +1,8 @@
 //! Snapshot decoding from untrusted bytes.
 //!
 //! This module checks lengths, checksums and that the encoding is canonical; [`SnapshotBody`]
-//! validates the content of the items. An encoding is *canonical* if the encoder would write the
-//! same bytes. Apart from the decoded state, the decoder buffers at most one item and one chunk
-//! of input.
+//! validates the content of the items. Apart from the decoded state, the decoder buffers at most
+//! one item and one chunk of input.
 
 use std::fmt;
 

@@ -108,7 +108,6 @@ impl Encoder {
             }
             Next::Reply(id, seq) => {
                 let session = state.sessions.get(*id);
-                // The fingerprint is a hash of the transaction, by which a retry is recognized.
                 match session.and_then(|session| session.cached(*seq)) {
                     Some((reply, fingerprint)) => {
                         put(out, Kind::Reply(cached_to_proto(*id, *seq, reply, fingerprint)));

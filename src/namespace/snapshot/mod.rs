@@ -1,10 +1,7 @@
-//! The snapshot format, with an incremental encoder and decoder.
+//! The snapshot format, with an incremental encoder and decoder (docs/design/tree.md, "The state as
+//! bytes").
 //!
-//! A snapshot is a sequence of length-delimited `SnapshotRecord`s: the head; the sessions in
-//! ascending order, each with its leases and cached replies; the znodes, depth-first with children
-//! in byte order; the history, newest first; and an end item with counts. The encoding is
-//! canonical: a state has exactly one encoding, and the decoder rejects any other. The code that
-//! stores or sends the bytes is responsible for checksumming them.
+//! The code that stores or sends the bytes is responsible for checksumming them.
 
 #[cfg(feature = "zookeeper")]
 mod assemble;

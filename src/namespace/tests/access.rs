@@ -1,13 +1,6 @@
 //! Tests of ACLs and quotas for every operation and principal, alone and in a transaction.
 //!
-//! `Fixture::plain` acts as an anonymous client, and `plain_as` with the given identities. In the
-//! table-driven tests, an operation concerns `/p/n`, whose parent is `/p`.
-//!
-//! `Fixture::txn` runs in a session, under the sequence number `Seq`. `open(secret(n),
-//! SHORTEST_TTL)` opens one. `set` and `delete` end with the expected version, if any.
-//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
-//! `check_indexes` verifies its derived data. Zxids start at 1, and each transaction that changes
-//! something takes the next.
+//! In the table-driven tests, an operation concerns `/p/n`, whose parent is `/p`.
 
 use super::*;
 use crate::op::{

@@ -1,15 +1,6 @@
-//! Tests of the initial state of a cluster with an anchor.
+//! Tests of the initial state of a cluster with an anchor (docs/design/anchor.md).
 //!
-//! An *anchor* is an external record that names the one cluster that may serve. The *founding* of
-//! such a cluster (`into_anchored`) starts from an empty tree or from the state of a *survivor*, a
-//! member of the previous cluster. The new cluster is that cluster's *successor*, and has a
-//! *lineage*, an identity of its history, of its own. See docs/design/anchor.md.
-//!
-//! `into_restored` prepares a survivor's state (`Rescue`) or a backup for a new cluster. The
-//! `ancestry` of a state says how its cluster began. `Fixture::plain` applies a transaction outside
-//! any session, and `open(secret(n), ttl_us)` opens a session. `restored(ns, 64)` takes a state
-//! through a snapshot in chunks of 64 bytes, a size that does not matter here. The zxids of the
-//! foundings are arbitrary.
+//! The zxids of the foundings are arbitrary.
 
 use std::time::Duration;
 

@@ -1,13 +1,8 @@
 //! Tests that the digest covers the whole state and tracks every change (docs/design/divergence.md,
 //! "The digest").
 //!
-//! The *digest* is the hash by which members compare their states. Each change updates it
-//! incrementally, and the decoder of a snapshot computes it from scratch.
-//!
-//! `Fixture::plain` applies a transaction outside any session, and `txn` one in a session.
-//! `Seq::new(n).acked(m)` is the sequence number `n`, and releases the cached replies up to `m`.
-//! `begin_entry(advance_us, wall_ms)` advances the replicated clock and sets the wall clock.
-//! `restored(ns, n)` encodes a state as a snapshot and decodes it. The chunk size `n` is arbitrary.
+//! Each change updates the digest incrementally, and the decoder of a snapshot computes it from
+//! scratch.
 
 use std::time::Duration;
 

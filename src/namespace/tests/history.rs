@@ -1,14 +1,7 @@
 //! Tests of the history: recorded changes, historical reads and size limits.
 //!
-//! The *history* holds the most recent changes, each with the data that it replaced. Its *floor* is
-//! the latest zxid whose changes are gone. After a *large* transaction, one that takes over half of
-//! the history, a member keeps more changes for its watches for some ticks. That extra room is the
-//! *allowance*, and `watch_floor` is the floor with it (see `namespace::overflow`).
-//!
-//! `Fixture::plain` applies a transaction, and each that changes something takes the next zxid,
-//! from 1 on. `set` and `delete` end with the expected version, if any. `restored(ns, n)` takes a
-//! state through a snapshot in chunks of any size `n`. `history_after` reads the history alone, and
-//! `changes_after` includes the allowance.
+//! `history_after` reads the history alone, and `changes_after` includes the changes that
+//! `namespace::overflow` keeps.
 
 use super::*;
 use crate::op::{Acl, Detail, Event, Filter, Grant, Principal, Rights};

@@ -1,16 +1,7 @@
 //! Tests of additional leases: grants, revocation and independent keep-alives.
 //!
-//! Every session has a lease of its own, `id.lease()`, and can be granted *additional* ones with
-//! their own TTLs and ephemeral znodes. By default a TTL is between 2 s and one hour, and a
-//! deadline is one tick later than the TTL alone would make it. The 9 in `due(clock_us, 9)` is a
-//! limit on the results that no test reaches.
-//!
-//! `Fixture::open(secret(n), ttl_us)` opens a session with the epoch 1, and `SHORTEST_TTL` gives it
-//! the minimum. `txn` applies a transaction under that session's sequence number `Seq`, and `plain`
-//! one outside any session. Each opening, and each transaction that changes something, takes the
-//! next zxid, from 1 on. `begin_entry(advance_us, wall_ms)` advances the replicated clock.
-//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
-//! `check_indexes` verifies its derived data.
+//! By default a TTL is between 2 s and one hour, and a deadline is one tick later than the TTL
+//! alone would make it. The 9 in `due(clock_us, 9)` is a limit on the results that no test reaches.
 
 use std::time::Duration;
 

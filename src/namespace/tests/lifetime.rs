@@ -1,15 +1,7 @@
-//! Tests of reaping containers and TTL znodes.
+//! Tests of reaping containers and TTL znodes (docs/design/sessions.md, "Reaping").
 //!
-//! To *reap* is to delete a childless znode whose time is over: a container after its *grace
-//! period*, which starts when it loses its last child, or a TTL znode after its TTL. The leader
-//! proposes a `ReapNode` command for each znode that is *due*, and the state machine checks again
-//! when it applies the command. All times are microseconds of the replicated clock.
-//!
-//! A deadline has a *margin* of one tick (`tick_us`), as that of a lease does. `Fixture::plain`
-//! applies a transaction, and each that changes something takes the next zxid, from 1 on.
-//! `begin_entry(advance_us, wall_ms)` advances the replicated clock and sets the wall clock.
-//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
-//! `check_indexes` verifies its derived data.
+//! All times are microseconds of the replicated clock. A deadline has a margin of one tick
+//! (`tick_us`), as that of a lease does.
 
 use std::time::Duration;
 

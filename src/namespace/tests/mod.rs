@@ -5,10 +5,9 @@
 //! wall clock. Each transaction that changes something takes the next zxid, from 1 on, and so does
 //! the opening of a session.
 //!
-//! The shorthands for operations are in `model::commands`: `create(path, data, mode)`, `put(path,
-//! data)`, `set(path, data, version)` and `delete(path, version)`. In `model::compare`,
-//! `restored(ns, chunk_bytes)` takes a state through a snapshot, and `check_indexes` verifies its
-//! derived data.
+//! The shorthands for operations are in `model::commands`. `model::compare` has `restored`, which
+//! takes a state through a snapshot, and `check_indexes`. The size of the chunks that a test passes
+//! to `restored` is arbitrary, unless the test says otherwise.
 #![cfg_attr(fuzzing, allow(unused, reason = "fuzzers take the model alone"))]
 
 // Fuzzers compile this module without `testkit`, which the modules with `cfg(test)` use.
@@ -107,8 +106,8 @@ impl Fixture {
         Self { ns: Namespace::new(parameters), counter: 0, epoch: 1 }
     }
 
-    /// Opens an anonymous session. Each session needs its own secret, because a known secret
-    /// returns the existing session.
+    /// Opens an anonymous session with the epoch 1. Each session needs its own secret, because a
+    /// known secret returns the existing session.
     fn open(&mut self, secret: SecretHash, ttl_us: u64) -> SessionId {
         self.open_as(secret, ttl_us, Identities::none())
     }

@@ -3,13 +3,7 @@
 //!
 //! Times are microseconds of the replicated clock, which `advance` moves. With the parameters
 //! `quick`, the clock can move far in one step, and a deadline is due exactly at its time, without
-//! a safety margin. `due` returns the containers and TTL znodes whose time is over.
-//! `reap(path, czxid)` applies the leader's command to delete one, and returns whether it did.
-//!
-//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
-//! session with the epoch 1, and `txn` applies a transaction in it, with the sequence number `Seq`.
-//! `restored(ns, n)` takes a state through a snapshot in chunks of any size `n`, and
-//! `check_indexes` verifies the state's derived data.
+//! a safety margin.
 
 use std::time::Duration;
 

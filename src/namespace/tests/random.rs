@@ -1,11 +1,6 @@
 //! Random commands against the naive model, and against other replicas.
 //!
-//! The *model* is a simple second implementation of the state machine. `Random` generates commands
-//! that are mostly valid in its state, and the `tight` limits make them reach every limit often.
-//! `apply_to_both` compares the replies and the events, `compare` the whole state, and
-//! `compare_past` the views of earlier states. `restored(ns, n)` takes a state through a snapshot
-//! in chunks of `n` bytes. `begin_entry(advance_us, wall_ms)` advances the replicated clock and
-//! sets the wall clock. `length::pick(short, full)` selects the length of a run.
+//! The `tight` limits make the commands reach every limit often.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,7 @@
 //! Tests of range deletions and of puts under a lease. The comparison with the reference model in
 //! `model` covers their other cases.
 //!
-//! A put under a lease *moves* a znode that has another owner: it deletes the znode and creates it
-//! again, with a new `czxid`. The clock never advances here, so no session expires, whatever its
-//! TTL.
-//!
-//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
-//! session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence number
-//! `n`, and releases the cached replies up to `m`. `restored(ns, n)` takes a state through a
-//! snapshot in chunks of any size `n`, and `check_indexes` verifies its derived data.
+//! The clock never advances here, so no session expires, whatever its TTL.
 
 use super::*;
 use crate::op::{Acl, Check, ChildRange, Grant, Guard, Principal, Quota, Rights};

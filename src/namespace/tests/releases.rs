@@ -1,11 +1,5 @@
 //! Tests that a rule applies from the release that has introduced it. Members of an earlier release
 //! apply the same log, and must reach the same state.
-//!
-//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), ttl_us)` opens a
-//! session, and `txn` applies a transaction under its sequence number `Seq`. `restored(ns, n)`
-//! takes a state through a snapshot in chunks of `n` bytes, a size that does not matter here. A
-//! *fingerprint* is the hash of a transaction. It is cached with the reply, and tells a retry from
-//! another transaction with the same sequence number.
 
 use super::{tree::created, *};
 use crate::op::{Check, Children, Guard, List, Quota};

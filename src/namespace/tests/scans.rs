@@ -1,15 +1,7 @@
-//! Tests of the bounds on the snapshots that are kept for scans.
+//! Tests of the bounds on the snapshots that are kept for scans (docs/design/watches.md, "Scans").
 //!
-//! A *scan* reads a list in several pages, all from one *snapshot*: a view of the tree that the
-//! member keeps in memory. It keeps at most 1,024, each for 60 s after its last page, within 64 MiB
-//! beyond one copy of the tree. A missing snapshot is rebuilt from the history, so most tests limit
-//! the history to one change: reading "old" then proves that the snapshot was kept.
-//!
-//! A `PageReader` reads one page in *parts*, here of one znode each. If there are too many
-//! snapshots, those of finished scans are dropped first, and then the one whose next page is most
-//! overdue. That page is expected within 2 s of a first page, and within 10 s of a later one.
-//! `Scans::end(zxid)` reports that a scan has stopped before its last page, and `clear` drops all
-//! snapshots.
+//! A missing snapshot is rebuilt from the history, so most tests limit the history to one change:
+//! reading "old" then proves that the snapshot was kept. A page is read in parts of one znode each.
 
 use std::time::Duration;
 

@@ -1,17 +1,8 @@
 //! Sessions: exactly once, keep-alives and the clock (docs/design/sessions.md).
 //!
-//! Each command of a session has a sequence number. The session's *reply window* caches the
-//! replies, so that a retry gets the same one, until the client's *watermark* (`acked`) passes
-//! them. An *attachment* binds the session to a member, and has an *epoch*, which starts at 1. The
-//! default range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum.
-//!
-//! `Fixture::open(secret(n), ttl_us)` opens a session. Its secret identifies it, so the same secret
-//! repeats that opening. `txn` applies a transaction under the sequence number `Seq` and
-//! `fixture.epoch`, and `plain` one outside any session. Each opening, and each transaction that
-//! changes something, takes the next zxid, from 1 on. `origin(n)` is request `n` of the boot 5 of
-//! node 1, from which the fixture's commands come. `begin_entry(advance_us, wall_ms)` advances the
-//! replicated clock and sets the wall clock. A deadline is one tick later than the TTL alone would
-//! make it. The 9 in `due(clock_us, 9)` is a limit on the results that no test reaches.
+//! The default range of TTLs starts at 2 s, so a request for `SECOND` gets that minimum. A deadline
+//! is one tick later than the TTL alone would make it. The 9 in `due(clock_us, 9)` is a limit on
+//! the results that no test reaches.
 
 use super::*;
 use crate::{

@@ -1,21 +1,10 @@
-//! Tests that snapshots are canonical, and that invalid bytes give a typed error.
+//! Tests that snapshots are canonical, and that invalid bytes give a typed error
+//! (docs/design/tree.md, "The state as bytes").
 //!
-//! *Canonical* means that a state has exactly one encoding: whatever decodes must encode to the
-//! same bytes again. A snapshot is a sequence of items, each with a `Kind`. In the tables of
-//! impossible states, a row has a part of the expected error text and an edit that is applied to
-//! every item. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and `change`
-//! restrict an edit to records of their kind. In the edits, 9 and 99 stand for ids, counters and
-//! zxids beyond those of the state.
-//!
-//! The first item is the *head*, which has the counters and the limits. Its `widest` limits are
-//! the most permissive that the cluster has had, and the state is checked against those. The
-//! `history_floor` is the latest zxid whose changes are gone. No counter may reach `COUNTER_MAX`,
-//! which is 2^62.
-//!
-//! `snapshot(ns)` returns the bytes, `restored(ns, n)` decodes them from chunks of `n` bytes, and
-//! `check_indexes` verifies the derived data. `Fixture::plain` applies a transaction outside any
-//! session, and `txn` one in a session that `open` has returned. Session ids and zxids start at 1.
-//! `length::pick(short, full)` returns `short`, unless the tests run at full length.
+//! In the tables of impossible states, a row has a part of the expected error text and an edit that
+//! is applied to every item. The helpers `head`, `session`, `leased`, `reply`, `znode`, `stat` and
+//! `change` restrict an edit to items of their kind. In the edits, 9 and 99 stand for ids, counters
+//! and zxids beyond those of the state, in which session ids and zxids start at 1.
 
 use std::time::Duration;
 

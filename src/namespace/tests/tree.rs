@@ -1,11 +1,4 @@
 //! Tests of ZooKeeper's znode rules, guards, sequence numbers, listing, limits and the history.
-//!
-//! Zxids start at 1, and the opening of a session takes one too. The history's *floor* is the
-//! latest zxid whose changes are gone.
-//!
-//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), SHORTEST_TTL)`
-//! opens a session, and `txn` applies a transaction under its sequence number `Seq`. `set` and
-//! `delete` end with the expected version, if any.
 
 use super::*;
 use crate::op::{Check, Guard, List};

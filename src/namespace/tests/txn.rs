@@ -1,14 +1,4 @@
 //! Tests that transactions are atomic, run in order and have one zxid.
-//!
-//! `Txn::new` has a single operation, and `Txn::all` a list of them. Zxids start at 1, and the
-//! opening of a session takes one too. The results of a transaction may take half of a session's
-//! *reply window* (`window_bytes_max`), in which replies are cached for retries.
-//!
-//! `Fixture::plain` applies a transaction outside any session. `open(secret(n), SHORTEST_TTL)`
-//! opens a session, and `txn` applies a transaction in it. `Seq::new(n).acked(m)` is the sequence
-//! number `n`, and releases the cached replies up to `m`. `set` and `delete` end with the expected
-//! version, if any. `check_indexes` verifies the derived data of a state. In an outcome, `held` is
-//! whether the guards held.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Tests that a traversal visits every znode once, however the child names are split into runs.
 //!
-//! A znode keeps the sorted names of its children in *runs* of at most 960 bytes. That is room for
-//! 192 of the four-digit names below.
+//! A run has at most 960 bytes, which is room for 192 of the four-digit names below.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,7 @@
-//! Tests of behaviour specific to ZooKeeper clients: null data and 32-bit counters.
+//! Tests of behaviour specific to ZooKeeper clients: null data and 32-bit counters
+//! (docs/design/zookeeper.md, "What only these clients tell apart").
 //!
-//! ZooKeeper distinguishes *null* data, which is absent, from empty data. Its versions and sequence
-//! numbers are signed 32-bit numbers that wrap, whereas the tree stores 64 bits.
-//!
-//! `Fixture::plain` applies a transaction, and each that changes something takes the next zxid,
-//! from 1 on. `restored(ns, n)` writes a snapshot, and restores it from chunks of `n` bytes. The
-//! choice of `n` is arbitrary. `tree.change` edits a znode directly, to reach counters that would
-//! take billions of writes.
+//! `tree.change` edits a znode directly, to reach counters that would take billions of writes.
 
 use super::*;
 use crate::op::{Acl, Check, Guard, OpError, Step, TxnBody};

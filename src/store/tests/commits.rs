@@ -1,15 +1,7 @@
 //! Tests of the size of commits, of crashes between them, and of stores with locks.
 //!
-//! A `StoreLog` keeps a member's log as *records* in a key-value `Store`: a header, and one for
-//! each entry and each chunk of a snapshot. A *commit* is one atomic batch of changes to the store.
-//! One write of the node can take several, so the contents after each commit are a state that a
-//! crash can leave.
-//!
-//! The helpers come from the parent module: `entries(indexes, term, bytes_each)` is a write of
-//! entries, `stage(index, chunks)` writes a snapshot, and `install(index, reset_log)` makes it the
-//! current one. `owner` returns the ids of the cluster and the member, and `size` the length of the
-//! record that a change puts. `check` is the public conformance check for a `Store`, and takes a
-//! function that opens it.
+//! One write of the node can take several commits, so the contents after each commit are a state
+//! that a crash can leave.
 
 use std::sync::{Condvar, Mutex};
 

@@ -1,11 +1,6 @@
 //! Tests of the replay, and of the conformance check against broken stores.
 //!
-//! A `StoreLog` keeps a member's log as records in an application's key-value `Store`, and the
-//! *replay* rebuilds the state from them. The *conformance check* is the public test for a `Store`.
-//!
-//! The helpers come from that check: `entries(indexes, term, bytes_each)` is a write of entries,
-//! `stage(index, chunks)` writes a snapshot, and `install(index, reset_log)` makes it the current
-//! one. The *local record* is a member's own unreplicated data.
+//! The helpers `entries`, `stage` and `install` come from that check.
 
 mod commits;
 

@@ -1,8 +1,6 @@
 //! Writes that bypass the page cache (docs/design/storage.md, "Direct I/O").
 //!
-//! Each write covers whole blocks and uses a block-aligned buffer. Like a page writeback, it
-//! repeats the existing bytes at the start of its first block. It pads its last block with zeros.
-//! In a recycled file, those overwrite stale bytes after the end of the log, which is harmless.
+//! Each write covers whole blocks, and uses a block-aligned buffer.
 
 use std::{fs::File, io};
 

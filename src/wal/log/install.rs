@@ -1,16 +1,7 @@
-//! Snapshot installation and log compaction.
+//! Snapshot installation and log compaction (docs/design/storage.md, "Manifest").
 //!
 //! Invariant: renaming the manifest is the commit point for a new snapshot or a new first segment.
 //! The files that they replace are removed only afterwards.
-//!
-//! The log is stored in numbered files, the *segments*, to which each write appends one *batch*
-//! with the next log sequence number (LSN). The *manifest* lists the live segments and snapshots.
-//! Files in `garbage` are removed by a background task, and those in `garbage_after_manifest` only
-//! after the next manifest write.
-//!
-//! A snapshot is written in chunks, is *staged* once its file is complete, and becomes *current*
-//! when the manifest lists it first. A snapshot from the leader also *resets* the log: it replaces
-//! all entries. A *spare* is an unused segment file. See docs/design/storage.md, "Manifest".
 
 use crate::{
     node::{SnapshotWrite, Write},
@@ -120,8 +111,7 @@ impl Wal {
         let last_index = self.last_index;
         if reset_log {
             // The new log starts in a segment of its own, so that all earlier ones can be dropped.
-            // Its first batch has no entries, and carries over Raft's hard state and the member's
-            // unreplicated local record.
+            // Its first batch has no entries, and carries over the hard state and the local record.
             let body = segment::body_bytes(&Write::default(), &self.carried);
             let header_sectors = 1;
             let sectors = header_sectors + sectors_for(BATCH_HEADER_BYTES + body);
@@ -180,8 +170,8 @@ impl Wal {
             Err(error) if error.is_passing() => {
                 // Space, descriptors or memory are lacking. Roll back, and mark the snapshot as
                 // unverified, because its next verification calls this function again.
-                // `chores_paused` delays that verification until the next scrub (a search for bit
-                // rot), or until a file has been removed.
+                // `chores_paused` delays that verification until the next scrub, or until a file
+                // has been removed.
                 self.manifest = before;
                 self.garbage_after_manifest.truncate(garbage_before);
                 self.is_snapshot_verified = false;

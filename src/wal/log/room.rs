@@ -4,11 +4,6 @@
 //! can be retried as if it had never been attempted. The exception is a failed sync of a snapshot
 //! that is being written: that snapshot can only be skipped, and a retry of it fails with an I/O
 //! error.
-//!
-//! Such a lack is a *transient* error (`is_passing`). A *segment* is a file of the log, and a
-//! *spare* is a preallocated one. The *manifest* lists the live segments and snapshots, and is
-//! rewritten for each new segment. A *chore* is a background task, such as the creation of a spare.
-//! The *local record* is the member's own unreplicated data.
 
 use crate::{
     node::{SnapshotWrite, Write},

@@ -1,14 +1,7 @@
 //! Tests of the scheduling of chores: scrubs, reading back a new snapshot, and preparing spares.
 //!
-//! A *chore*, or task, is background work. A *scrub* reads full segments and snapshots back to find
-//! bit rot. A *segment* is a file of the log, and a *spare* is a file that is ready to become one.
-//! A log is *poisoned* after an error that leaves the disk in doubt. The test takes each chore from
-//! the log, runs it and reports it with `chore_done`, so it can put writes between those steps.
-//!
-//! `open_small` uses segments that hold 15 small writes. `entries(indexes, term)` is a write of
-//! entries. `staged(index, term, data)` writes a snapshot, and `installed` also makes it the
-//! current one. `fs.arm` replaces the faults of the disk in memory, and `NoSpace(1)` fails all
-//! writes.
+//! The test takes each chore from the log, runs it and reports it with `chore_done`, so it can put
+//! writes between those steps.
 
 use super::*;
 use crate::wal::{Fault, recover::segment_name};

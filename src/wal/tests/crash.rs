@@ -1,14 +1,8 @@
 //! Tests that acknowledged writes survive a power failure at every disk operation.
 //!
-//! Each test runs a random `script(seed, count)` of writes until a fault, and then requires the
-//! reopened log to hold one of the states that the `Model` allows. `through` returns the states
-//! that a crash during a write may leave, of which the last has the whole write. The lower bounds
-//! on the number of operations only check that a script is long enough to prove something.
-//!
-//! `MemoryFs` is a disk in memory. `arm` replaces its faults, whose number selects the operation
-//! that is hit, counted from 1. `crash` loses unsynced data as `Keep` says, and `fork` copies the
-//! disk. A *chore* is the log's background work. `draw(state, end)` returns a random number below
-//! `end`. The storage rules are in docs/design/storage.md, "Rules".
+//! Each test runs a random `script` of writes until a fault, and then requires the reopened log to
+//! hold one of the states that the `Model` allows. The lower bounds on the number of operations
+//! only check that a script is long enough to prove something.
 
 use testkit::length;
 

@@ -1,19 +1,9 @@
 //! Tests that flipped bits, truncated files and arbitrary bytes give a typed error or a safe prefix
-//! of the log.
+//! of the log (docs/design/storage.md, "Rules").
 //!
-//! A *batch* is what one write appends to a *segment*, a file of the log. It takes whole sectors of
-//! 512 bytes. A batch is *torn* if a crash has left one of its sectors unwritten. It was never
-//! acknowledged, and is dropped silently. A last batch that is damaged in any other way may have
-//! been acknowledged: it is *cut*, and `tail_cut` reports that until the node has *noted* it by
-//! writing its local record, the member's own unreplicated data. Damage to anything else is an
-//! error. The *manifest* lists the live segments and snapshots.
-//!
-//! `entries(indexes, term)` is a write of entries, and `HardState::new` takes the term, the vote
-//! and the commit index. `staged(index, term, data)` writes a snapshot, and `installed` also makes
-//! it the current one. The last state of `Model::through` is the one after a write. `MemoryFs` is a
-//! disk in memory, which `fork` copies. The number in a `Fault` selects the operation that is hit,
-//! counted from 1. `draw(state, end)` returns a random number below `end`. The storage rules are in
-//! docs/design/storage.md, "Rules".
+//! A torn last batch is dropped silently. Any other damage to the last batch is an ambiguous
+//! truncation, which `tail_cut` reports until the node has written its local record. Damage to
+//! anything else is an error.
 
 use testkit::length;
 

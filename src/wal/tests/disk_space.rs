@@ -1,22 +1,7 @@
 //! Tests that a temporary lack of space or file descriptors neither stops the log nor loses data.
 //!
-//! Such an error is transient (`is_passing`), and the caller retries the same write. The log leaves
-//! 1 MiB of the disk free for others. On a disk with a capacity it also keeps `MANIFEST.tmp`,
-//! the *reserved manifest*, so that it can replace the manifest, its list of live files, when the
-//! disk is full. A capacity of 1 GiB is never reached, and only turns that on. `skip_snapshot`
-//! abandons the snapshot of a failed write, unless the rest of the write depends on it.
-//!
-//! A *segment* is a file of the log, and a *spare* is a file that is ready to become one. With
-//! `open_small`, a segment holds 15 small writes, or *batches*. A *chore* is background work.
-//! `scrub` returns a chore that reads files back. If a chore has failed for lack of a resource,
-//! `scrub` returns that one instead. `entries(indexes, term)` is a write of entries. `staged(index,
-//! term, data)` writes a snapshot, and `installed` also makes it the current one.
-//!
-//! `MemoryFs::arm` replaces the faults of the disk. `NoSpace(n)` and `NoDescriptors(n)` fail the
-//! nth write or open, and all later ones. After `record`, `recorded` returns a copy of the disk
-//! (a *moment*) from after each change. `script(seed, count)` returns random writes, and
-//! `Model::through` the states that a crash during one may leave. `check` requires a disk to hold
-//! one of those.
+//! The log reserves space for its manifest only on a disk with a capacity. A capacity of 1 GiB is
+//! never reached, and only turns that on.
 
 use testkit::length;
 

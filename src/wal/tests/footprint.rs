@@ -1,11 +1,4 @@
 //! Tests of the space that a log takes on disk, and in memory while it is opened.
-//!
-//! A log that is opened with `stream_entries` loads only its end. The committed entries before that
-//! are its *backlog*, which the node reads from the segments in pieces.
-//!
-//! A *segment* is a file of the log. `entries(indexes, term)` is a write of entries, and
-//! `installed` one that writes a snapshot and makes it the current one. `run_chores` runs the log's
-//! background work, such as the removal of obsolete files.
 
 use super::*;
 

@@ -1,20 +1,7 @@
 //! Tests of the log's guarantees, and the helpers that they share.
 //!
-//! "Storage rule S1" and the like refer to docs/design/storage.md, "Rules". The tests use these
-//! words:
-//!
-//! - A *batch* is what one write appends and syncs. It takes whole sectors of 512 bytes.
-//! - A *segment* is a file of batches, and a *spare* is a file that is ready to become one.
-//! - The *manifest* lists the live segments and snapshots.
-//! - A snapshot is *staged* when its file is complete, and *installed* when the manifest lists it.
-//! - A *chore* is background work. A *scrub* is a chore that reads files back to find bit rot.
-//! - The *local record* is a member's own unreplicated data.
-//! - A log is *poisoned* after an error that leaves the disk in doubt. It refuses all writes.
-//!
-//! `MemoryFs` is a disk in memory. `arm` sets its faults: `FailSync(n)`, for example, fails the
-//! `n`th sync after that call, counted from 1. `crash` loses unsynced data as `Keep` says, `fork`
-//! copies the disk, and after `record`, `recorded` returns a copy (a *moment*) from after each
-//! change.
+//! "Storage rule S1" and the like refer to docs/design/storage.md, "Rules". Most tests run on a
+//! `MemoryFs`. A *moment* is one of the copies of that disk that `MemoryFs::recorded` returns.
 
 mod chores;
 mod crash;

@@ -1,12 +1,7 @@
 //! A model of the log's contents, and a script of writes that a node could make.
 //!
-//! A write has two parts: the steps of a snapshot, and then a *batch* with the entries, the hard
-//! state and the *local record*, a member's own unreplicated data. A crash can fall between any two
-//! steps, but keeps a batch whole or not at all.
-//!
-//! `entries(indexes, term)` is a write of entries, and `staged(index, term, data)` the steps that
-//! write a snapshot without installing it. `HardState::new` takes the term, the vote (a member's
-//! id, or 0 for none) and the commit index.
+//! A write has two parts: the steps of a snapshot, and then a batch. A crash can fall between any
+//! two steps, but keeps a batch whole or not at all.
 
 use bytes::Bytes;
 

@@ -1,18 +1,8 @@
-//! The checks of `open` on files whose checksums are valid, and what it does with leftover files.
+//! The checks of `open` on files whose checksums are valid, and what it does with leftover files
+//! (docs/design/storage.md, "Opening").
 //!
-//! A *batch* is what one write appends to a *segment*, a file of the log. A *spare* is a file that
-//! is ready to become a segment, and the *manifest* lists the live segments and snapshots. Batches
-//! are numbered from 1 by their log sequence number (LSN). In these stores, the segment's header
-//! and each batch take one sector, so the second batch starts at byte 1024. The *watermark* records
-//! the last synced batch in the lock file. An *ambiguous truncation* (`tail_cut`) removes a damaged
-//! last batch that may have been acknowledged. It is reported until the node has *noted* it by
-//! writing its local record.
-//!
-//! `entries(indexes, term)` is a write of entries. `staged(index, term, data)` writes a snapshot,
-//! and `installed` also makes it the current one. `MemoryFs` is a disk in memory, which `fork`
-//! copies. After `record`, `recorded` returns a copy (a *moment*) from after each change. The
-//! number in a `Fault` selects the operation that is hit, counted from 1. The storage rules are in
-//! docs/design/storage.md, "Rules".
+//! In these stores, the segment's header and each batch take one sector, so the second batch starts
+//! at byte 1024.
 
 use std::path::PathBuf;
 

@@ -1,17 +1,6 @@
 //! Tests of the storage rules (docs/design/storage.md, "Rules").
 //!
-//! A *segment* is a file of the log, a *spare* is a file that is ready to become one, and
-//! the *manifest* lists the live files. A *chore* is background work. A *scrub* is a chore that
-//! looks for *rot*, a bit that has changed on the disk, in the files *at rest*: full segments and
-//! snapshots. Each scrub reads at most 4 MiB, so a loop of 20 covers them all. A log is *poisoned*
-//! after an error that leaves the disk in doubt.
-//!
-//! With `open_small`, a segment holds 15 small writes, or *batches*. `entries(indexes, term)` is a
-//! write of entries, and `HardState::new` takes the term, the vote and the commit index.
-//! `staged(index, term, data)` writes a snapshot, and `installed` also makes it the current one,
-//! with the entries `Kept` or `Reset` (discarded). `local` is the member's local record, which is
-//! opaque to the log. `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and
-//! `arm` replaces its faults, whose number selects the operation that is hit, counted from 1.
+//! Each scrub reads at most 4 MiB, so a loop of 20 covers all files of these tests.
 
 use std::sync::Arc;
 

@@ -1,13 +1,7 @@
 //! Tests of a store in a directory that it shares with other programs and users.
 //!
 //! The log must leave foreign files alone, and must not report a lack of permission, a lock or a
-//! newer format as *damage* (`is_damage`), because a member replaces a damaged store.
-//!
-//! A *segment* (`wal-*.log`) is a file of the log, a *spare* is a file that is ready to become one,
-//! and `MANIFEST` lists the live files. With `open_small`, a segment holds 15 small writes,
-//! or *batches*. A *chore* is background work, and a *scrub* is one that reads files back.
-//! `MemoryFs` is a disk in memory: `fork` copies it, `take` removes a file, and after `record`,
-//! `recorded` returns a copy from after each change.
+//! newer format as damage (`is_damage`), because a member replaces a damaged store.
 
 use std::io;
 

@@ -1,14 +1,5 @@
-//! Snapshot files: their layout, their staging, and those that no manifest lists.
-//!
-//! A file is named `snap-INDEX-TERM-SERIAL.snap`, where the serial number tells snapshots of the
-//! same index apart. The last three arguments of `SnapshotWriter::begin` are these numbers. `chunk`
-//! takes an offset and the bytes, and `finish` the total length and the checksum.
-//!
-//! A snapshot is *staged* when its file is complete, and *installed* when the manifest, the log's
-//! list of live files, has it. `staged(index, term, data)` returns the steps of the former, and
-//! `installed` a write that does both. Its `Log::Reset` also discards all entries, as after a
-//! snapshot from a leader. `FailSync(1)` fails the next sync. `open_small` opens the log with small
-//! segments, and `run_chores` does its pending background work.
+//! Snapshot files: their layout, their staging, and those that no manifest lists
+//! (docs/design/storage.md, "Snapshot files").
 
 use std::path::PathBuf;
 

@@ -1,13 +1,8 @@
-//! Acknowledged batches at the end of the log that are replaced by zeros, on a real disk.
+//! Acknowledged batches at the end of the log that are replaced by zeros (docs/design/storage.md,
+//! "Watermark").
 //!
-//! Zeros look like a batch that was never written. Only the *watermark*, the note of the last
-//! synced batch in the file `LOCK`, tells them apart, and `MemoryFs` does not keep it. An
-//! *ambiguous truncation* (`tail_cut`) removes a damaged last batch that may have been
-//! acknowledged.
-//!
-//! A *batch* is what one write appends to a *segment*, a file of the log. Here the segment's header
-//! and each batch take one sector of 512 bytes. The storage rules are in docs/design/storage.md,
-//! "Rules".
+//! The tests use a real disk, because `MemoryFs` does not keep the watermark. The segment's header
+//! and each batch take one sector.
 
 use tempfile::TempDir;
 

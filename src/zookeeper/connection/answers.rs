@@ -1,9 +1,8 @@
 //! Conversion of the member's results into responses.
 //!
-//! Each pending request has a *slot* in a queue, and the member answers in the same order, so a
-//! result belongs to the oldest slot. A result that does not fit that slot closes the connection.
-//! `reply_ids` are the two numbers in the header of a response: the xid, by which the client has
-//! numbered its request, and the zxid that the client has now seen.
+//! The member answers in the order of the slots, so a result belongs to the oldest slot. A result
+//! that does not fit that slot closes the connection. `reply_ids` are the two numbers in the header
+//! of a response: the xid, and the zxid that the client has now seen.
 
 use std::cmp::Ordering;
 

@@ -3,10 +3,6 @@
 //!
 //! Either is dispatched only after all earlier requests have been answered (`must_wait`), and no
 //! later request is dispatched until it has been answered itself.
-//!
-//! The connection's *owner* is the code that drives it, usually the listener. An *xid* is the
-//! number by which the client matches a response with its request. A *slot* is the place of a
-//! pending request in the order of responses.
 
 use std::time::Duration;
 

@@ -1,9 +1,8 @@
 //! Request dispatch.
 //!
-//! Responses are sent in the order of the requests, so each request takes a *slot* in a queue. The
-//! slot waits either for a result from the member, or only until it is at the front of the queue
-//! (`Awaited::Local`). `auth`, which adds an identity, needs no slot, because it is dispatched only
-//! when the queue is empty.
+//! Each request takes a slot, which waits either for a result from the member, or only until it is
+//! at the front of the queue (`Awaited::Local`). `auth` needs no slot, because it is dispatched
+//! only when the queue is empty.
 
 use bytes::Bytes;
 

@@ -1,13 +1,8 @@
 //! The parents of locks that a client has seen, so that their removal does not make its create fail
 //! (docs/design/zookeeper.md, "Paths that a release removes").
 //!
-//! Under the rules of 0.8, the release of a lock removes its parents if they are transient
-//! containers. Later rules have no such removal, and ignore the request to restore a path.
-//!
-//! The client libraries Curator and kazoo first make sure that each parent of a lock exists, and
-//! then create a child. A release can remove a transient parent between the two steps. Curator
-//! would then use up one of its retries, and kazoo would fail. A create below such a path therefore
-//! *restores* the path: the request also creates the missing parents of the new znode.
+//! A create *restores* such a path if it also creates the missing parents of the new znode. Only
+//! the rules of 0.8 need that, and later ones ignore the request.
 
 use std::{collections::VecDeque, hash::BuildHasher as _, time::Duration};
 

@@ -1,10 +1,6 @@
-//! The connection's side of the two mechanisms that keep one client from delaying the others.
-//!
-//! - A *listing* is a read that may visit many znodes. Each one waits until
-//!   [`Listings`](crate::zookeeper::listings::Listings) gives the connection its turn.
-//! - The [`NotificationBacklog`](crate::zookeeper::backlog::NotificationBacklog) defers the output
-//!   of a connection that gets very many notifications, which then *lags*. It also *holds* the
-//!   writes of a connection that causes very many.
+//! The connection's side of the two mechanisms that keep one client from delaying the others: the
+//! turns that [`Listings`](crate::zookeeper::listings::Listings) gives, and the
+//! [`NotificationBacklog`](crate::zookeeper::backlog::NotificationBacklog).
 
 use std::time::Duration;
 

@@ -1,8 +1,4 @@
-//! Accepting connections.
-//!
-//! A connection beyond a limit is accepted too, into the *overflow*. It cannot open a session, but
-//! may send a four-letter word (a command for monitoring), so that a full server passes its health
-//! checks.
+//! Accepting connections. One that exceeds a limit is accepted too, into the `overflow`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -61,9 +57,8 @@ impl Server {
             // file descriptors.
             self.make_room_in_overflow(budget.probes_max(), now);
         }
-        // The secret becomes the password of a new session. If the channel to the member (the
-        // gateway) has ended, or there is no randomness, the socket is dropped so that the client
-        // tries another server.
+        // The secret becomes the password of a new session. If the gateway has ended, or there is
+        // no randomness, the socket is dropped so that the client tries another server.
         let secret = if self.is_gateway_gone { None } else { crate::random::bytes().ok() };
         let Some(secret) = secret else {
             self.rejected += 1;
@@ -98,8 +93,8 @@ impl Server {
         let mut connection = connection.with_reconfig().with_listings_in_turn();
         connection.set_numbering(self.numbering);
         // Clients must not see an incomplete `/zookeeper/config`, so their requests wait until the
-        // listener has written it, and is *established*. `await_system_znodes` releases the
-        // requests. The flag is in `scrapes` because the threads that ask for metrics read it too.
+        // listener has written it, and is established. `await_system_znodes` releases the requests.
+        // The flag is in `scrapes` because the threads that ask for metrics read it too.
         if !self.scrapes.is_established() {
             connection.hold_requests();
         }

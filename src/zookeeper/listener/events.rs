@@ -1,7 +1,5 @@
-//! Passes the member's responses and changes to the connections.
-//!
-//! Both arrive in one stream from the *gateway*, the listener's channel to the member. They pass
-//! through the *backlog*, which defers them for connections that get very many notifications.
+//! Passes the member's responses and changes from the gateway, through the backlog, to the
+//! connections.
 
 use std::{collections::HashMap, mem, time::Duration};
 

@@ -1,8 +1,5 @@
-//! The connections that were accepted beyond a connection limit.
-//!
-//! Such a connection cannot open a session, but may send a four-letter word (a command for
-//! monitoring, or just *word*), so that a full server still passes its health checks. Only a few
-//! are kept, and idle ones give way to new ones.
+//! The connections that were accepted beyond a connection limit (docs/design/zookeeper.md,
+//! "Four-letter words").
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,13 +1,11 @@
 //! The work for each connection in one turn: reading, submitting requests and writing.
 //!
 //! Only the sockets in `touched` are served. A socket is added there when it becomes ready, when
-//! its connection gets output, and when it has work left for the next turn. The connections'
-//! requests for the member are collected in `member_requests`, and sent in batches through the
-//! *gateway*, the listener's channel to the member. `take_asks` yields a connection's requests.
+//! its connection gets output, and when it has work left for the next turn.
 //!
 //! A connection ends in one of two ways. If it is *aborted*, its socket is closed at once. If it is
-//! closed *gracefully*, its output is sent first, and the socket then *lingers* until the client
-//! has closed its side (docs/design/zookeeper.md, "Closing connections").
+//! closed *gracefully*, its output is sent first, and the socket then lingers
+//! (docs/design/zookeeper.md, "Closing connections").
 
 use std::{
     collections::hash_map::Entry,
@@ -46,7 +44,7 @@ impl Server {
         self.gateway.send(mem::take(&mut self.member_requests));
     }
 
-    /// Starts the listings, the reads that may visit many znodes, whose turn has come.
+    /// Starts the listings whose turn has come.
     fn start_listings(&mut self, now: Duration) {
         while let Some(id) =
             self.listings.next(|id| self.client_sockets.get(&id).map(|socket| &socket.connection))
@@ -106,8 +104,8 @@ impl Server {
                     #[cfg(feature = "tls-no-provider")]
                     client_socket.certify();
                     client_socket.connection.receive(&self.buffer[..count], &mut self.watches, now);
-                    // A four-letter word, a command for monitoring, may take the place of the
-                    // handshake. Take it now: the client may close its side right after sending it.
+                    // A four-letter word may take the place of the handshake. Take it now: the
+                    // client may close its side right after sending it.
                     word = client_socket.connection.take_word();
                 }
                 // The stream now reports that it is not readable, which ends the loop.

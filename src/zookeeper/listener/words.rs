@@ -1,12 +1,6 @@
 //! The listener's handling of four-letter words and `reconfig` results.
 //!
-//! A four-letter word is a command for monitoring, which a client sends in place of the handshake.
-//! Most need the member's status, so they wait for a query. A *scrape* is a request for the text of
-//! `mntr` from another thread, and shares that query.
-//!
-//! The words named here are `mntr` (metrics), `srvr` (a summary), `isro` (whether the server is
-//! read-only), and `srst` and `crst` (resets of statistics). A `reconfig` is a client's request to
-//! change the membership.
+//! Most words need the member's status, so they wait for a query. A scrape shares that query.
 
 use std::{collections::BTreeMap, time::Duration};
 

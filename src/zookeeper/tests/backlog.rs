@@ -1,15 +1,7 @@
-//! More notifications than fit into a turn. Times are counted in turns.
+//! More notifications than fit into a turn (docs/design/zookeeper.md, "The backlog"). Times are
+//! counted in turns.
 //!
-//! A *turn* is one iteration of the listener's loop. A connection that gets many notifications in a
-//! busy turn *lags*: its later notifications and responses wait in the *backlog*, and other
-//! connections pass them. A writer whose changes fill the backlog is *held*: its next write waits.
-//!
-//! Each client's id is its index: see `WATCHERS`, `WRITERS` and `BYSTANDER`. In requests, a version
-//! of -1 matches any, and the create flags are 0 for persistent and 1 for ephemeral.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. Its sessions have
-//! a timeout of 6 s, and `ask` returns ZooKeeper's error code, 0 for success. The flag of `get` is
-//! whether it sets a watch.
+//! Each client's id is its index: see `WATCHERS`, `WRITERS` and `BYSTANDER`.
 
 use std::ops::Range;
 

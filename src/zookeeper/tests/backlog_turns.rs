@@ -1,12 +1,4 @@
 //! The budget of a turn and the holding of writers, on a backlog that the test feeds by hand.
-//!
-//! A *turn* is one iteration of the listener's loop. A connection that gets many notifications in a
-//! busy turn *lags*: its later notifications and responses wait in the backlog's queue. All others
-//! are *current*. A writer is *charged* with the queued notifications that it has caused, and above
-//! `BUSY` of them it is *held*: its next write waits. The test plays the member.
-//!
-//! A *listing* is a read that may visit many znodes. `Scripted::serving` returns a connection with
-//! a session of 6 s. In `set`, the version -1 matches any.
 
 use std::time::Duration;
 

@@ -1,11 +1,4 @@
 //! Round trips of every record, comparisons with literal bytes, and malformed input.
-//!
-//! ZooKeeper's encoding is called Jute, and its numbers are big-endian. The *xid* matches a
-//! response with its request, and is arbitrary here, except that -1 marks a notification. A *multi*
-//! is a transaction, whose operations are its *parts*.
-//!
-//! `requests` and `responses` return samples of every kind. `Response::decode` takes the operation
-//! of the request, or `None` for a notification.
 
 use crate::zookeeper::{
     record::*,

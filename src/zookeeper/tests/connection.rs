@@ -1,20 +1,4 @@
 //! Tests of the requests, responses and events of a connection, in a `World`.
-//!
-//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -2 not attempted (in a
-//! multi), -5 marshalling error, -6 unimplemented, -8 bad arguments, -101 no node, -102 no
-//! permission, -103 bad version, -114 invalid ACL, -115 authentication failed, -121 no watcher.
-//!
-//! The flags of `create` are 0 persistent, 1 ephemeral and 3 ephemeral sequential. The types of
-//! events are 1 created, 2 deleted, 3 data changed and 4 children changed. A version of -1 matches
-//! any, and `perms: 31` grants everything. Sessions have a timeout of 6 s, and the password of the
-//! session of client `id` is `[id + 7; 16]`.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `World::of` takes
-//! the number of members, and `run` a number of turns, of which six are enough for a write.
-//! `connect` returns a client's index and its session. `dial(session, password)` sends a handshake,
-//! in which session 0 asks for a new one. `answer` takes the response to the oldest request in
-//! `waits`, the list of the client's open requests. `set` takes a version, and `get` whether it
-//! sets a watch. While `crashed` is set, the member has no turns.
 
 use std::time::Duration;
 

@@ -1,10 +1,8 @@
 //! Tests of the listener over real sockets, and the helpers of all such tests.
 //!
 //! The member is a single voter with its log in memory. A packet on the wire has a 4-byte length,
-//! then an *xid* that matches the response with its request, and then the operation. The xid is 5
-//! here for no special reason, and `[255, 255, 255, 254, 0, 0, 0, 11]` is a ping (xid -2, operation
-//! 11), whose response is a bare header of 16 bytes. A *word* is a four-letter command such as
-//! `ruok`, sent in place of a handshake. `perms: 31` grants everything.
+//! the xid and the operation, so `[255, 255, 255, 254, 0, 0, 0, 11]` after the length is a ping
+//! (xid -2, operation 11). Its response is a bare header of 16 bytes.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
@@ -516,7 +514,7 @@ fn who_watches_most_is_closed_when_all_hold_too_much() {
     assert_eq!(receive(&mut modest).len(), 16);
 }
 
-/// A *drain* is the orderly stop of a listener. Clients write without a pause while it happens.
+/// Clients write without a pause while the listener drains.
 #[test]
 fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
     let driver = driver();

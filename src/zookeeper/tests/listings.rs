@@ -1,12 +1,6 @@
 //! Tests of the order in which connections start their listings.
 //!
-//! A *listing* is a read that may visit many znodes, such as `GetChildren`. Its response can take
-//! long to build, so each listing in flight takes one of eight *places*, which all connections
-//! share.
-//!
-//! A `World` connects clients without sockets to a real member. `send` gives a request to a
-//! connection, and no turn runs here, so every request stays in flight. `Listings::notice` queues a
-//! connection, and `next` returns one that may start its listing.
+//! No turn runs here, so every request stays in flight.
 
 use super::world::{World, create};
 use crate::zookeeper::{listings::Listings, record::*, *};

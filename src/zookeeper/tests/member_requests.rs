@@ -1,14 +1,6 @@
 //! The requests that a connection passes to its member, and when it does so.
 //!
-//! The test plays the member through `Scripted`: `asks` returns the connection's requests, and
-//! `answer` gives it a response. The session has a timeout of 6 s. A *view* is a copy of the tree
-//! from which the connection builds a response, and a *listing* is a read of one that may visit
-//! many znodes. In `set`, the version -1 matches any.
-//!
-//! `Scripted::new` and `serving` return a connection with a session. After `opening`, the handshake
-//! is unanswered until `attach`. Their number is the connection's id. The flag of `get` is whether
-//! it sets a watch. `Leave` tells the member that a connection has ended, and `Barrier` is the
-//! result of a sync.
+//! The test plays the member through `Scripted`.
 
 use std::time::Duration;
 

@@ -1,19 +1,7 @@
 //! ZooKeeper-specific znode behavior: null data, 32-bit counters, quota znodes, and ACL checks for
 //! child events.
 //!
-//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -8 bad arguments, -101
-//! no node, -102 no permission, -103 bad version, -110 node exists, -125 quota exceeded. The flags
-//! of a create are 0 persistent, 1 ephemeral, 2 sequential, 4 container and 5 with a TTL. `create`
-//! writes one byte of data. Event type 4 is a change of children, and `perms: 31` grants
-//! everything.
-//!
 //! A client sets the quota of `/a` by writing the znode `LIMITS`, and reads its usage from `STATS`.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
-//! a client's index and its session, and six turns of `run` are enough for a write. `open` is the
-//! ACL for everyone. The last argument of `set` is a version, of which -1 matches any. That of
-//! `get` is whether it sets a watch. The scheme `auth` stands for the identities with which the
-//! setter of an ACL has authenticated.
 
 use std::time::Duration;
 

@@ -1,15 +1,7 @@
 //! Adding, promoting and removing members with `reconfig`.
 //!
-//! A server is described as `server.ID=HOST:PEER_PORT:ELECTION_PORT[:ROLE];[HOST:]CLIENT_PORT`. A
-//! `participant`, the default, is a voter, and an `observer` is a learner. The members talk over an
-//! in-memory network, so these addresses are never dialled. A `config_id` of -1 matches any version
-//! of the configuration. The error codes are -8 bad arguments, -13 no quorum for the new
-//! configuration, -102 no permission and -103 bad version.
-//!
-//! The helpers of `listener` start a member and a ZooKeeper port for it on loopback. `settle` waits
-//! for the system znodes, `dial` opens a socket, and `connect` a session on it. `DEADLINE` is 60 s.
-//! In requests, the xid 5 is arbitrary, `perms: 31` grants everything, and the flags 2 are
-//! sequential.
+//! The members talk over an in-memory network, so the addresses of the servers are never dialled. A
+//! `config_id` of -1 matches any version of the configuration.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{net::TcpStream, thread, time::Duration};

@@ -1,12 +1,5 @@
-//! A client's create below the path of a lock, just after releasing the lock has removed that path.
-//!
-//! Under the rules of 0.8, the parents that a `Service` creates for a lock go with their last
-//! child. A ZooKeeper client creates parents step by step, and does not expect one that it has just
-//! seen to vanish. So its connection remembers such a path, and creates it again.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
-//! a client's index and its session, and `ask` returns ZooKeeper's error code, 0 for success. Six
-//! turns of `run` are enough for a write.
+//! A client's create below the path of a lock, just after releasing the lock has removed that path
+//! (docs/design/zookeeper.md, "Paths that a release removes").
 
 use super::world::{World, create, open};
 use crate::{

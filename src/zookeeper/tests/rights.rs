@@ -1,17 +1,6 @@
 //! ACL enforcement for single operations and within a multi.
 //!
-//! `world.ask(client, request)` returns ZooKeeper's error code: 0 success, -8 bad arguments, -101
-//! no node, -102 no permission, -103 bad version, -110 node exists, -114 invalid ACL. In a failed
-//! multi, the parts before the failure have the code 0, and those after it -2.
-//!
-//! `perms: 31` grants everything, and the scheme `auth` stands for the identities with which the
-//! setter of the ACL has authenticated. The flags of a create are 0 persistent, 1 ephemeral, 2
-//! sequential, 4 container and 5 with a TTL.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
-//! a client's index and its session, and six turns of `run` are enough for a write. `open` is the
-//! ACL for everyone, `perms: 1` grants reading, and a version of -1 matches any. The flag of `get`
-//! is whether it sets a watch.
+//! In a failed multi, the parts before the failure have the code 0, and those after it -2.
 
 use super::world::{World, create, delete, get, open};
 use crate::zookeeper::{record::*, *};

@@ -1,14 +1,8 @@
 //! Tests of the TLS port, over real sockets.
 //!
-//! `Certificates::sample(authority, dns_names, subject, last_year)` issues a certificate, so 2040
-//! gives a valid one and 2021 an expired one. A *record* is TLS's unit of encryption, and
-//! a *packet* is one message of ZooKeeper's protocol.
-//!
-//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
-//! and the member of `stalled` never responds. `patient` options have no timeouts. `connect` opens
-//! a session, and returns its id, or 0 if it is refused. `resume_and_ping(n)` is a handshake for an
-//! existing session, and `n` pings. The xid 5 of requests is arbitrary, and `perms: 31` grants
-//! everything.
+//! `Certificates::sample` takes the last year of a certificate's validity, so 2040 gives a valid
+//! one and 2021 an expired one. A *record* is TLS's unit of encryption, and a *packet* is one
+//! message of ZooKeeper's protocol.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{

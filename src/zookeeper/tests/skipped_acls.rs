@@ -3,10 +3,6 @@
 //! Like ZooKeeper's `skipACL`, the option lets clients ignore ACLs. It must not open the znodes on
 //! which quorate itself relies: those below `/quorate`, and `/zookeeper/config`. SASL is not
 //! supported, and an attempt at it is logged.
-//!
-//! The helpers come from `listener` and `reconfig`. `driver` starts a member, `settle` waits until
-//! it serves, and `patient` options have no timeouts. `connect` opens a session, and `answer`
-//! returns the data of a response or ZooKeeper's error code. A version of -1 matches any.
 
 use testkit::{log::LogCapture, wait};
 

@@ -1,12 +1,4 @@
 //! The listener's sockets: its addresses, its limits, and the orderly end of a connection.
-//!
-//! A *word* is a four-letter command such as `ruok`, which a client sends in place of a handshake.
-//! A *drain* is the orderly stop of a listener.
-//!
-//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
-//! and the member of `stalled` never responds. `patient` options have no timeouts. `connect` opens
-//! a session, and returns its id, or 0 if it is refused. `resume_and_ping(n)` is a handshake for an
-//! existing session, and `n` pings.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{

@@ -1,14 +1,7 @@
 //! Loss of quorum, exhausted capacity and oversized responses.
 //!
-//! Sessions have a timeout of 6 s, and 20 turns of a `World` are about a second.
-//! `world.others.clear()` cuts the clients' member off from the two others. `world.ask` returns
-//! ZooKeeper's error code: 0 success, -5 marshalling error, -101 no node. The flags of `create` are
-//! 0 persistent and 1 ephemeral, and a version of -1 matches any.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `World::of` takes
-//! the number of members, and `connect` returns a client's index and its session. `dial(session,
-//! password)` sends a handshake, in which session 0 asks for a new one. A client whose `reads` is
-//! false leaves its responses unread. The flag of `get` is whether it sets a watch.
+//! 20 turns of a `World` are about a second. `world.others.clear()` cuts the clients' member off
+//! from the two others.
 
 use std::time::Duration;
 

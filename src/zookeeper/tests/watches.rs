@@ -1,14 +1,6 @@
 //! The counting of watches, and their limits.
 //!
-//! A client may have `WATCHES_MAX` watches. `world.ask` returns ZooKeeper's error code: 0 success,
-//! or -101 no node, with which `exists` still sets its watch. The modes of `AddWatch` are 0
-//! persistent and 1 recursive. The types of events are 1 created, 3 data changed and 4 children
-//! changed.
-//!
-//! A `World` connects clients without sockets to a real member, in virtual time. `connect` returns
-//! a client's index and its session, and `events` the type and the path of its events. `run(4)`
-//! takes four turns, which is enough for a read. `get` takes whether it sets a watch, `create` its
-//! flags (0 is persistent), and `set` a version (-1 matches any).
+//! An `exists` sets its watch even if it fails with -101 (no node).
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};

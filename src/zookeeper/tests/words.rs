@@ -1,13 +1,7 @@
 //! Four-letter words, as monitoring tools use them.
 //!
-//! A client sends a *word*, such as `ruok`, in place of a handshake. The server answers with text
-//! and closes the connection. Tools parse that text, so the expected strings are in ZooKeeper's
-//! formats. A tree starts with four znodes: the root, `/zookeeper`, and its `config` and `quota`.
-//!
-//! The helpers are those of `listener`. `driver` starts a member, `settle` waits until it serves,
-//! and the member of `stalled` never responds. `connect` opens a session, and returns its id. In
-//! requests, `perms: 31` grants everything, the flags 1 are ephemeral, and the mode 1 of a watch is
-//! recursive.
+//! Tools parse the responses, so the expected strings are in ZooKeeper's formats. A tree starts
+//! with four znodes: the root, `/zookeeper`, and its `config` and `quota`.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 

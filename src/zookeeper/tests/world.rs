@@ -1,12 +1,9 @@
 //! A test fixture: one or more members and socketless connections, on virtual time.
 //!
 //! The `World` does a listener's work by hand. All connections go to member 1, and a client is
-//! known by its index. A *turn* is one iteration of each member's loop, and usually takes one tick
-//! of 50 ms. Sessions have a timeout of 6 s. The password of the session of client `id` is 16 bytes
-//! with the value `id + 7`, and the superuser authenticates as `super:test`.
-//!
-//! Numbers are ZooKeeper's own: see `ErrorCode`, `EventType` and `code::flag`. The *xid* of a
-//! packet matches a response with its request.
+//! known by its index. A turn usually takes one tick of 50 ms. Four turns are enough for a read,
+//! and six for a write. Sessions have a timeout of 6 s. The password of the session of client `id`
+//! is 16 bytes with the value `id + 7`, and the superuser authenticates as `super:test`.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 

@@ -3,10 +3,6 @@
 //!
 //! No request can set a znode's version or ACL version (`aversion`). To preserve them, the import
 //! repeats a write until the target's counter has reached the source's.
-//!
-//! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
-//! (`policy`) and the counts for the summary (`tally`). A `Node` is a znode as read from either
-//! side.
 
 use quorate::zookeeper::ErrorCode;
 

@@ -1,8 +1,4 @@
-//! The source and the target of an import.
-//!
-//! An import copies in a first pass, and verifies in a second. `Policy` has the user's rules, such
-//! as `--skip` and `--map-acl`, `Tally` has the counts for the summary, and a `Node` is a znode as
-//! read from either side.
+//! The source and the target of an import, which copies in a first pass and verifies in a second.
 
 use std::{
     collections::HashSet,

@@ -1,8 +1,7 @@
 //! An in-memory ZooKeeper tree.
 //!
-//! Its changes replay transactions on a *fuzzy* snapshot: one that the server wrote while it went
-//! on applying transactions, and that may already include their effects, or those of later ones.
-//! The tree is exact once all transactions up to the end of the snapshot have been replayed.
+//! Its changes replay transactions on a fuzzy snapshot (docs/design/zookeeper.md, "Importing"). The
+//! tree is exact once all transactions up to the end of the snapshot have been replayed.
 //!
 //! Invariants:
 //! - The root exists, and so does the parent of every other znode.

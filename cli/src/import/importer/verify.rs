@@ -4,11 +4,6 @@
 //! sequential child its number. If the copy's counter were lower, new children would sort before
 //! the copied ones. The versions of a znode's data and ACL are *counters* too, but the first pass
 //! has already raised those.
-//!
-//! `ends` has the source (`from`), the target (`to`), the user's rules for what to leave out
-//! (`policy`) and the counts for the summary (`tally`). Its `counters_max` is the most writes to
-//! spend on raising one counter, which takes one write for each step. A `Node` is a znode as read
-//! from either side. `given_up` has the znodes whose failure the first pass has already reported.
 
 use std::collections::BTreeSet;
 

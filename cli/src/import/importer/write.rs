@@ -1,8 +1,7 @@
 //! Writes znodes in transactions, repeating writes until their counters match the source.
 //!
 //! No request can set a version or a sequence number, but each write raises such a counter by 1. To
-//! save space, only the last repetition carries the data. A `Node` is a znode of the source. `take`
-//! waits for a response, and `take(|_| Some(()))` checks only that it is not an error.
+//! save space, only the last repetition carries the data.
 
 use quorate::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,

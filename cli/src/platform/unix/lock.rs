@@ -1,9 +1,7 @@
 //! The `lock` and `lead` commands, which provide locks and leader election to programs in any
 //! language.
 //!
-//! This process holds the claim, and the module `job` runs the user's command under it. The
-//! command's parent is a *supervisor* process, which sends SIGTERM and then SIGKILL at the
-//! deadlines in a `Lease` unless those are renewed.
+//! This process holds the claim, and the module `job` runs the user's command under it.
 //!
 //! A `Service` grants a claim by calling a closure with its [`Term`]. The closure here only hands
 //! the term out, and its future never ends, so the claim lasts until the call's future is dropped.

@@ -1,8 +1,5 @@
-//! Starts the member that the supervisor of a server chooses.
-//!
-//! A server keeps its number for life, and its first member id is that number. After the loss of
-//! its store it takes a new member id. The [`Supervisor`] decides that, and whether the member
-//! bootstraps a cluster or joins one (docs/design/identity.md, "Servers that lose their store").
+//! Starts the member that the [`Supervisor`] of a server chooses (docs/design/identity.md, "Servers
+//! that lose their store").
 
 use std::{
     hash::{BuildHasher as _, RandomState},

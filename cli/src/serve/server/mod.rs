@@ -3,9 +3,8 @@
 //! `tools/zookeeper_server` includes this module, so it uses nothing else of the command line
 //! but `console` and `input`.
 //!
-//! A server keeps its number for life, but may run several members in turn: it takes a new member
-//! id after its store was lost or removed. The [`Supervisor`] decides that, and this module carries
-//! it out (docs/design/identity.md, "Servers that lose their store").
+//! A server may run several members in turn. The [`Supervisor`] decides that, and this module
+//! carries it out (docs/design/identity.md, "Servers that lose their store").
 
 pub(crate) mod existing;
 mod limits;

@@ -1,8 +1,7 @@
 //! The id of the server, its ports, and the addresses of the others.
 //!
-//! An *ensemble* is ZooKeeper's word for a cluster. Its `zoo.cfg` has a line `server.N` for each
-//! server, and the file `myid` in `dataDir` says which N this one is. `fill` sets an option only if
-//! no flag has set it.
+//! A `zoo.cfg` has a line `server.N` for each server, and the file `myid` in `dataDir` says which N
+//! this one is.
 
 use std::{collections::BTreeMap, io, path::Path};
 

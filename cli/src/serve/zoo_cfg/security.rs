@@ -1,8 +1,7 @@
-//! The keys that restrict access. Each is applied, or recorded as a reason not to start. `fill`
-//! sets an option only if no flag has set it.
+//! The keys that restrict access. Each is applied, or recorded as a reason not to start.
 //!
-//! The keys `ssl.*` are for clients, and `ssl.quorum.*` for the connections between servers. *Port
-//! unification* lets one port accept both plaintext and TLS.
+//! *Port unification* lets one port accept both plaintext and TLS: `client.portUnification` for
+//! clients, `portUnification` for servers.
 
 use super::{Keys, ZooCfg, fill};
 use crate::serve::server::{self, TlsSettings};

@@ -1,11 +1,7 @@
 //! The meaning of `zoo.cfg` files.
 //!
-//! A server's line is
-//! `server.N=HOST:PEER_PORT:ELECTION_PORT[:ROLE][;CLIENT_ADDRESS][;TLS_ADDRESS]`, and the file
-//! `myid` has the server's own N. The tests use short hosts and ports, as in `a:1:2`. The host `*`
-//! stands for all interfaces. *Flags* are the options of the command line, and *remarks* are
-//! messages for the operator. A *restriction* is a key that limits access in a way that the server
-//! cannot enforce.
+//! The tests write the value of a `server.N` key (see `ServerLine`) with short hosts and ports, as
+//! in `a:1:2`. The host `*` stands for all interfaces.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Warnings about keys that the server reads, but whose values have no effect.
 //!
-//! They never quote a value, which may be a password. *Port unification* lets one port accept both
-//! plaintext and TLS: `client.portUnification` for clients, `portUnification` for servers.
+//! They never quote a value, which may be a password.
 
 use std::collections::BTreeMap;
 

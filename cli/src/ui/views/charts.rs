@@ -1,8 +1,6 @@
 //! The grid of a group's partitions, and the timeline of a schedule's runs.
 //!
-//! The `Survey`, one reading of all jobs, provides the name of each claim's owner. A claim
-//! is *stalled* if its job blocks its task without yielding. In the markup, `i` is a coloured
-//! square, and the numbers in the timeline are pixels.
+//! In the markup, `i` is a coloured square, and the numbers in the timeline are pixels.
 
 use std::collections::BTreeMap;
 

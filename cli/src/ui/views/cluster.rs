@@ -1,8 +1,4 @@
 //! The members, and the recent elections.
-//!
-//! A *trouble* is a problem that a member's status shows. `Statuses` has the status of every member
-//! that has answered, and `asked` is that of the member that the command is connected to. The
-//! number passed to `format::text` is the length at which a text is cut, for readability only.
 
 use maud::{Markup, html};
 use quorate::NodeId;

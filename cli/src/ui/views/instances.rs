@@ -1,8 +1,4 @@
-//! The instances with their claims, and the clients with their load. A *report* is the znode in
-//! which a session publishes the name of its instance.
-//!
-//! A *survey* is one reading of all jobs and reports. The number passed to `format::text` is the
-//! length at which a text is cut, for readability only.
+//! The instances with their claims, and the clients with their load.
 
 use std::collections::BTreeMap;
 

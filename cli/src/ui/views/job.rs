@@ -1,8 +1,4 @@
 //! One job, with its queue, its partitions or its runs.
-//!
-//! A *survey* is one reading of all jobs, with their claims, their problems and the names of their
-//! instances. The number passed to `format::text` is the length at which a text is cut, for
-//! readability only.
 
 use maud::{Markup, html};
 use quorate::{

@@ -1,8 +1,5 @@
-//! The first page: the problems, and then all jobs.
-//!
-//! A *problem* is a condition of a job, and a *trouble* is one that a member reports about the
-//! cluster. The page lists both, and the drained instances. A *survey* is one reading of all jobs.
-//! The number passed to `format::text` is the length at which a text is cut, for readability only.
+//! The first page: the problems of jobs, the troubles of the cluster and the drained instances, and
+//! then all jobs.
 
 use maud::{Markup, html};
 

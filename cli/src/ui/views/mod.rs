@@ -1,10 +1,6 @@
 //! The content of each page, and the elements that they share.
 //!
 //! `maud` escapes all text. Nothing here may use `PreEscaped`.
-//!
-//! A *survey* is one reading of all jobs, with their claims, their problems and the names of their
-//! instances. The number passed to `format::text` is the length at which a text is cut, for
-//! readability only.
 
 mod charts;
 pub(super) mod cluster;

@@ -1,6 +1,4 @@
 //! A znode, and its children by size.
-//!
-//! The number passed to `format::text` is the length at which a text is cut, for readability only.
 
 use std::iter::successors;
 

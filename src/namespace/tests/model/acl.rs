@@ -1,11 +1,4 @@
 //! The model's ACLs, quotas and redaction of errors.
-//!
-//! `who` is the caller's identities, and `done` collects the changes of the current transaction.
-//! `before(path)` is the parent of a path.
-//!
-//! The model is a naive second implementation of the state machine, against which the real one is
-//! tested. An empty ACL is the open one, which allows everything. `nodes_left` is the number of
-//! znodes that the transaction may still delete recursively or count.
 
 use super::{Change, Model, before};
 use crate::{

@@ -2,10 +2,6 @@
 //!
 //! The weights are arbitrary, except that they keep most commands valid and still reach each error.
 //! The file ends with the shorthands for operations that all tests of the namespace use.
-//!
-//! The *model* is a naive second implementation of the state machine, and its `granted` has the
-//! leases that sessions have opened besides their own. An `Origin` names the node, the boot and the
-//! request from which a command comes.
 
 use std::time::Duration;
 
@@ -484,10 +480,12 @@ pub(in crate::namespace) fn create(at: &str, data: &str, mode: CreateMode) -> Op
     Op::Create { path, data: Bytes::copy_from_slice(data.as_bytes()), mode, acl: None }
 }
 
+/// Returns a write that fails unless the znode has `version`, if that is given.
 pub(in crate::namespace) fn set(at: &str, data: &str, version: Option<u64>) -> Op {
     Op::Set { path: path(at), data: Bytes::copy_from_slice(data.as_bytes()), version }
 }
 
+/// Returns a deletion that fails unless the znode has `version`, if that is given.
 pub(in crate::namespace) fn delete(at: &str, version: Option<u64>) -> Op {
     Op::Delete { path: path(at), version }
 }

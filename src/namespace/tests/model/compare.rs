@@ -1,10 +1,7 @@
 //! Compares all observable state of the state machine with the model.
 //!
-//! The file also has the helpers that take a state through a snapshot. The *model* is a naive
-//! second implementation of the state machine. Its `sessions` holds each session as a `Lease`, and
-//! `granted` holds the leases that sessions have opened besides their own. Its `floor` is the
-//! latest zxid whose changes have left the history. `random` chooses the requests, such as the size
-//! of a page.
+//! The file also has the helpers that take a state through a snapshot. `random` chooses the
+//! requests, such as the size of a page.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,10 +1,4 @@
 //! The model's additional leases and their ephemeral znodes.
-//!
-//! `actor` is the session that runs the transaction, and `done` collects its changes. `granted`
-//! holds the additional leases, which are those other than a session's own.
-//!
-//! The model is a naive second implementation of the state machine, against which the real one is
-//! tested. `unlink` removes a znode, and returns that change.
 
 use std::time::Duration;
 

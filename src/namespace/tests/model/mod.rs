@@ -5,9 +5,9 @@
 //! reported. Sizes that the replicated limits count are repeated here as literals, so that a change
 //! of the real ones fails a test.
 //!
-//! An *additional* lease is one that a session has opened besides its own. A *transient* container
-//! is removed together with its last child, without a grace period. To *reap* a container or a TTL
-//! znode is to delete it once its time is over.
+//! In all files of the model, `actor` is the caller's session, if any, and `who` its identities.
+//! `done` collects the changes of the current transaction. The order of the checks is that of the
+//! real state machine, because it decides which error is reported.
 
 mod acl;
 pub(in crate::namespace) mod commands;

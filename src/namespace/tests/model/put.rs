@@ -1,14 +1,4 @@
 //! The puts and `DeleteIfPresent`, expressed through the model's create, set and delete.
-//!
-//! A put *moves* a znode if it gives the znode another owner: it deletes the znode and creates it
-//! again. `actor` is the caller's session, `who` its identities, and `done` collects the changes of
-//! the transaction. `before(path)` is the parent of a path.
-//!
-//! The model is a naive second implementation of the state machine, and makes its checks in the
-//! same order. `step` runs one operation, `right` checks a permission, and `quotas` checks a growth
-//! by some znodes and bytes. `image` returns the state of a znode that a change records.
-//! `nodes_left` is the number of znodes that the transaction may still delete recursively, count or
-//! create as parents.
 
 use std::time::Duration;
 
@@ -175,7 +165,7 @@ impl Model {
         let stat = &mut self.nodes.get_mut(path.as_str()).unwrap().stat;
         if stat.lifetime == Lifetime::Container {
             stat.lifetime = Lifetime::Unlimited;
-            // A transient container would be removed together with its last child.
+            // Only a container can be transient.
             stat.is_transient = false;
         }
         done.last_mut().unwrap().after = self.image(path.as_str());

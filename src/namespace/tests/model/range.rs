@@ -1,12 +1,7 @@
 //! The model's lists and ranges, which filter all paths.
 //!
-//! `top` is the znode whose children are listed or deleted, and `who` is the caller's identities. A
-//! transaction's *allowance*, `nodes_left`, is the number of znodes that it may still delete
-//! recursively or count.
-//!
-//! The model is a naive second implementation of the state machine, and must report the same
-//! errors. `right` checks a permission, and `before(path)` is the parent of a path. `done` collects
-//! the changes of the transaction, and `unlink` removes a znode and returns that change.
+//! `top` is the znode whose children are listed or deleted. A transaction's *allowance* is its
+//! `nodes_left`.
 
 use bytes::Bytes;
 

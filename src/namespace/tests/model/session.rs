@@ -1,13 +1,6 @@
 //! The model's sessions: opening, attaching, sequence numbers, closing and expiry.
 //!
-//! A `Lease` is the model's state of a session, and `granted` holds the additional leases. A
-//! session's *reply window* is its cached replies, which answer retries until the client
-//! acknowledges them. Every deadline counts from `base_us`, which is the clock plus a margin of one
-//! tick.
-//!
-//! The model is a naive second implementation of the state machine. The `opener` of a session is
-//! the node and the boot that have opened it. `commit` ends a transaction with these changes, and
-//! `unlink` removes a znode and returns that change.
+//! Every deadline counts from `base_us`, which is the clock plus a margin of one tick.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,5 @@
-//! The model's creation of missing parents, and its removal of transient containers.
-//!
-//! A *transient* container is one that a create with parents has made. Under the rules of 0.8, the
-//! command that deletes its last child removes it too, without a grace period. A transient
-//! container with data is the znode of a semaphore. Its *parts* are its children, the parents of
-//! its waiters and of its permits, and are removed only together. `namespace::prompt_removal` has
-//! the reasons.
-//!
-//! The model is a naive second implementation of the state machine. `before(path)` is the parent of
-//! a path, `who` the caller's identities, and `done` collects the changes of the transaction.
-//! `unlink` removes a znode, and returns that change. `emptied_us` is the start of a container's
-//! grace period, or 0 if none has started.
+//! The model's creation of missing parents, and its removal of transient containers under the rules
+//! of 0.8. `namespace::prompt_removal` has the reasons.
 
 use super::{Change, Model, Node, before};
 use crate::{

@@ -1,16 +1,4 @@
 //! The model's transactions, which copy the whole state and restore it on failure.
-//!
-//! `actor` is the caller's session, if any, and `who` its identities. `done` collects the changes
-//! of the transaction, and `before(path)` is the parent of a path. The order of the checks is that
-//! of the real state machine, because it decides which error is reported.
-//!
-//! The model is a naive second implementation of the state machine. `right` checks a permission,
-//! `quotas` checks a growth by some znodes and bytes, and `image` returns the state of a znode that
-//! a change records. `nodes_left` is the number of znodes that the transaction may still delete
-//! recursively or count, and `spend` takes from it. `quiet` is set if the transaction has changed
-//! something other than a znode. `zookeeper` is set for a ZooKeeper client, and a step's `null`
-//! marks its empty data as ZooKeeper's null. A *transient* container is removed together with its
-//! last child.
 
 use bytes::Bytes;
 

@@ -1,13 +1,10 @@
 //! Replays the logs after a snapshot, and checks that no transaction is missing or misread
 //! (docs/design/zookeeper.md, "Importing").
 //!
-//! A zxid has the leader's *epoch* in its upper half, and a counter in its lower half. A snapshot
-//! is *fuzzy*: it is named after the zxid at which it began, and may show later transactions. A
-//! *digest* is ZooKeeper's checksum of the tree after a transaction.
-//!
-//! Zxids show a gap only within an epoch. Other evidence of missing transactions is a snapshot with
-//! a zxid that the logs do not have, the name of an empty log, a write to a znode that does not
-//! exist, and a digest that differs.
+//! A zxid has the epoch in its upper half, and a counter in its lower half, so zxids show a gap
+//! only within an epoch. Other evidence of missing transactions is a snapshot with a zxid that the
+//! logs do not have, the name of an empty log, a write to a znode that does not exist, and a digest
+//! that differs.
 //!
 //! The last digest decides. Earlier ones differ while the replay is within a fuzzy snapshot, and a
 //! difference that a later transaction overwrites does no harm.

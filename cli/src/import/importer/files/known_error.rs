@@ -1,10 +1,10 @@
 //! A mistake in the digests that ZooKeeper logs.
 //!
-//! A digest is a checksum of the tree after a transaction. The leader computes it in advance, from
-//! the changes that are in flight. It tracks the root under one name when a child is created or
-//! deleted, and under another when the root's data or ACL is written. If both kinds of change are
-//! in flight, it logs a wrong digest for the later one. The following digests are off by the same
-//! amount, until nothing is in flight. The digests in snapshots are right.
+//! The leader computes the digest of a transaction in advance, from the changes that are in flight.
+//! It tracks the root under one name when a child is created or deleted, and under another when the
+//! root's data or ACL is written. If both kinds of change are in flight, it logs a wrong digest for
+//! the later one. The following digests are off by the same amount, until nothing is in flight. The
+//! digests in snapshots are right.
 
 use super::super::{
     digest::Digest,
@@ -48,8 +48,7 @@ impl KnownError {
     }
 
     /// Returns `true` if `logged` is the digest of the tree, apart from this mistake. `was_equal`
-    /// tells whether the previous digest matched, and was logged in the same epoch, which is
-    /// ZooKeeper's term of a leader.
+    /// tells whether the previous digest matched, and was logged in the same epoch.
     pub(super) fn matches(&mut self, tree: &Tree, logged: u64, was_equal: bool) -> bool {
         let digest = tree.digest();
         let is_in_flight = self.root_written.is_some_and(|zxid| tree.zxid - zxid <= IN_FLIGHT_MAX);

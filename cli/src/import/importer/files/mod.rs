@@ -1,11 +1,8 @@
 //! Reads ZooKeeper's data files: the newest intact snapshot, and the transaction log after it.
 //!
 //! A server keeps `snapshot.ZXID` in its `dataDir` and `log.ZXID` in its `dataLogDir`, each in the
-//! subdirectory `version-2`. A log is named after its first transaction. A snapshot is named after
-//! the zxid at which it began, and is *fuzzy*: it may show some later transactions.
-//!
-//! `History` replays the logs on a snapshot. `Policy::accept` fails with a problem and its remedy,
-//! unless the user accepts that kind of loss.
+//! subdirectory `version-2`. A log is named after its first transaction, and a snapshot after the
+//! zxid at which it began.
 
 mod history;
 mod jute;

@@ -1,7 +1,7 @@
 //! Decodes ZooKeeper's transactions, and applies them to a tree.
 //!
 //! The layouts are those of the records in ZooKeeper's `zookeeper.jute`, in the order of their
-//! fields. Since 3.6, a transaction ends with the *digest*, a checksum of the resulting tree.
+//! fields. Since 3.6, a transaction ends with the digest of the resulting tree.
 
 use std::io;
 

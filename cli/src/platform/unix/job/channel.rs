@@ -2,9 +2,6 @@
 //!
 //! The socket is the supervisor's standard input. The first byte on it carries the holder's own
 //! standard input, for the command.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
-//! runs the user's command (see `mod.rs`).
 
 use std::{
     io::{self, BufRead as _, BufReader, IoSlice, IoSliceMut, Write as _},

@@ -1,8 +1,7 @@
 //! The hidden `supervised` command, which executes the command of a job. On Linux, the command is
 //! killed when its parent exits, which matters if the holder and the supervisor are both killed.
 //!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child,
-//! which starts this process (see `mod.rs`). Despite its name, `--holder` is the supervisor's id.
+//! Despite its name, `--holder` is the id of the supervisor, which starts this process.
 
 use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
 

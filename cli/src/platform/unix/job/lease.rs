@@ -1,7 +1,4 @@
 //! The deadlines of a job, on a clock that all processes of the machine share.
-//!
-//! The *job* is the user's command of `quorate lock` or `lead`, with its descendants. Its parent,
-//! the *supervisor*, is a separate process that gets the deadlines over a socket and enforces them.
 
 use std::time::Duration;
 

@@ -6,10 +6,10 @@
 //!     the command, and its descendants: a process group that can borrow the terminal
 //! ```
 //!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *job* is the user's command
-//! with its descendants. If either the holder or the supervisor is stopped or killed, the other one
-//! ends the job. This module is the holder's side. A `Lease` here is a pair of deadlines: the times
-//! for the job's SIGTERM and SIGKILL.
+//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child,
+//! which runs the user's command. The *job* is that command with its descendants. If either the
+//! holder or the supervisor is stopped or killed, the other one ends the job. This module is the
+//! holder's side.
 
 mod channel;
 mod descendants;

@@ -1,8 +1,4 @@
 //! The processes of a job, as its supervisor sees them.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
-//! runs the user's command (see `mod.rs`). The *sentinel* is an idle process in the command's
-//! group, whose stops and death show which signals the terminal has sent to that group.
 
 use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
 

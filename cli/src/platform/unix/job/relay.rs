@@ -3,9 +3,6 @@
 //! A service manager signals every process of a service, so the job has then received the signal
 //! already, and many programs abandon their cleanup on a second one. The supervisor recognizes this
 //! case because it receives the signal too, at about the same time as the holder.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
-//! runs the user's command (see `mod.rs`).
 
 use std::{collections::VecDeque, time::Duration};
 

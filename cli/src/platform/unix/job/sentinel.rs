@@ -2,8 +2,6 @@
 //!
 //! The user's command may ignore or translate those signals, as `timeout` and `su` do. The
 //! supervisor cannot be in the group itself, because a job may stop or kill its whole group.
-//!
-//! The *supervisor* is the parent of the user's command and of this process (see `mod.rs`).
 
 use std::{
     io::{self, Read as _},

@@ -1,7 +1,4 @@
 //! The signals that the holder forwards to its job.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *job* is the user's command
-//! with its descendants (see `mod.rs`).
 
 use std::{
     fs, io,

@@ -1,9 +1,5 @@
 //! The hidden `supervise` command: the parent of a job, which ends it when its lease runs out or
 //! the holder exits.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, which has the session and starts this
-//! one (see `mod.rs`). The *job* is the user's command with its descendants. A `Lease` here is a
-//! pair of deadlines from the holder: the times for the job's SIGTERM and SIGKILL.
 
 use std::{
     env,

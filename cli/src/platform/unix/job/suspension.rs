@@ -3,9 +3,6 @@
 //! These signals are blocked, and a thread waits for them. A handler could stop the holder only
 //! with SIGSTOP, which takes effect even where no shell would ever continue the process. The
 //! supervisor inherits the mask, and so never stops.
-//!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
-//! runs the user's command (see `mod.rs`).
 
 use std::{
     io,

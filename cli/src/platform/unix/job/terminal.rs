@@ -3,10 +3,9 @@
 //! Until then it stays with the holder's process group, where a pager in the same pipeline may need
 //! it.
 //!
-//! The *holder* is the process of `quorate lock` or `lead`, and the *supervisor* is its child that
-//! runs the user's command (see `mod.rs`). To *lend* the terminal is to make the job's group its
-//! foreground group. A process outside that group is stopped with SIGTTIN or SIGTTOU when it uses
-//! the terminal, which is how the supervisor learns that the job needs it.
+//! To *lend* the terminal is to make the job's group its foreground group. A process outside that
+//! group is stopped with SIGTTIN or SIGTTOU when it uses the terminal, which is how the supervisor
+//! learns that the job needs it.
 
 use std::{fs::File, io, time::Duration};
 
