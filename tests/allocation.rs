@@ -7,11 +7,6 @@
 //! each pending response.
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
-//!
-//! `READERS` lists the decoders. Each has valid inputs (`seeds`), inputs of a given size with as
-//! many elements as possible (`dense`), and its bound: `times` the input plus `beside` bytes. A
-//! `Reading` is the decoding of one input, prepared so that only `run` is measured. `length::pick`
-//! takes the value for an ordinary run, and the one for a run of full length.
 #![cfg(feature = "sim")]
 
 use peak_alloc::PeakAlloc;

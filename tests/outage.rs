@@ -3,9 +3,7 @@
 //!
 //! This is a separate binary with one test, because the allocator counts for the whole process.
 //!
-//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3. A *round*
-//! starts each call of `Service` twice: on new paths, and on paths that all rounds share.
-//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
+//! A *round* starts each call of `Service` twice: on new paths, and on paths that all rounds share.
 
 use std::{
     collections::VecDeque,

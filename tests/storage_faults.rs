@@ -2,11 +2,9 @@
 //!
 //! `cargo run --profile checked --example storage_faults -- --every-point`
 //!
-//! A run of 2,000 operations is recorded. It is replayed with a power failure at each I/O boundary,
-//! keeping each prefix of the unsynced data, and with a second failure at each boundary of the
-//! recovery. The same is done for a follower. Then each bit of a log, a snapshot and a manifest is
-//! flipped, each file is truncated at each byte, sectors and batches are swapped, and each bit of
-//! the state in a snapshot is flipped before its checksum is computed.
+//! It runs the cases of `fixtures::storage` on a recorded run of 2,000 operations, for a single
+//! member and for a follower. It also flips each bit of the state in a snapshot before its checksum
+//! is computed.
 //!
 //! Options: `--every-point` tests all cases, and `--stride N` (default 20) every Nth; `--threads N`
 //! (default 2); `--only alone`, `follower` or `damage`. The program panics if data is lost or

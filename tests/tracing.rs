@@ -1,6 +1,4 @@
 //! Tests the events that a `tracing` subscriber receives from members that have no logger.
-//!
-//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3.
 
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 

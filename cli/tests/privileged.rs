@@ -4,7 +4,7 @@
 //!
 //! An empty file system at `/proc` stands for a container without one, and elsewhere for a disk
 //! that is almost full. A job's parent (`$PPID`) is its supervisor, whose death makes `lock` exit
-//! with 125. `assert_exit` takes the exit code and a part of standard error.
+//! with 125.
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 

@@ -1,11 +1,8 @@
 //! Fuzzes startup from recovered state that a member's own disk would never return.
 //!
 //! The first byte of an input selects the layer. `Consensus` is opened on a state that the input
-//! describes from scratch, and a `Node` on the disk of a real member that the input mutates.
-//!
-//! Each call of `Input` consumes bytes: `below(n)` chooses a number below `n`, and `number(near)`
-//! an edge case or a number close to one in `near`. An input is *spent* at its end, and then yields
-//! zeros. A *sound* disk is one without a change.
+//! describes from scratch, and a `Node` on the disk of a real member that the input mutates. A
+//! *sound* disk is one without a change.
 
 use std::sync::OnceLock;
 

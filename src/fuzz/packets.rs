@@ -2,13 +2,7 @@
 //!
 //! Packets are written out in ZooKeeper's format: integers are big-endian, and a string has its
 //! length in four bytes, so `\0\0\0\x01/` is the path `/`. A request begins with its xid and its
-//! opcode. The xid numbers a client's requests, and the 7 used here is arbitrary. A *multi* is a
-//! transaction of several operations.
-//!
-//! A `Reader` describes a decoder for the test that measures allocations. It may allocate `times`
-//! bytes for each byte of input, and `beside` bytes in addition. Here `beside` is `OPS_BYTES`, the
-//! allowance for the operations of one transaction, which are larger when decoded. A `Reading` is a
-//! prepared run of the decoder, and a *dense* input has as many small elements as fit.
+//! opcode. The xid numbers a client's requests, and the 7 used here is arbitrary.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

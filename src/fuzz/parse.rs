@@ -1,9 +1,6 @@
 //! Fuzzes the decoders of frames, log entries, snapshots and paths.
 //!
-//! `sealed` builds a frame with a valid length and checksum, and byte 6 of a frame is the low byte
-//! of its kind. `populated` is a small state with a session and some znodes. `edited` treats an
-//! input as a list of changes to single bytes, each with two bytes for the position and one for the
-//! new value.
+//! Byte 6 of a frame is the low byte of its kind.
 
 use bytes::Bytes;
 

@@ -2,11 +2,6 @@
 //!
 //! The first byte of an input selects the member's role (`roles.rs`). The rest selects ticks and
 //! messages. Byte 6 of an encoded frame is the kind of its body.
-//!
-//! A `RoleFixture` has a `member` in one role, and its `life`, a recording whose replay (`again`)
-//! yields a new node in that role. `later` has the disks of its peers after they have written
-//! `/after` without it. An *incarnation* is a member's store and boot. `Input::below(n)` consumes a
-//! byte, and chooses a number below `n`.
 
 use std::sync::OnceLock;
 

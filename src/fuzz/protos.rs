@@ -1,7 +1,4 @@
 //! Structure-preserving mutations of protobuf messages, in any field and at any depth.
-//!
-//! The fuzzer's `Input` makes all choices: `below(n)` gives a number below `n`, and `number(near)`
-//! an edge case or a number close to one in `near`.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 

@@ -2,11 +2,10 @@
 //!
 //! `tests/allocation.rs` runs each `Reader`, and checks its allocations against `times` and
 //! `beside`. A *dense* input has as many small elements as fit, which is the worst case for a
-//! decoder. Bytes 6 and 7 of a frame are the kind of its body.
+//! decoder.
 //!
-//! `sealed` builds a frame with a valid length and checksum. `edited` and `damage` treat an input
-//! as a list of changes to single bytes of a real snapshot or store, so the seeds of those two
-//! readers are such lists. A *pin* is an entry of a hello that names the store of one member.
+//! `edited` and `damage` treat an input as a list of changes to single bytes of a real snapshot or
+//! store, so the seeds of those two readers are such lists.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};

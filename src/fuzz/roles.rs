@@ -3,10 +3,6 @@
 //! The roles are numbered: 0 is a follower, 1 a pre-candidate, 2 a candidate, 3 the leader, 4 a
 //! learner, and 5 a member that has not been added yet. The first four are one of the founders 1 to
 //! 3, and the last two are member 4.
-//!
-//! `Members` is a cluster in memory. Its `run` takes a number of ticks, `run_until` the most ticks
-//! to wait, and `settle` delivers all frames without a tick. `cut_off` partitions one member, and
-//! `lose` selects frames to drop. An *incarnation* is a member's store and boot.
 
 use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Valid frames, commands, states and stores, from which fuzz inputs are derived.
 //!
 //! The samples only have to be valid, so their indexes, terms, times and other numbers are
-//! arbitrary unless a comment explains them. An *incarnation* is a member's store and boot.
+//! arbitrary unless a comment explains them.
 
 use std::{
     path::Path as Directory,

@@ -3,12 +3,6 @@
 //! `log` overwrites any bytes, which mostly tests the checksums. `manifest` repairs the checksums
 //! after its edits, and so tests the validation behind them. docs/design/storage.md has the layouts
 //! that the offsets in this file refer to.
-//!
-//! The *manifest* is the file that lists the live files of a store. The log is stored
-//! in *segments*, which are files of 512-byte sectors. A *batch* is the sectors of one durable
-//! write, and each sector begins with an 8-byte *stamp* that identifies its batch. The *hard state*
-//! is Raft's term, vote and commit index. `real_store` returns a disk with a valid store, and the
-//! entries in that store. `Input` turns the fuzzer's bytes into choices.
 
 use std::{
     path::{Path as Directory, PathBuf},

@@ -3,12 +3,9 @@
 //!
 //! Each step of a script begins with a byte that selects it: raw bytes (0), an opcode with a random
 //! body (1), a mutated request (2 and 3), a handshake (4), a delay (5), a read of the responses
-//! (6), or a new connection (7). An *xid* is the number that matches a response with its request.
+//! (6), or a new connection (7).
 //!
-//! There are no sockets: `Server` plays the listener. A `Connection` is the server's side of one
-//! client, and its *asks* are its requests to the node. The `Gateway` passes those to the node, and
-//! returns the responses and the changes of the tree. `hello(session, secret)` is the handshake, in
-//! which the session 0 asks for a new session. `Input` turns the fuzzer's bytes into choices.
+//! There are no sockets: `Server` plays the listener.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 

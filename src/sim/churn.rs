@@ -1,9 +1,7 @@
 //! A simulated operator who changes the membership: adds a machine, promotes it, and removes
 //! another member.
 //!
-//! A *job* is here one such sequence of changes. *Temporary* learners are those that the simulator
-//! adds and removes by itself, and the operator leaves them alone. A `draw` is the random number of
-//! the fault that starts a job.
+//! A *job* is here one such sequence of changes. The operator leaves temporary learners alone.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -5,12 +5,11 @@
 //!
 //! The files of the simulator share these words:
 //!
-//! - A *machine* has a disk and clocks, and runs one process at a time. It is named by a `NodeId`,
-//!   or by its position in `Cluster::machines`, which is usually called `at`.
-//! - The *member* on a machine has an id of its own. A host starts with the machine's id, and gets
+//! - A machine is named by a `NodeId`, or by its position in `Cluster::machines`, which is usually
+//!   called `at`.
+//! - The member on a machine has an id of its own. A host starts with the machine's id, and gets
 //!   another when it heals after the loss of its disk. A `Member` never uses the machine's id.
 //! - A *life* is one start of a machine's process. Lives count from 1.
-//! - The *victims* are the minority of the founders whose data faults may destroy.
 
 use std::{collections::BTreeMap, time::Duration};
 

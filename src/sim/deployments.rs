@@ -1,9 +1,10 @@
 //! All small deployments, on a perfect network (docs/design/testing.md, "Deployments").
 //!
-//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
-//! set of cases that share those steps. A *second history* is another cluster that serves beside
-//! the first one, or in its place. Each case fails on a second history, unless docs/split-brain.md
-//! lists its cause.
+//! Each case fails on a *second history*, another cluster that serves beside the first one or in
+//! its place, unless docs/split-brain.md lists its cause.
+//!
+//! The modules that list the cases have a struct for the cases of each family. Their function
+//! `families` pairs it with the *procedure* that plays a case, and returns an `Outcome`.
 
 use std::fmt::Debug;
 

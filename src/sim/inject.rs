@@ -2,14 +2,7 @@
 //!
 //! All choices of a fault, such as its machine and its strength, come from its own random number
 //! (`FaultEvent::draw`), so that omitting one fault of a plan does not change the random numbers of
-//! another. The *victims* are the minority whose data may be destroyed. If faults are *confined*,
-//! all other kinds affect only the victims too. Machines are given by their ids, or by their
-//! positions (`at`).
-//!
-//! A fault of a disk is *armed* first, and *strikes* at a later operation. A fault also leaves
-//! flags on its machine, which tell the checks what to expect. `destroyed` means that durable data
-//! is gone, so the member may stop. `wiped` means that its disk was emptied, so it must not take
-//! part under its old id. `is_torn` means that its last write may be incomplete.
+//! another. A fault also leaves flags on its `Machine`, which tell the checks what to expect.
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 

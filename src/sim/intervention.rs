@@ -1,10 +1,5 @@
 //! The states that a cluster cannot leave by itself, and the operator who resolves them after
 //! [`Cluster::heal`] (docs/design/testing.md, "Interventions").
-//!
-//! A power failure can *tear* a member's last write. The member truncates that write from its log
-//! when it restarts, and then does not vote until it has caught up with a leader, because it may
-//! have acknowledged the write. The option `accept_cut_tail` lets it vote nevertheless. Manual
-//! faults and interventions are recorded as *deeds*, in `Cluster::by_hand`.
 
 use std::time::Duration;
 

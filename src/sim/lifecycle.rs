@@ -1,14 +1,4 @@
 //! The life of the process on a machine: its start, its turns with their checks, and its end.
-//!
-//! Machines are given by their positions (`at`). A disk is *dark* once its power has failed in the
-//! middle of a turn. A machine is *destroyed* once a fault has destroyed durable data of its
-//! member, which then need not survive. It is *wiped* if that fault has left an empty disk. A
-//! machine *heals* if it rejoins under a new member id after such a loss, as all but plain hosts
-//! do.
-//!
-//! `histories` has the checks that compare the members of each lineage: their votes, logs and
-//! states. `note_strikes` records the faults of a disk that have affected an operation, and
-//! `record` adds an event to the hash by which two runs of a seed are compared.
 
 use std::{mem, time::Duration};
 

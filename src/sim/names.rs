@@ -1,14 +1,9 @@
 //! The way in which instances find each other on the network: DNS with caches and delays, dials by
 //! name, and probes.
 //!
-//! An *instance* is a simulated `Member`. A *probe* is a request in which one instance describes
-//! itself to another, on a connection of its own. Each seed draws the properties of the network in
-//! `Names::new`.
-//!
-//! `from` and `to` are positions of machines. An instance's transport *dials* some members, and
-//! keeps a connection to each of them. Other members are *parked*: it knows their addresses, but
-//! keeps no connection. A machine's `accepted_id` is the member id for which it accepts
-//! connections.
+//! Each seed draws the properties of the network in `Names::new`. `from` and `to` are positions of
+//! machines. An instance's transport *dials* some members, and keeps a connection to each of them.
+//! Other members are *parked*: it knows their addresses, but keeps no connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

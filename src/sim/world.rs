@@ -1,5 +1,5 @@
-//! The *world* of a simulated run: its conditions that are not faults. The project's own
-//! simulations draw them from a seed (docs/design/testing.md, "The world").
+//! The world of a simulated run: its conditions that are not faults. The project's own simulations
+//! draw them from a seed (docs/design/testing.md, "The world").
 //!
 //! Each condition applies to a share of the seeds. `swarm/mod.rs` adds what `World` does not have:
 //! the disk thread, the number of founders, and the adjustments to the load and the learners.

@@ -3,10 +3,8 @@
 //!
 //! `cargo run --example etcd_differential -- [SEEDS [CALLS]]` needs `etcd` in `PATH`.
 //!
-//! `Store` is the adapter, and `Reference` makes the same calls to etcd. A `txn` takes its
-//! conditions, the requests to run if they hold, and those to run otherwise. It returns whether
-//! they held, and the responses. `range` takes a limit on the entries, and the empty prefix selects
-//! all keys. A *revision* is etcd's number of a transaction, for which the adapter uses the zxid.
+//! `Store` is the adapter, and `Reference` makes the same calls to etcd. A *revision* is etcd's
+//! number of a transaction, for which the adapter uses the zxid.
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "etcd is a real server")]
 

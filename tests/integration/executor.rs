@@ -1,8 +1,6 @@
 //! The executor of `testkit` does not hide a lost wakeup.
 //!
-//! It polls a task only after its waker was called. An executor that polled every task at each step
-//! would let the code under test pass although it forgets to wake its caller. A *stalled* task
-//! stands for a runtime that is too busy to poll it.
+//! A *stalled* task stands for a runtime that is too busy to poll it.
 
 use std::{cell::Cell, future::poll_fn, rc::Rc, task::Poll};
 

@@ -5,10 +5,6 @@
 //! with a network that delivers at once and disks that confirm at once. Members are numbered from
 //! 1. `run` takes ticks of 50 ms; an election timeout is 10 ticks, and a request times out after
 //! 200.
-//!
-//! `Ready::write` comes with a token, by which the loop confirms it. `RestoredSnapshot::new` takes
-//! the index, the term and the chunks, `LogEntry::new` starts with the index and the term, and
-//! `HardState::new` takes the term, the vote and the commit index.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

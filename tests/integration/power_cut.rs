@@ -7,8 +7,6 @@
 //! The members are bare `Node`s with a `Wal` each, on virtual time. A *step* is one attempt to
 //! drain a node. The power fails after a random number of steps, so it can fail between any two
 //! outputs. Each seed goes through five rounds of a start, a check, writes and a power cut.
-//!
-//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

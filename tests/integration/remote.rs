@@ -1,12 +1,7 @@
 //! Tests of remote clients over real sockets, while members stop and restart.
 //!
-//! A *remote client* connects to a member's port with `Client::connect`, and learns the addresses
-//! of the other members from it. Sessions have the TTL `wait::NEVER`, which outlasts any test, so a
-//! session that ends was lost or closed and has not expired. The later tests cover secrets,
-//! passwords and certificates.
-//!
-//! `Founders::new` takes the cluster's name and its number of founders. `length::pick` takes the
-//! value for a short run, which is the default, and that for a full one.
+//! Sessions have the TTL `wait::NEVER`, which outlasts any test, so a session that ends was lost or
+//! closed and has not expired. The later tests cover secrets, passwords and certificates.
 
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 

@@ -1,6 +1,6 @@
 //! A ZooKeeper listener, as the member's other clients see it.
 //!
-//! A listener reaches its member through a *gateway*, so the member lists each ZooKeeper connection
+//! A listener reaches its member through a gateway, so the member lists each ZooKeeper connection
 //! as a client of that kind. The test exceeds the listener's memory budget, `held_bytes_max`, with
 //! timeouts so long that nothing else can close the connection.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]

@@ -6,12 +6,7 @@
 //! The word `stopped` is a filter on the names of tests, which those of this file match.
 //!
 //! A *register* is one of the znodes below `/r`, which all members read and write at random. The
-//! *history* has the start and the response of each such request, and a checker searches for an
-//! order that explains it. The holder of `/lock` also makes *fenced* writes to `/f`, which apply
-//! only while it holds the lock. Members are identified by their index.
-//!
-//! The commands are those of `tests/programs/member`. `retry` repeats a command until it succeeds,
-//! and `compare_states` checks that all members have the same checksum.
+//! holder of `/lock` also makes *fenced* writes to `/f`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,11 +3,7 @@
 //!
 //! Each member keeps creating sequential znodes below `/w`, with the request's id as their data,
 //! and contends for `/lock`. In the end, the tree is compared with the responses, and the fencing
-//! tokens must have grown from holder to holder. Members are identified by their index.
-//!
-//! The commands are those of `tests/programs/member`. `retry` repeats a command until it succeeds,
-//! and `compare_states` checks that all members have the same checksum. `length::pick` takes the
-//! value for a short run, which is the default, and that for a full one.
+//! tokens must have grown from holder to holder.
 
 use std::{
     collections::BTreeMap,

@@ -2,9 +2,6 @@
 //!
 //! The client runs in the test's process. It reaches each member through a `Link`, a proxy that can
 //! hold back or cut its traffic. Only one member has a fault at a time, so a quorum always remains.
-//!
-//! `length::pick` takes the value for a short run, which is the default, and that for a full one.
-//! `wait::NEVER` is a TTL that cannot expire during a test.
 
 use std::{
     path::PathBuf,

@@ -1,10 +1,8 @@
 //! Servers that authenticate each other with certificates and a secret, while they are killed and
 //! their certificates are replaced.
 //!
-//! Each is a process of `tools/zookeeper_server`, identified by its index. `Authority::write` takes
-//! a certificate's names, its subject and the year in which it expires, and overwrites the files of
-//! that subject. A certificate for 2021 has expired, and a member's must have the name
-//! `member.zookeeper`.
+//! Each is a process of `tools/zookeeper_server`. A certificate for 2021 has expired, and a
+//! member's must have the name `member.zookeeper`.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
 //! Tests with an independent ZooKeeper client, the crate `zookeeper-client`, alone and beside this
-//! crate's own clients, which these tests call *handles*.
+//! crate's own clients.
 //!
 //! Most connect over loopback to the `zookeeper::Listener`s of three members in this process. The
 //! module `options` starts `tools/zookeeper_server` instead. `tests/interop` has tests with other

@@ -1,7 +1,7 @@
 //! Handles of this crate that contend for a lock with clients of ZooKeeper.
 //!
-//! A *handle* is this crate's own client. Each holder of `/locks/one` increments `/count`, so the
-//! final count shows whether an update was lost.
+//! Each holder of `/locks/one` increments `/count`, so the final count shows whether an update was
+//! lost.
 
 use std::sync::{
     Arc,

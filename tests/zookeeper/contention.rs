@@ -1,10 +1,5 @@
-//! ZooKeeper clients and handles (this crate's own clients) contend for the same lock and the same
-//! election, in Curator's layout.
-//!
-//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
-//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client. Each contender for the lock increments `/count` `ROUNDS` times, and
-//! `Protected` checks that no two hold it at once.
+//! ZooKeeper clients and handles contend for the same lock and the same election, in Curator's
+//! layout.
 
 use std::sync::Arc;
 

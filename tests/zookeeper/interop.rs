@@ -2,13 +2,8 @@
 //!
 //! `tests/interop/run.sh` provides the clients and runs these tests. A plain `cargo test` does not.
 //!
-//! A *handle* is this crate's own client. The other library runs in a child process, whose
-//! arguments are the connect string and a command; see `tests/interop/contend.py`.
-//!
-//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
-//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client. `client` connects a ZooKeeper client. A `Layout` is the way in which a
-//! library names the znodes of a lock, and `Protected` detects handles that hold a lock together.
+//! The other library runs in a child process, whose arguments are the connect string and a command;
+//! see `tests/interop/contend.py`.
 #![allow(clippy::disallowed_methods)] // real clocks
 
 #[expect(dead_code, reason = "`clients.rs` uses the rest")]

@@ -2,10 +2,6 @@
 //! end no earlier than their timeout.
 //!
 //! A *detached* client does not close its session when it is dropped.
-//!
-//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
-//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client. `TIMEOUT_MIN` is the shortest session timeout that it grants.
 
 use std::{
     collections::BTreeMap,

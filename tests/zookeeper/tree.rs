@@ -1,11 +1,7 @@
 //! Znodes, transactions and ACLs through ZooKeeper's protocol. What one client writes, other
-//! clients and handles (this crate's own clients) must see.
+//! clients and handles must see.
 //!
 //! A ZooKeeper read may be stale, so a client calls `sync` before it reads another member's write.
-//!
-//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
-//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client.
 
 use quorate::node::Consistency;
 use zookeeper_client::{

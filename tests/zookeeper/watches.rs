@@ -1,12 +1,7 @@
 //! The watches of ZooKeeper clients report each change once, in order, and before any response that
 //! shows it.
 //!
-//! The client watches on member 0, and most changes come from a handle (this crate's own client) on
-//! member 1.
-//!
-//! `Cluster` is three members in this process, each with a ZooKeeper listener. `one(at)` is the
-//! connect string for the member with that index, `all()` is that for all, and `handle(at)` is the
-//! member's own client.
+//! The client watches on member 0, and most changes come from a handle on member 1.
 
 use std::time::Duration;
 

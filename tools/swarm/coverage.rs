@@ -1,4 +1,5 @@
-//! Coverage checks, which detect a set of runs that passed but tested too little.
+//! Coverage checks, which detect a set of runs that passed but tested too little
+//! (docs/design/testing.md, "Coverage").
 //!
 //! - Every kind of fault of the mix must be injected.
 //! - At most 1% of the histories may be undecided, or 3% with `--dense` and `--fault`. Five are

@@ -1,12 +1,8 @@
 //! The `acl` command, run by a user who is not a superuser.
 //!
 //! The letters of an ACL entry are its permissions: read, write, create, delete and admin. Changing
-//! an ACL needs `a`, and the recursion of `-r` needs `r` to list children.
-//!
-//! `Server` is a single server with a file `password`. Its `say` runs a command that must succeed,
-//! and returns the output. `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error)
-//! and a part of standard error. The entry `password:USER:FILE:LETTERS` admits the user whose
-//! password is in that file.
+//! an ACL needs `a`, and the recursion of `-r` needs `r` to list children. The entry
+//! `password:USER:FILE:LETTERS` admits the user whose password is in that file.
 
 use std::fs;
 

@@ -1,9 +1,4 @@
 //! `backup` and `restore`.
-//!
-//! `Server` is a single server, and `Servers` an ensemble of three whose commands run as the
-//! superuser. `say` and `succeed` run a command that must succeed, and `peers[2]` is the address of
-//! server 3. `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error, 5 for no
-//! leader) and a part of standard error. The file name `-` stands for standard output or input.
 
 use std::{
     fs::{self, File},

@@ -1,15 +1,8 @@
 //! The answers that lead an operator from a symptom to its cause (docs/on-call.md).
 //!
 //! Each test provokes a symptom on an `Operated` cluster, a single member in this process, and
-//! reads the report of `quorate jobs` or another command. A job is *vacant* if no instance runs it.
-//! A session's *record* is the znode below `/quorate/sessions` in which a service publishes its
-//! name and the state of its jobs. Restart delays of an hour keep a failed job from restarting
-//! during a test.
-//!
-//! `json` runs a command with `--json`, and returns one value for each line. `restrict` gives
-//! everyone exactly the named rights on a znode. `assert_exit` takes the exit code (1 for a
-//! refusal, 3 for a missing znode, 6 for a problem that `--check` has found) and a part of standard
-//! error.
+//! reads the report of `quorate jobs` or another command. Restart delays of an hour keep a failed
+//! job from restarting during a test.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{future::pending, process::Stdio, sync::mpsc, thread, time::Duration};

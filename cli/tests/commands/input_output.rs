@@ -1,8 +1,5 @@
 //! Input that is too large or looks wrong, and output that is unsafe or cannot be written.
-//!
-//! `/dev/zero` stands for an input without an end. `assert_exit` takes the exit code (1 for a
-//! failure, 2 for a usage error) and a part of standard error. `Server` is a single server, whose
-//! superuser `super` has the password `test`.
+//! `/dev/zero` stands for an input without an end.
 
 use std::{
     fs::{self, File},

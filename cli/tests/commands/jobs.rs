@@ -4,14 +4,6 @@
 //! whose child is the *job*, the user's command. Either of the first two must end the job if the
 //! other fails. A job therefore finds its supervisor in `$PPID`. Scripts run with `sh -c`, so the
 //! argument after a script is its `$0`.
-//!
-//! The exit codes are 5 if no member is reachable, 124 if the lock was lost or not acquired, 125 if
-//! the supervisor was killed, 126 and 127 if the job cannot be executed or found, and 128 + N if
-//! signal N killed the job.
-//!
-//! `Server` is a single server, whose `path` names a file in its temporary directory. `--grace` is
-//! the time between the SIGTERM and the SIGKILL that end a job. `assert_exit` takes the exit code
-//! and a part of standard error. `stalled_output` returns an output on which every write blocks.
 
 use std::{
     fs::{self, File},

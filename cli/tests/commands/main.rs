@@ -2,13 +2,9 @@
 //! checks their output and exit codes. This file covers the basic commands, restores and rescues;
 //! its modules cover the rest.
 //!
-//! Most tests connect to a `Server`, a single `quorate serve` on loopback. `say` runs a command
-//! that must succeed and returns its output, and `run` returns any outcome. Tests of `Member` use
-//! `Founders`, which starts the first members of a cluster in this process.
-//!
-//! The exit codes are those of cli/README.md: 1 for a refused request, 2 for a usage error, 3 for a
-//! missing znode or job, 5 for no reachable leader, 6 for a problem that `jobs --check` has found,
-//! 124 for a lock that was lost or not acquired, and 125 for a failure of the job's supervisor.
+//! Most tests connect to a `Server`, a single `quorate serve` on loopback. Tests of `Member` use
+//! `Founders`, which starts the first members of a cluster in this process. cli/README.md lists the
+//! exit codes.
 
 mod acls;
 mod backups;

@@ -1,10 +1,5 @@
-//! `members add|promote|remove` and `transfer-leader`.
-//!
-//! `Servers` runs servers 1 to 3, and its commands run as the superuser. `peers[3]` is the address
-//! of server 4, which the test adds, promotes and makes the leader before it removes server 1.
-//!
-//! `succeed` runs a command that must succeed. `assert_exit` takes the exit code (1 for a refusal,
-//! 2 for a usage error) and a part of standard error.
+//! `members add|promote|remove` and `transfer-leader`. The test adds server 4, promotes it and
+//! makes it the leader before it removes server 1.
 
 use crate::{
     processes::{Servers, assert_exit},

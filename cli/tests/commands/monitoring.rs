@@ -1,13 +1,4 @@
 //! `health` and `watch` when the quorum is lost, and the metrics of `ui`.
-//!
-//! `Servers` is an ensemble of three, and `Server` a single one. The exit code 5 means that no
-//! member has responded; `health` exits with 1 if one responds but has no quorum.
-//!
-//! `assert_exit` takes the exit code and a part of standard error. A `Background` is a running
-//! command that writes its output to the given file, and its `wait_for` waits for text there.
-//! `exchange` sends raw text to a port, and returns the response. The *page* is the web page of
-//! `quorate ui`, whose URLs begin with a secret token. Nothing listens at the addresses from
-//! `ports`.
 
 use testkit::{ports, wait};
 

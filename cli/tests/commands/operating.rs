@@ -1,16 +1,9 @@
 //! The commands that show and control jobs (`jobs`, `drain`, `evict` and `schedule`), on holders
 //! without a name and under ACLs. tests/operating covers the ordinary cases.
 //!
-//! A `Service` publishes its name and TTL in a *record*, an ephemeral znode below
-//! `/quorate/sessions`. A bare session has none, so the tests use one in place of a ZooKeeper
-//! client or an earlier release. A *claim* is the znode of a holder or a waiter. A *marker* is the
-//! znode that drains an instance, and a *placeholder* keeps an evicted holder's place until its
-//! lease is over. The data `quorate:schedule` and a child `last` of 8 bytes make a znode look like
-//! a schedule.
-//!
-//! `assert_exit` takes the exit code (1 for a refusal, 2 for a usage error, 3 for a missing job)
-//! and a part of standard error. A `Layout` is the naming of a recipe's znodes by one of
-//! ZooKeeper's client libraries, Curator or Kazoo.
+//! A bare session publishes no report, so the tests use one in place of a ZooKeeper client or an
+//! earlier release. The data `quorate:schedule` and a child `last` of 8 bytes make a znode look
+//! like a schedule.
 
 use std::{
     process::{Command, Output},

@@ -1,7 +1,4 @@
 //! Options, environment variables and shell completions.
-//!
-//! `assert_exit` takes the exit code (2 for a usage error) and a part of standard error.
-//! `ports::addresses` returns loopback addresses at which nothing listens.
 
 use testkit::ports;
 

@@ -1,10 +1,7 @@
 //! What `status` and `health` say while a cluster with an anchor repairs itself.
 //!
-//! An *anchor* is a record outside the cluster, here in memory, through which instances find each
-//! other. A *recovery* replaces a cluster that has not renewed the record for `recover_after`, and
-//! a *tie-break* lets one of two voters go on alone. A *trouble* is a line in which a command
-//! explains why the cluster does not serve. Dropping a `Member` stands for the loss of its
-//! instance.
+//! The anchor is in memory. A *trouble* is a line in which a command explains why the cluster does
+//! not serve. Dropping a `Member` stands for the loss of its instance.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{

@@ -5,10 +5,7 @@
 //! path is in use for another recipe, and with 5 if the server is down. A semaphore has Curator's
 //! layout: holders are children of `/job/leases`, and waiters of `/job/locks`.
 //!
-//! `assert_exit` takes the exit code (2 for a usage error) and a part of standard error. `lock`
-//! also exits with 124 if it loses its lock, or if its wait is interrupted by SIGTERM. `say` runs a
-//! command that must succeed, and returns its output, so an initial `ls` only checks that the
-//! server responds.
+//! An initial `ls` only checks that the server responds.
 
 use std::{io::BufRead as _, process::Output};
 

@@ -9,8 +9,8 @@
 //! redirection, and otherwise when the job tries to read. Where a test says "whoever has the
 //! terminal", it covers both a job that reads and one that does not.
 //!
-//! The *holder* is the process `lock` or `lead`. Its child, the *supervisor*, is the parent of the
-//! job. A long `--ttl` keeps the lock from expiring while the holder is stopped.
+//! A long `--ttl` keeps the lock from expiring while the holder, the process `lock` or `lead`, is
+//! stopped.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 use std::{

@@ -1,8 +1,5 @@
 //! The application on each pod, which takes a lock, writes and draws ids, and the checks of what
 //! all of them observe.
-//!
-//! A *pod* is one simulated instance, and an *environment* is the pods that share an anchor. A
-//! *scenario* is the test that starts, stops and cuts off the pods, in steps of virtual time.
 
 use std::{
     cell::RefCell,

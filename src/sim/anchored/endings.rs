@@ -3,12 +3,6 @@
 //! Each case starts one to three instances, brings one into a `Phase`, ends it, and starts a
 //! replacement. The lock must then be granted again, unless the manual says that the case needs a
 //! rescue. In that case, the cluster must stay down and ask for one.
-//!
-//! A *pod* is one simulated instance with a new, empty disk, and is given by its position, from 0.
-//! Its application keeps taking a lock. All pods here are in one environment, `PRODUCTION`. `stop`
-//! begins an orderly shutdown, `status` is `None` while the pod has no node, and `waiting` is the
-//! reason why it is not ready. The last instance that stops *closes* the anchor's record. Before
-//! that it is *idle*: it waits for a successor, and serves nothing.
 
 use std::time::Duration;
 

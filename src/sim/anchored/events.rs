@@ -1,14 +1,5 @@
 //! The events in the life of a deployment. Each begins with a healthy cluster of any size, and
 //! keeps the assumptions of the protocol. The caller checks that the cluster is then healthy again.
-//!
-//! A *pod* is one simulated instance with a new address and an empty disk, and is given by its
-//! position. `stop` shuts it down in order, `kill` deletes it with its disk, and `crash` restarts
-//! its process after the given time. `PRODUCTION` and `STAGING` are two *environments*, each with
-//! its own anchor. `settle` waits for a healthy cluster, and checks that it has every acknowledged
-//! write since the last `forget_writes`. `waiting` is the reason why a pod is not ready.
-//!
-//! Probabilities are in parts per million, such as `fault_ppm`, that of a fault in each call to the
-//! anchor. `VOTERS` is 3.
 
 use std::{collections::BTreeSet, mem, time::Duration};
 

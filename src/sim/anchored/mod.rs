@@ -3,20 +3,13 @@
 //!
 //! The scenarios in this directory share these words:
 //!
-//! - A *pod* runs one instance and its application, and is given by the position of its simulated
-//!   machine. `start` takes the lowest free position, so the first pods are 0, 1, 2. `stop` is an
-//!   orderly shutdown, `kill` deletes a pod with its disk, and `crash` restarts its process on the
-//!   same disk.
-//! - An *environment* (production or staging) has its own anchor, which holds the *record*.
+//! - A *pod* runs one instance and its application, which keeps taking a lock. It is given by the
+//!   position of its simulated machine. `start` takes the lowest free position, so the first pods
+//!   are 0, 1, 2.
+//! - An *environment* (production or staging) is the pods that share an anchor.
 //! - A *script* is a named sequence of steps. `play` runs one, ends its faults, and checks that the
 //!   cluster is then healthy and has every acknowledged write. A script that may lose writes calls
 //!   `forget_writes`.
-//! - A *trap* is a script that breaks a guarantee if one rule of the protocol is missing. A *storm*
-//!   is a random mix of faults.
-//!
-//! The record's *wait* is the time without a renewal after which an instance may replace the
-//! cluster. A cluster is *idle* while its last voter waits for a successor.
-//! Probabilities are in parts per million.
 //!
 //! Many scripts assert nothing themselves, because these checks run after every step: one pod at a
 //! time holds the lock, no lease outlasts the record's wait, the environments share no cluster, and

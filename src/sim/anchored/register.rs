@@ -1,12 +1,7 @@
 //! A simulated anchor, with late, lost and stale replies, outages and deletions.
 //!
-//! The anchor holds one text, the *record*, which instances read and replace by compare-and-set.
-//! The simulated one also works out from when the record allows a recovery, so that the checks can
-//! require every lease to have ended by then.
-//!
-//! A *pod* is one simulated instance. The record's *wait* is the time without a renewal after which
-//! an instance may replace the cluster. A cluster is *idle* while its last voter waits for a
-//! successor, and the record then has a separate wait.
+//! It also works out from when the record allows a recovery, so that the checks can require every
+//! lease to have ended by then.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -2,18 +2,6 @@
 //!
 //! `EVENTS` (in `events.rs`) can follow each other in any order. Each of `DIRECTED` begins with the
 //! pods 0, 1 and 2, which all vote. The macro `scripts!` lists both, and makes a test of each.
-//!
-//! A *pod* is one simulated instance, whose application keeps taking a lock. `stop` shuts it down
-//! in order, `kill` deletes it with its disk, `crash` restarts its process after the given time,
-//! and `isolate` cuts it off from the other pods. `status` is `None` while it has no node. The
-//! boolean of a rescue says whether it allows an empty tree, and `check_origin` checks whether the
-//! new cluster has a survivor's tree or an empty one. `settle` waits for a healthy cluster, and
-//! checks that it has every acknowledged write since the last `forget_writes`. Probabilities are in
-//! parts per million.
-//!
-//! `PRODUCTION` is the environment, a group of pods, in which these scripts run. `heal` ends all
-//! partitions and outages of the anchor, and `wait_for_grants` waits until the applications' lock
-//! has been granted twice more.
 
 use std::{path::Path as FilePath, time::Duration};
 

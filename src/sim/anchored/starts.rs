@@ -1,16 +1,5 @@
 //! Starts of instances: with calls that do not wait for `ready`, in a crash loop, without disk
 //! space, and with a slow anchor.
-//!
-//! The first argument of `Deployment::ideal` is whether the pods have a `recover_after` of 20 s,
-//! and the second is the seed. `replace` kills a pod and starts another at the same position.
-//! `start_until_ready(n)` starts `n` pods, each once the previous one is ready. All pods run in one
-//! environment, `PRODUCTION`.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. `kill` deletes it with
-//! its disk, and `crash` restarts its process after the given time. `status` is `None` while it has
-//! no node. The record's *wait* is the time for which a new pod must leave the record alone before
-//! it founds a cluster. The last instance that stops *closes* the record, with the TTL of any open
-//! session as its wait. "The connection was reset" is the error of the simulated anchor.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 

@@ -1,8 +1,7 @@
 //! The checks across members, for each history that a run has.
 //!
-//! A *history* is a sequence of committed entries, and its `Lineage` identifies it. Members of
-//! different histories may have different entries at the same index, so each history has its own
-//! `Agreement`, which holds the checkers that compare its members.
+//! Members of different lineages may have different entries at the same index, so each history has
+//! its own `Agreement`, which holds the checkers that compare its members.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
 //! The holders of a lock, an election or a semaphore fit its capacity, and their tokens increase.
 //!
-//! Each workload (a simulated application) knows which of its jobs may still work, and passes their
-//! claims as the *rivals* of a claim.
+//! No holder may have a lower token than an earlier holder of the whole capacity, and no other
+//! client may have the same token as that holder.
 //!
-//! A claim takes a *weight* out of the resource's capacity, such as a number of permits. One that
-//! takes the whole capacity is *exclusive*. Its *token* is the fencing token of the grant.
+//! Each workload knows which of its jobs may still work, and passes their claims as the *rivals* of
+//! a claim.
 
 use std::fmt;
 

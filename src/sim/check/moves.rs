@@ -1,7 +1,7 @@
 //! Session moves: nothing that an attachment writes or sees follows a write of a later attachment.
 //!
-//! An *attachment* is the use of a session through one handle. Attaching the session again, usually
-//! on another member, *moves* it and gives it a higher *epoch*. The first epoch is 1.
+//! Attaching a session again, usually on another member, *moves* it. The epoch of its first
+//! attachment is 1.
 
 use std::collections::BTreeMap;
 

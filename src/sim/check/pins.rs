@@ -1,8 +1,5 @@
 //! A member that has seen a boot of a store accepts no earlier boot, and no different boot with the
 //! same number. Either indicates a rolled-back disk (docs/design/identity.md, "Greetings").
-//!
-//! A *boot* is one opening of a store, with a counter that grows and a random nonce. A *pin* is a
-//! member's durable record of the store and the latest boot of a peer.
 
 use std::collections::BTreeMap;
 

@@ -3,13 +3,6 @@
 //! Its sockets behave as those of TCP: messages arrive in order or not at all. A partition silently
 //! stalls a connection until it heals or is closed, and makes a dial hang until it times out. The
 //! member's end of a connection has the production backlog.
-//!
-//! The *link* is the production `Link`, the client's side of the protocol. A `life` is the start
-//! count of a process, and `shown` is the time on the client's own clock.
-//!
-//! The *dialer* decides which addresses to try. In a *dial*, the client opens a socket and sends
-//! its *hello*, which the member answers with a *welcome*. The *backlog* has the responses that a
-//! member has yet to send. Probabilities are in parts per million.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 

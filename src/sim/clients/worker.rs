@@ -2,8 +2,7 @@
 //! them arrive once more after their server has restarted.
 //!
 //! Those replays check that a restarted server does not take the messages of an old connection for
-//! those of a new one. `now` is the true time of the simulation, and `shown` is its reading on the
-//! machine's own clock, which may drift.
+//! those of a new one.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 

@@ -4,11 +4,8 @@
 //! A port does what `zookeeper::Listener` does for real sockets, in the same order.
 //!
 //! A client uses a `Socket`, and the simulator moves its bytes through a `Stream` to the `Port` of
-//! a server. A port reaches its member through a `Gateway`. An *ask* is a request that a connection
-//! has for the gateway. A connection is identified by the `number` of its stream.
-//!
-//! A `life` is the start count of a process, and `shown` is the time on the server's own clock. A
-//! link *passes* while no fault cuts it.
+//! a server. A port reaches its member through a `Gateway`. A connection is identified by the
+//! `number` of its stream.
 
 use std::{
     cell::{Cell, RefCell},

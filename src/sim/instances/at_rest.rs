@@ -1,12 +1,7 @@
 //! Tests that count the syncs, connections and probes of instances at rest, and that learners lose
 //! nothing by having no connections to each other.
 //!
-//! The first machines are the founders, and the others are learners. A learner *parks* another
-//! learner: it knows its address, but does not dial it.
-//!
-//! Machines are given by their positions. `Run::new` takes the number of founders, the number of
-//! all machines, the conditions and a seed, and `Conditions::IDEAL` has no latency. A cluster
-//! is *at rest* if it has no faults and no changes of its membership.
+//! A cluster is *at rest* if it has no faults and no changes of its membership.
 
 use std::{ops::Range, time::Duration};
 

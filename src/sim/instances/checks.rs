@@ -1,8 +1,8 @@
 //! The checks that only scenarios with several histories need, and the writes that exercise them.
 //!
-//! Each machine creates a new znode every 2 s. A *history* is one lineage of the cluster: a rescue
-//! or a restore starts the next. Only the newest history may acknowledge writes, zxids must grow
-//! across histories, and no acknowledged write may be lost unless the scenario allows that.
+//! Each machine creates a new znode every 2 s. A rescue or a restore starts the next history. Only
+//! the newest history may acknowledge writes, zxids must grow across histories, and no acknowledged
+//! write may be lost unless the scenario allows that.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,14 +1,4 @@
 //! The small deployments of `Member` instances (docs/design/testing.md, "Deployments").
-//!
-//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
-//! set of cases that share those steps. Each struct describes the cases of one family, and
-//! `families` pairs it with the procedure that plays a case. `run` takes the number of founders and
-//! the number of all machines, which are given by their positions (`at`), with the founders first.
-//!
-//! A procedure returns `Ok(None)` if no second cluster has started. It returns `Ok(Some(cause))` if
-//! one has, and docs/split-brain.md (the *manual*) lists that cause, which *excuses* it.
-//! The *listening period* is the time for which empty founders listen for an existing cluster
-//! before they bootstrap.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 

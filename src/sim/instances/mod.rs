@@ -1,10 +1,11 @@
-//! Scenarios for whole instances, which discover, bootstrap and repair their cluster themselves.
+//! Scenarios for whole instances, which discover, bootstrap and repair their cluster themselves
+//! (docs/design/testing.md, "Simulated instances").
 //!
-//! An *instance* is a simulated `Member`. Machines are given by their positions (`at`): first the
-//! founders, then the permanent learners, then the temporary learners that come and go. `run.rs`
-//! has the random runs and the basic faults. `scenarios.rs`, `operator.rs`, `returns.rs` and
-//! `stops.rs` have the scenarios, during which `checks.rs` and `progress.rs` check every step.
-//! `deployments.rs` and `neighbors.rs` enumerate small deployments instead.
+//! Machines are given by their positions (`at`): first the founders, then the permanent learners,
+//! then the temporary learners that come and go. `run.rs` has the random runs and the basic faults.
+//! `scenarios.rs`, `operator.rs`, `returns.rs` and `stops.rs` have the scenarios, during which
+//! `checks.rs` and `progress.rs` check every step. `deployments.rs` and `neighbors.rs` enumerate
+//! small deployments instead.
 
 #[cfg(test)]
 mod at_rest;

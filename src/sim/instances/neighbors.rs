@@ -5,14 +5,6 @@
 //!
 //! *Production* is the cluster on the first machines. *Staging* is a second deployment with the
 //! same cluster name, on the machines that follow.
-//!
-//! Each struct describes the cases of one family of tests, and `families` pairs it with the
-//! procedure that plays a case. `run` takes the number of founders and the number of all machines.
-//! A machine is identified by its position (`at`). A procedure returns `Ok(None)` if its checks
-//! hold.
-//!
-//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
-//! `is_duplicate` exempts a copy from the simulator's checks of votes and logs.
 
 use std::{ops::Range, time::Duration};
 

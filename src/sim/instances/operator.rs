@@ -2,14 +2,7 @@
 //!
 //! Each begins with a healthy cluster. The caller then ends all faults, starts the machines that
 //! are down, and checks that the cluster recovers with its data. A scenario raises
-//! `histories_allowed` for each new history (lineage) that it may start, and sets `voters` to 0,
-//! which turns off the check of the number of voters, where it lets that number drop.
-//!
-//! Machines are given by their positions: first the founders, then the learners, up to `size`.
-//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
-//! `shut_down`, it stays down. `starve` lets it receive only heartbeats, so that it lags.
-//! `call_time` is the bound for one write, `settle` runs until the writes in flight have reached
-//! all members, and `recovery_time` is the bound for an election.
+//! `histories_allowed` for each new history that it may start.
 
 use std::{collections::BTreeSet, path::Path as FilePath, time::Duration};
 

@@ -4,9 +4,6 @@
 //! [`World::call_time`], and the instance must stay ready. A fault that begins or ends on any
 //! permanent machine suspends the check for [`World::recovery_time`]. A fault of a temporary
 //! learner never suspends it.
-//!
-//! Machines are given by their positions (`at`). The first `World::size` are permanent, and the
-//! others are temporary learners that come and go.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -2,11 +2,6 @@
 //!
 //! Each begins with a healthy cluster. The founders are on the first machines, so the first learner
 //! is at the position `founders()`.
-//!
-//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
-//! `shut_down`, it stays down until `start_at`. `settle` runs until the writes in flight have
-//! reached all members. `call_time` is the bound for one write, and `recovery_time` that for an
-//! election.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,10 +1,5 @@
 //! One run: a bootstrap under faults, a series of common faults, one scenario, and in half of
 //! the runs one disturbance of the recipes.
-//!
-//! A *common fault* is one that the cluster must repair without an operator. A *scenario* is a
-//! scripted sequence from `scenarios.rs`. Throughout the run, `World` writes through every machine,
-//! and its *progress check* times calls whenever no recent fault excuses a delay. The first
-//! `World::size` machines are permanent, and temporary learners follow them.
 
 use std::{path::Path as FilePath, time::Duration};
 

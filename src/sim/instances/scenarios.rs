@@ -1,14 +1,8 @@
 //! Sequences of machine and network faults. Each begins with a healthy cluster.
 //!
 //! After a scenario, the caller ends all faults, starts the machines that are down, and checks that
-//! the cluster recovers with its data. Many scenarios therefore only do the damage. Machines are
-//! given by their positions, with the founders first. A *stand-in* is a learner that votes in place
-//! of a founder that has left.
-//!
-//! After `crash` or `wipe` (which also empties the disk), a machine restarts by itself. After
-//! `shut_down`, it stays down. `any` returns a random machine, and `accepted_id` the id of the
-//! member on a machine. `heal` ends all faults, and waits until all instances are ready and exactly
-//! the founders vote. `report` only collects statistics.
+//! the cluster recovers with its data. Many scenarios therefore only do the damage. A *stand-in* is
+//! a learner that votes in place of a founder that has left.
 
 use std::{collections::BTreeSet, mem, path::Path, time::Duration};
 

@@ -1,10 +1,5 @@
-//! Scenarios in which instances ask for permission to stop, as `Member::may_stop` does.
-//!
-//! The permission is the znode `reserved::STOPPING`, which one voter at a time holds. That voter
-//! releases it once it is ready after its restart. Otherwise it expires after 60 s.
-//!
-//! Machines are given by their positions (`at`), with the founders, which are the voters, first.
-//! After `crash`, a machine restarts by itself. After `shut_down`, it stays down.
+//! Scenarios in which instances ask for permission to stop, as `Member::may_stop` does. The
+//! permission is the znode `reserved::STOPPING`.
 
 use std::{
     pin::pin,

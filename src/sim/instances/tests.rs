@@ -1,8 +1,4 @@
 //! Properties of instances that depend on time, and that the random runs do not check.
-//!
-//! `Run::new` takes the number of founders, the number of all machines, the conditions and a seed.
-//! `Conditions::IDEAL` has no latency. Machines are given by their positions (`at`). `heal` waits
-//! until all instances are ready, and `wait` calls its closure after each step of 20 ms.
 
 use std::time::Duration;
 

@@ -1,15 +1,12 @@
 //! Self-healing hosts on long links that drop messages, in virtual time.
 //!
-//! Three servers, at the positions 0 to 2, send each other datagrams through links with a limited
-//! bandwidth and queue. A frame above the transport's size limit travels in *pieces*, and the
-//! receiver requests the lost ones again. Several tests count the bytes that are sent, to show that
-//! retransmissions stay bounded, or have ended. The later tests cover restores on such links.
+//! Three servers send each other datagrams through links with a limited bandwidth and queue.
+//! Several tests count the bytes that are sent, to show that retransmissions stay bounded, or have
+//! ended. The later tests cover restores on such links.
 //!
-//! `Network::new` takes the round trip in milliseconds and the bandwidth in Mbit/s. `loss_ppm` is
-//! the share of datagrams that are lost, in parts per million, and `jitter` is a random delay by
-//! which datagrams overtake each other. A test first writes an empty value, so that its session is
-//! open before the measurement. A limit of 100,000 bytes in 5 s means that a link is quiet: it
-//! allows for heartbeats and a small write, but not for retransmissions of the large values.
+//! A test first writes an empty value, so that its session is open before the measurement. A limit
+//! of 100,000 bytes in 5 s means that a link is quiet: it allows for heartbeats and a small write,
+//! but not for retransmissions of the large values.
 
 use std::{num::NonZeroU64, time::Duration};
 

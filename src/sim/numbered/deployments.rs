@@ -1,17 +1,8 @@
 //! The small deployments of self-healing hosts (docs/design/testing.md, "Deployments").
 //!
-//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
-//! set of cases that share those steps. Each struct describes the cases of one family, and
-//! `families` pairs it with the procedure that plays a case. Servers are given by their positions
-//! (`at`), with the founders first. The server at a position has the number `at + 1`.
-//!
-//! `World::layout` is the configuration with which servers start from then on. A
-//! configuration *lists* the numbers of the servers that it expects to vote (`configured_members`).
-//!
-//! A procedure returns `Ok(None)` if no second cluster has started. It returns `Ok(Some(cause))` if
-//! one has, and docs/split-brain.md (the *manual*) lists that cause, which *excuses* it.
-//! The *listening period* is the time for which empty founders listen for an existing cluster
-//! before they bootstrap.
+//! The founders are at the first positions. `World::layout` is the configuration with which servers
+//! start from then on. A configuration *lists* the numbers of the servers that it expects to vote
+//! (`configured_members`).
 
 use std::{ops::Range, time::Duration};
 

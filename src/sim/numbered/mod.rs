@@ -4,9 +4,7 @@
 //! They use only the API that an application has. Their operator starts processes and restores a
 //! backup, but never changes the membership.
 //!
-//! A *server* is a self-healing host with a fixed *number*: the server at the position `at` has the
-//! number `at + 1`. After the loss of its disk, its member takes a new id under the same number.
-//! The *worker* is a `ClientHost`.
+//! The server at the position `at` has the number `at + 1`, which is also the id of its machine.
 
 #[cfg(test)]
 mod datagrams;

@@ -1,10 +1,4 @@
 //! The faults of one run. After each, the cluster must heal by itself and have lost no write.
-//!
-//! The machines are *servers*, which are self-healing hosts with fixed numbers, and one worker.
-//! Servers are given by their positions (`at`). The `workload` writes through all of them in the
-//! background, and `puts` counts the successful writes of the worker's session. The *listening
-//! period* is the time for which empty founders listen for an existing cluster before they
-//! bootstrap.
 
 use std::{
     pin::pin,

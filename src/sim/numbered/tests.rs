@@ -1,13 +1,6 @@
 //! Tests of self-healing, the probes and the worker, through the API of an application.
 //!
-//! Each test has three servers at the positions 0 to 2, whose numbers are 1 to 3. `settle` waits
-//! until all vote, and checks that no acknowledged write is lost. A *permission to stop* is granted
-//! to one voter at a time, and expires after 60 s. That voter releases it after its restart.
-//!
-//! A server is a self-healing host. Its machine's id is its number, while its member takes a new id
-//! after the loss of its disk. `crash` and `lose_disk` stop a server until `start`. `restart` and
-//! `replace_disk` do the same, but start it again. The outer result of `may_stop` is that of the
-//! simulation, and the inner one the decision.
+//! Each test has three servers at the positions 0 to 2.
 
 use std::time::Duration;
 

@@ -3,10 +3,6 @@
 //! The work of those threads runs at once, but the host sees its result only after the time that it
 //! would have taken. A *chore* is a background task, such as writing a snapshot, which a turn
 //! returns in its `housework`.
-//!
-//! `now` is the true time of the simulation, and `shown` is its reading on the machine's own clock.
-//! A `Line` is the transport of the process, and `HOP` the time that a thread takes to wake up.
-//! `Disk::busy` is the duration of the disk's operations since the last `Disk::begin_turn`.
 
 use std::{
     collections::VecDeque,

@@ -1,11 +1,7 @@
 //! The parts of a `Member` that run beside its hosts: the controller, and the transport's dials.
 //!
-//! An *instance* is a simulated `Member`. It outlives its nodes, and has none while it looks for
-//! its cluster. A *placeholder* then answers the calls of its handles.
-//!
-//! `now` is the true time of the simulation, and `shown` is its reading on the machine's own clock.
-//! A `Line` is the transport of the process. `Machine::openings` counts the hosts that a machine
-//! has opened. The `true` that is passed to `HostLoop::driven` gives a host a disk thread.
+//! An instance outlives its nodes, and has none while it looks for its cluster. A placeholder then
+//! answers the calls of its handles.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,8 +1,7 @@
 //! The process on a machine: its member, its clients and its application.
 //!
 //! A process has no threads. It keeps the virtual time at which each of its parts has to run next,
-//! and `Machine::next_at` reports the earliest. `shown` is the time on the machine's own clock. A
-//! *dial* is an attempt to connect to a peer.
+//! and `Machine::next_at` reports the earliest.
 
 mod host;
 #[cfg(feature = "tcp")]

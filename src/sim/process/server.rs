@@ -1,11 +1,6 @@
 //! The parts of `quorate serve` that run beside its host: the supervisor, the transport's dials,
 //! and the ZooKeeper listener's maintenance of `/zookeeper/config`, which lists the servers'
 //! addresses.
-//!
-//! The *supervisor* decides which store to open, which members to dial, and how to change the
-//! membership. It replaces the server's member with one under a new id if the store is lost.
-//! An *ensemble* is one server's configuration of the cluster. A `Line` is the transport of the
-//! process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! The start of a process, for each way in which a machine can run quorate (`Setup`).
 //!
-//! A `Line` is the transport of the process. Every source of randomness of the production code is
-//! replaced by one that derives from the machine's seed.
+//! Every source of randomness of the production code is replaced by one that derives from the
+//! machine's seed.
 
 use std::{mem, path::Path, sync::Arc, time::Duration};
 

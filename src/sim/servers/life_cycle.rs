@@ -1,19 +1,7 @@
 //! The deployments of one ensemble: lost disks, replacements, growth and restores.
 //!
-//! An *ensemble* is a cluster of `quorate serve`. As in ZooKeeper, a *participant* is a voter,
-//! an *observer* is a learner, and `reconfig` is the command that adds and removes servers. The
-//! server on machine `at` has the number `at + 1`.
-//!
-//! Each struct describes the cases of one family of tests, and `families` pairs it with the
-//! procedure that plays a case. `run` takes the number of machines. With `is_restored`, the cluster
-//! was restored from a backup before the case begins. A procedure returns `Ok(None)` if no second
-//! cluster has started, and `Ok(Some(cause))` if one has, for a cause that docs/split-brain.md
-//! (the *manual*) lists.
-//!
-//! `configure` and `wait_for_members` take a range of machines and the number of voters among them.
-//! `PRODUCTION` names the environment, which determines the servers' addresses. `add` takes the
-//! machine that gets the `reconfig`, the new server's address and number, and whether it votes.
-//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
+//! The server on machine `at` has the number `at + 1`. With `is_restored`, the cluster was restored
+//! from a backup before the case begins.
 
 use std::time::Duration;
 

@@ -4,10 +4,8 @@
 //! real command. Their configuration changes only if a scenario edits it, as a static `zoo.cfg`.
 //!
 //! Machines are given by their positions (`at`), and servers by their `number` in `zoo.cfg`, from 1
-//! on. An *environment*, such as production, is a set of addresses. As in ZooKeeper, a
-//! *participant* is a voter, and an *observer* a learner.
-//!
-//! Each scenario is a *procedure* that plays one *case* of a `Family` of cases.
+//! on. An *environment*, such as production, is a set of addresses. As in ZooKeeper, an *ensemble*
+//! is a cluster, a *participant* is a voter, and an *observer* a learner.
 
 mod life_cycle;
 mod neighbors;

@@ -5,14 +5,6 @@
 //!
 //! *Production* has three servers, usually on the machines 0 to 2. *Staging* is a second ensemble
 //! with the same cluster name, on the machines 3 to 5. Its server 3 is on machine 5.
-//!
-//! An *ensemble* is a cluster of `quorate serve`. Each struct describes the cases of one family of
-//! tests, and `families` pairs it with the procedure that plays a case. `run` takes the number of
-//! machines, and `Ok(None)` means that the checks hold.
-//!
-//! `configure` and `wait_for_members` take a range of machines and the number of voters among them.
-//! `LISTENED` is the time by which empty founders have bootstrapped, if they are going to.
-//! `is_duplicate` exempts a copy from the simulator's checks of votes and logs.
 
 use std::{ops::Range, time::Duration};
 

@@ -1,8 +1,5 @@
 //! The TCP transport of simulated servers. A server dials its peers by address, and the handshake
 //! checks their member ids. It also probes their *names*, the addresses at which it expects them.
-//!
-//! Machines are given by their positions. In a probe of a name, two processes exchange their
-//! *presences*, in which each describes itself and its cluster.
 
 use std::{mem, net::Ipv4Addr, time::Duration};
 

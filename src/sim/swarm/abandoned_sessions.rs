@@ -4,9 +4,6 @@
 //!
 //! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
 //! This file only records the deadlines, and `Journal` checks them.
-//!
-//! `at` is the polled process. Its `node` and its `life` (start count) identify the clock on which
-//! a deadline was promised.
 
 use std::time::Duration;
 

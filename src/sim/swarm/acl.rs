@@ -7,10 +7,6 @@
 //! A protected znode is `/vault-N`. At version V, its data is the number V, and so are the name and
 //! the data of its child. Each worker acts as one of the `READERS`, none of which may write, and
 //! also makes the owner's replacements, as the superuser.
-//!
-//! A worker is the main workload of one process. `journal.leaks` is the checker: `allowed` tells it
-//! the readers of a version, and `told` checks that a reader may see a version that was revealed to
-//! it. `rng.chance(n)` is true with a probability of `n` in a million.
 
 use std::task::{Context, Poll, Waker};
 

@@ -6,8 +6,7 @@
 //! their tokens.
 //!
 //! A holder is *suspended* while its lease has run out on its own clock, but is not known to have
-//! ended. `at` is the polled process, and `rng.chance(n)` is true with a probability of `n` in a
-//! million.
+//! ended.
 
 use std::time::Duration;
 

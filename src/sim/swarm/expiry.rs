@@ -1,15 +1,8 @@
 //! A workload of things that expire: additional leases with their znodes, TTL znodes, and
 //! containers. None may expire early, or remain for long after its deadline.
 //!
-//! Expiry is decided on the *replicated clock*, which is part of the state machine, and lags behind
-//! the simulator's virtual time. This file records what was promised, and `Journal` checks it
-//! against the tree.
-//!
-//! `journal.clock` is the replicated clock, and `journal.now` the virtual time. `at` is the polled
-//! process, with a clock of its own in each `life` (start). `rng.chance(n)` is true with a
-//! probability of `n` in a million. A lease is *abandoned* if its keep-alives stop without a
-//! revocation. `journal.leases.left` notes that, and keeps the promised deadline in force, whereas
-//! `journal.leases.over` withdraws it.
+//! Expiry is decided on the replicated clock, which lags behind the simulator's virtual time. This
+//! file records what was promised, and `Journal` checks it against the tree.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
 //! The state shared by the workers of a run: requests, responses, lease deadlines and held locks.
-//! Here, a *worker* is the core workload of one simulated process.
 //!
 //! The workloads record here what they were told, and the checks compare that with the cluster at
 //! three points: `observe` after each step, and `check_final_tree` and `check_histories` at the
@@ -8,10 +7,6 @@
 //! Three clocks occur. Virtual time is the simulator's own. A member's clock may drift, and starts
 //! anew with each of its *lives* (starts). The replicated clock is part of the state machine, and
 //! decides what expires.
-//!
-//! A *promise* is the deadline until which an owner was told that its lease lasts. An *orphan* is a
-//! lease whose owner has died or has stopped renewing it, and which must therefore expire.
-//! `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this run.
 
 use std::{
     cell::RefCell,

@@ -1,24 +1,15 @@
 //! quorate's own simulation test: a workload that uses every feature, all checks, and a final phase
 //! in which the cluster must recover.
 //!
-//! `cargo run --profile checked --features sim --example swarm -- --seeds 2000` runs it.
-//!
 //! Each process runs a `Worker` (the core workload), the `services` workload, a probe for the
 //! `progress` check, and in some runs a ZooKeeper client. Random faults are injected for
 //! `Swarm::faulty`. Then `recovery` ends them, and the recorded histories are checked. The modules
 //! `isolation`, `obstacles`, `schedules` and `throughput` are simulations with clusters of their
 //! own.
 //!
-//! The modules share these conventions:
-//!
-//! - The *world* is the set of conditions that are not faults, such as round trips and disks.
-//! - `rng.chance(n)` is true with a probability of `n` in a million.
-//! - `bounds.sum(ms, r, c)` is `ms` milliseconds, plus `r` round trips and `c` commits of the
-//!   world.
-//! - `at` is the `Instance` of the polled process. Its `life` is its start count, and its `now` is
-//!   on its own clock, which may drift. The cluster's `now` is the true virtual time.
-//! - A workload's `submit` makes a request, its `poll` collects the responses, and its `is_waiting`
-//!   tells whether any is outstanding. At the end of a run, none may be.
+//! In the workloads, `at` is the `Instance` of the polled process. A workload's `submit` makes a
+//! request, its `poll` collects the responses, and its `is_waiting` tells whether any is
+//! outstanding. At the end of a run, none may be.
 
 mod abandoned_sessions;
 mod acl;

@@ -5,10 +5,6 @@
 //! a `MovingClient`, which takes it over at random times. One stay on a member is a *visit*. The
 //! reads are not tied to a visit: any worker makes them, with the last acknowledged write as their
 //! minimum.
-//!
-//! A *worker* here is the main workload of one simulated process, and `at` is that process.
-//! `journal.watches` checks the events of all watches: `armed` starts a stream at a zxid, and
-//! `told` adds a delivery. `journal.broken` reports a violation of the named check.
 
 use std::{
     task::{Context, Poll, Waker},

@@ -10,8 +10,7 @@
 //! - It checks that a backup of the final state can be restored.
 //!
 //! This is unrelated to the automatic recovery with an anchor. A cluster *has rotted* if a fault
-//! has corrupted a member's memory. `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round
-//! trips and `c` commits of this run. `rng.chance` takes parts per million.
+//! has corrupted a member's memory.
 
 use std::{cell::RefCell, time::Duration};
 

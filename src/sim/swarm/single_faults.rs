@@ -3,12 +3,8 @@
 //! Random faults overlap so often that they leave few failovers for the progress check to measure.
 //!
 //! This file injects the faults, mostly into the leader, and the progress check judges their
-//! effects. That check limits the time of each call, unless a recent fault *excuses* the client.
-//! The only check in this file, `split votes`, limits the Raft terms of an election among three
-//! voters.
-//!
-//! `Bounds` has the time limits for the latencies of this run: for a `call`, for the `renewal` of a
-//! session, for a `failover`, and for a member to `catch_up`. `rng.chance` takes parts per million.
+//! effects. The only check in this file, `split votes`, limits the Raft terms of an election among
+//! three voters.
 
 use std::{cell::RefCell, time::Duration};
 

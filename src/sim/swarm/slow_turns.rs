@@ -3,9 +3,6 @@
 //!
 //! An application that runs a member on its own loop may do other work between two turns. Here a
 //! pause of the machine stands for that work.
-//!
-//! `Bounds` has the time limits for the latencies of this run: for a `call`, and for a member to
-//! `catch_up` after a fault.
 
 use std::time::Duration;
 

@@ -1,12 +1,7 @@
 //! Checks that a voter gets the permission to stop exactly if a quorum remains without it.
 //!
-//! The permission is that of `may_stop`, which an instance asks for before a planned shutdown. One
-//! voter, the *asker*, asks repeatedly while more and more of the others fail. Only one voter may
-//! have the permission at a time.
-//!
-//! `Bounds` has the time limits for the latencies of this run: for a `call`, and for a member to
-//! `catch_up` after a fault. `crash(node, None, time)` ends a process without a loss of power, and
-//! restarts it after `time`.
+//! One voter, the *asker*, asks repeatedly while more and more of the others fail. Only one voter
+//! may have the permission at a time.
 
 use std::{
     task::{Context, Poll, Waker},

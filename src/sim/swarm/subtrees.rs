@@ -5,8 +5,6 @@
 //! limits. A deleted subtree is created again with a persistent znode in place of the ephemeral
 //! one. That znode must outlive the session, which shows that the deletion has removed it from the
 //! session's znodes.
-//!
-//! `at` is the process that is being polled, and its `life` is the number of its starts.
 
 use std::time::Duration;
 

@@ -5,7 +5,6 @@
 //! all responses.
 //!
 //! In the model, a znode is its number `N`, and operations and guards are pairs with that number.
-//! `Told` is the result of a transaction, and `Seen` that of one operation.
 
 use bytes::Bytes;
 

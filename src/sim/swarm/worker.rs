@@ -11,10 +11,6 @@
 //! This file itself checks that local reads never go back (`local reads`), that an event precedes
 //! the response to its write (`events first`), and that a view is no older than a delivered event
 //! (`views`).
-//!
-//! `at` is the process that is being polled, and its `life` is the number of its starts.
-//! `rng.chance` takes parts per million. In runs with `Journal::marks`, the watch requests progress
-//! notifications and has little credit. `Journal::over` is set when the run is ending.
 
 mod session;
 

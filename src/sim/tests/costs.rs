@@ -1,10 +1,4 @@
-//! Counted work takes virtual time.
-//!
-//! The simulator can charge a member virtual time for the units of work that `cost` counts. A slow
-//! algorithm then shows as a slow response. An *offender* is a client that overloads the cluster in
-//! one particular way.
-//!
-//! `length::pick` returns its first argument by default, and its second in a run at full length.
+//! Counted work takes virtual time (docs/design/testing.md, "Work takes time").
 
 use std::time::Duration;
 

@@ -1,13 +1,7 @@
 //! Tests of progress on long links and slow disks, in virtual time.
 //!
-//! `apart` gives every link the same round trip. The bounds count round trips, ticks of 50 ms, or
-//! the time that the bytes need at the link's bandwidth. A *term* here is Raft's, so an unchanged
-//! term shows that there was no election. `set_load` takes writes per second. `kill` ends a
-//! process, which its peers notice at once. A `crash` with a loss of power is silent.
-//!
-//! `crash(node, power, down)` restarts the process after `down`, and loses power if `power` is set.
-//! `write` takes a member and a size in bytes. The content of values is irrelevant. `length::pick`
-//! returns its first argument by default, and its second in a run at full length.
+//! The bounds count round trips, ticks of 50 ms, or the time that the bytes need at the link's
+//! bandwidth. A term here is Raft's, so an unchanged term shows that there was no election.
 
 use std::time::Duration;
 

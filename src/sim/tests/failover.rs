@@ -2,11 +2,6 @@
 //!
 //! The peers of a dead process notice at once that its connections are closed. A machine that loses
 //! power, or is partitioned, is silent, so they must wait for an election timeout.
-//!
-//! `kill` ends a process for good. `crash(node, power, down)` restarts it after `down`. If `power`
-//! is set, the machine loses power, and the value says which unsynced writes survive.
-//! `outside(true)` makes the clients remote. `length::pick` returns its first argument by default,
-//! and its second in a run at full length.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 

@@ -1,13 +1,7 @@
 //! Tests of the effects of faults, and of when they are counted and end.
 //!
 //! Most use scripted faults, which begin at fixed times after the *grace period*, the first 5 s of
-//! a run. The *victims* are the minority of the members that destructive faults may affect.
-//! `Cluster::faults` lists the faults that have occurred.
-//!
-//! `Writer` is an application that writes continuously, `answer` runs the cluster until a call has
-//! its result, and `LONG` is 30 s. `crash(node, None, time)` ends a process without a loss of
-//! power, and restarts it after `time`. `length::pick` returns its first argument by default, and
-//! its second in a run at full length.
+//! a run.
 
 use std::path::Path as FilePath;
 

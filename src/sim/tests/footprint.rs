@@ -2,9 +2,6 @@
 //!
 //! A member can keep only a short tail of its log in memory, and must then read older entries from
 //! its disk, for a lagging peer or for its own restart.
-//!
-//! `crash(node, Some(Keep::Nothing), time)` is a loss of power for `time`, which discards all
-//! unsynced data.
 
 use std::time::Duration;
 

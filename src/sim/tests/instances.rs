@@ -2,8 +2,6 @@
 //!
 //! That simulation, in `sim::instances`, runs `Member`s through deployments and faults. Each of its
 //! scripted scenarios also has a test of its own.
-//!
-//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use testkit::length;
 

@@ -1,11 +1,5 @@
-//! Tests of the damage that needs an operator, and of the simulated operator.
-//!
-//! A voter that has cut a torn write off the end of its log may have lost an entry that it had
-//! acknowledged. If too many voters are in that state, they wait until an operator restarts them
-//! with `accept_cut_tail`. After `Cluster::heal`, the simulator does that.
-//!
-//! `Cluster::by_hand` lists the test's own faults and the simulated operator's restarts.
-//! `crash(node, None, time)` ends a process without a loss of power, and restarts it after `time`.
+//! Tests of the damage that needs an operator, and of the simulated operator
+//! (docs/design/testing.md, "Interventions").
 
 use std::time::Duration;
 

@@ -1,13 +1,6 @@
 //! Tests of manually injected faults.
 //!
-//! A test injects these through the methods of `Cluster`, at times of its own choice. The file also
-//! tests the effects of some scheduled faults, and has helpers for its siblings. `Builder::outside`
-//! makes the applications remote clients.
-//!
-//! `Cluster::crash` takes the member, the unsynced data that survives a loss of power (`None` if
-//! only the process ends), and the time until the restart. `Cluster::heal` ends all faults, and
-//! `agree` returns whether the given members have the same state. `length::pick` takes the value
-//! for an ordinary run, and the one for a run with `QUORATE_TEST_LENGTH=full`.
+//! The file also tests the effects of some scheduled faults, and has helpers for its siblings.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,12 +1,6 @@
 //! Tests of the simulator itself: determinism, detection of violations, and past findings.
 //!
-//! The *swarm* runs a workload and all checks on a cluster whose shape and faults a seed decides. A
-//! *plan* is a seed and the subset of its faults to inject, such as `5 crash:2`. `search` runs a
-//! range of seeds, and *shrinks* the plan of a violation to the faults that it needs.
-//! `length::pick` takes the value for an ordinary run, and the one for `QUORATE_TEST_LENGTH=full`.
-//!
-//! The submodules also use the simulator to test quorate itself. Members are chosen by their
-//! `NodeId`, and `Cluster::heal` ends all faults.
+//! The submodules also use the simulator to test quorate itself.
 
 mod costs;
 mod distance;

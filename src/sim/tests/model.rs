@@ -1,13 +1,5 @@
 //! The model test of `Service`: its workload at a high rate, in clusters where no call may fail
 //! with a transient error (docs/design/testing.md, "The service workload").
-//!
-//! The workload records the calls of each application, and checks their results against a model of
-//! the tree. The *old rules* are those of an earlier release, under which a put takes several
-//! steps.
-//!
-//! `search` runs a `Plan`, which is a seed and its faults, for each seed of a range. `outside`
-//! makes the applications remote clients. `crash` with `None` ends a process without a loss of
-//! power.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Tests of remote clients that are far from the members.
 //!
 //! With `outside`, each of the three machines runs a member and a remote client, which may connect
-//! to any member. A client must not take a slow answer for a dead member. `session_rate` takes
-//! operations per second, and the largest burst.
+//! to any member. A client must not take a slow answer for a dead member.
 
 use std::{
     cell::RefCell,

@@ -3,10 +3,6 @@
 //! Every member campaigns, registers, and follows `/value`, which the leader keeps increasing. No
 //! job may be polled after a later term has begun, and no reader may see the value go back. Once
 //! the faults have ended, every member must list all registrations.
-//!
-//! `search` runs a `Plan`, which is a seed and its faults, for each seed of a range.
-//! `Faults::every` takes the mean interval of a kind of fault, and `Cluster::heal` ends all faults.
-//! `Halves` partitions the members into two groups.
 
 use std::{
     cell::RefCell,

@@ -1,15 +1,7 @@
 //! The swarm on each kind of machine, and with each kind of client.
 //!
-//! A machine runs a plain `Host`, a self-healing host or a `Member`. The last two *heal*: after the
-//! loss of their data, they rejoin under a new id. A *worker* is a remote client on the
-//! application's own transport. The tests check a count of the report, so that a run in which the
-//! feature went unused does not pass. The minimum of two counts is positive only if a run has used
-//! both features.
-//!
-//! `swarm()` returns the usual settings. Without `harsh_world`, a run has no conditions such as
-//! long links or slow disks. In a report, `acquired` counts the locks and leaderships of ordinary
-//! clients. `length::pick` takes the value for an ordinary run, and the one for a run of full
-//! length.
+//! The tests check a count of the report, so that a run in which the feature went unused does not
+//! pass. The minimum of two counts is positive only if a run has used both features.
 
 use std::time::Duration;
 

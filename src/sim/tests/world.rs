@@ -1,6 +1,5 @@
 //! Tests of the conditions that are not faults: latency, bandwidth, ids, load and learners.
-//!
-//! These are the *world* of a run, and `Cluster::heal` does not end them.
+//! `Cluster::heal` does not end them.
 
 use std::time::Duration;
 

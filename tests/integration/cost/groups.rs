@@ -1,11 +1,6 @@
 //! Large groups of workers that share partitions.
 //!
-//! A *group* is the set of callers of `Service::partitions` at one path. Ten times the workers may
-//! make a join cost at most ten times the bytes.
-//!
-//! A `World` is one member and its workers, in virtual time. `run` takes seconds, and returns the
-//! bytes that were sent meanwhile. `set_step_ms` sets the time between two turns. `length::pick`
-//! takes the value for an ordinary run, and the one for a run of full length.
+//! Ten times the workers may make a join cost at most ten times the bytes.
 
 use quorate::service::Partitioning;
 use testkit::length;

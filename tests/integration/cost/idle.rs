@@ -1,10 +1,6 @@
 //! The closing of unused sessions.
 //!
 //! A service closes its session 15 to 30 s after its last use, and opens another on demand.
-//!
-//! A `World` is one member and its workers, in virtual time. `local` returns a service on the
-//! member, and `worker` one on a remote client. `run` takes seconds, and `set_step_ms` sets the
-//! time between two turns.
 
 use std::path::Path;
 

@@ -2,13 +2,7 @@
 //!
 //! A lock costs two writes: one that joins its queue and creates any missing parents, and one that
 //! leaves it. In Curator's layout the parents are containers, which the cluster deletes once they
-//! have been empty for a while. A *turn* is one acquisition. `World::run` lets a number of seconds
-//! pass, and returns the bytes that were sent to and from workers meanwhile.
-//!
-//! A `World` is one member and its workers, in virtual time. `warm_services` returns a service on
-//! the member and one on a worker, which have made their one-time writes. `set_step_ms` sets the
-//! time between two iterations of their loops. A *layout* is the arrangement of a lock's znodes, as
-//! the ZooKeeper clients Curator or kazoo have it.
+//! have been empty for a while. A *turn* is one acquisition.
 
 use quorate::{Service, recipes::Layout, service::Lock};
 use testkit::length;

@@ -1,8 +1,7 @@
 //! The writes, reads and bytes that recipes cost, counted on a virtual clock.
 //!
-//! Each test runs in a `World`: one member and its workers, which are remote clients. Nothing
-//! depends on the speed of the machine, so the tests can assert exact counts. `length::pick`
-//! chooses between a value for a short run and one for a run of full length.
+//! Each test runs in a `World`. Nothing depends on the speed of the machine, so the tests can
+//! assert exact counts.
 #![expect(clippy::unwrap_used, reason = "the fixture panics as a test does")]
 
 mod groups;

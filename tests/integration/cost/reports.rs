@@ -1,11 +1,7 @@
 //! The report of a session stays complete, although a service at rest saves work.
 //!
-//! A *report* is the znode below `/quorate/sessions` in which a service describes its jobs to
-//! operators. A line `failed` reports a failure. A line `held` has the age of a claim at a lock for
-//! which the service has had to wait. `World::run` takes seconds.
-//!
-//! A `World` is one member and its workers, in virtual time. `local` returns a service on the
-//! member, and `warm_services` one on the member and one on a worker, which both have a report.
+//! A line `failed` reports a failure. A line `held` has the age of a claim at a lock for which the
+//! service has had to wait.
 
 use std::{io, time::Duration};
 

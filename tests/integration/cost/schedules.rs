@@ -2,10 +2,6 @@
 //!
 //! One instance leads a schedule and makes its runs. It hands the schedule over to another instance
 //! after 32 runs, or earlier if it leads more than its share of the schedules.
-//!
-//! A `World` is one member and its workers, in virtual time, and each instance here is a worker.
-//! `run` takes seconds, and `cost` returns the requests during an action. `length::pick` takes the
-//! value for an ordinary run, and the one for a run of full length.
 
 use std::time::Duration;
 

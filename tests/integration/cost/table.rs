@@ -3,11 +3,6 @@
 //! For each row, the test runs the recipe that the first column names, counts the requests that the
 //! member receives, and formats the counts in the words of the manual. Where a cost has a fixed and
 //! a variable part, it measures two sizes and takes the difference.
-//!
-//! A `World` is one member and its workers, in virtual time. `run` takes seconds, and `set_step_ms`
-//! sets the time between two turns. The second service of `warm_services` is on a new worker, and
-//! has made its one-time writes. `writes_of_runs(instances, count)` returns the writes of `count`
-//! runs of one schedule.
 
 use std::time::Duration;
 

@@ -1,12 +1,7 @@
 //! The work of one turn of a member with many workers.
 //!
-//! A *turn* is one iteration of the member's loop, and `World::step` makes one. Its work has a
-//! budget, so that a large fan-out cannot delay heartbeats. The tests check the most work of any
-//! turn, and that all workers still get every change.
-//!
-//! A `World` is one member and its workers, in virtual time. `bytes` is the size of all messages to
-//! and from workers so far. `length::pick` takes the value for an ordinary run, and the one for a
-//! run of full length.
+//! The work of a turn has a budget, so that a large fan-out cannot delay heartbeats. The tests
+//! check the most work of any turn, and that all workers still get every change.
 
 use testkit::length;
 

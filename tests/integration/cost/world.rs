@@ -1,7 +1,7 @@
 //! One member and its workers, on a network that counts bytes.
 //!
-//! A *worker* is a remote client on a `ClientHost`. Time is virtual, and advances by one *step* for
-//! each turn of the hosts. Tests lengthen the step to pass long times quickly.
+//! Time is virtual, and advances by one *step* for each turn of the hosts. Tests lengthen the step
+//! to pass long times quickly.
 
 use std::{
     path::Path,

@@ -1,9 +1,7 @@
 //! The options of `Host::builder`, and the closing of a host.
 //!
-//! The helpers come from `manual`: `config` takes a member's id and the number of members. The
-//! number that `finish` and `run_until` take is the size limit of messages, which can be 0 because
-//! a single member sends none. A *disk job* is a closure in which the host has the application run
-//! its blocking calls to the store.
+//! The helpers come from `manual`. A *disk job* is a closure in which the host has the application
+//! run its blocking calls to the store.
 
 use std::{
     collections::BTreeMap,

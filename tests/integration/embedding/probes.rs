@@ -1,17 +1,9 @@
-//! Readiness, the permission to stop, and the numbers of servers.
-//!
-//! A `World` turns three self-healing servers on virtual time. `roles` returns the leader and then
-//! the two followers, and `start` restarts a server. A server keeps its *number* when it loses its
-//! store, but *heals* by rejoining under a new member id.
-//!
-//! `may_stop` asks for the permission to stop, which the cluster gives to one voter at a time, so
-//! that a rolling restart keeps the quorum. The last two tests cover the end of a session.
+//! Readiness, the permission to stop, the numbers of servers, and the end of a session.
 //!
 //! The permission lasts a minute, or until its holder has restarted. A voter whose disk hangs
 //! cannot record a permission. Once the disk has hung for 5 s, the voter may stop if the others are
 //! a quorum, and then takes no part for a minute. Here a disk counts as hanging only from its next
-//! write, which the first, refused request makes. `finish` runs the world until a call has its
-//! result.
+//! write, which the first, refused request makes.
 
 use fixtures::world::{World, numbers};
 use quorate::{

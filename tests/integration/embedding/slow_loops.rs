@@ -1,16 +1,8 @@
 //! Leases and elections on loops that do other work between their turns, or block in them.
 //!
-//! A `World` turns three servers on virtual time, and `roles` returns the leader and then the two
-//! followers. A server's `work` is the time between its turns, and it gets no turn before
-//! `busy_until`. Adding to `micros` passes time without any turn, as a pause of all processes does.
-//!
 //! A host counts a gap of up to a second between turns in full. A longer gap may be a pause, in
-//! which clients could not renew their leases, so it counts as one second. `Session::leave`
-//! abandons a session without closing it, so that it expires. Each `phase` shifts a pause against
-//! the ticks and renewals.
-//!
-//! `until` returns the time that it took. `length::pick` takes the value for an ordinary run, and
-//! the one for a run of full length.
+//! which clients could not renew their leases, so it counts as one second. Each `phase` shifts a
+//! pause against the ticks and renewals.
 
 use std::{
     collections::BTreeMap,

@@ -1,13 +1,6 @@
 //! Workers: their routes, their options, and the hint of a closed connection.
 //!
-//! A *worker* is a remote client on a `ClientHost`, whose messages the application carries. Its
-//! *route* is the closure through which a server replies to it. A `World` turns three servers and
-//! the workers on virtual time. A *gateway* is the handle through which a protocol server, such as
-//! the ZooKeeper listener, submits the requests of its own clients.
-//!
-//! `World::ready` starts the servers, and `World::default` has none. `finish` runs the world until
-//! a call has its result. A worker's `status` is that of the server that it uses, and
-//! `client_loads` lists that server's clients with their requests.
+//! A worker's *route* is the closure through which a server replies to it.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},

@@ -1,10 +1,4 @@
 //! The calls of `Client` and `Session` that a service does not make for the application.
-//!
-//! The tests run in a `Sim` of three voters, whose machines `local` and `peer` each have a client.
-//! `sim.wait` runs the cluster until a call completes.
-//!
-//! `sim.read` reads a value linearizably on the Raft leader's machine. `on_member_and_remote` runs
-//! a test on two `Sim`s: with clients inside the members, and with remote clients.
 
 use quorate::{Consistency::Linearizable, Filter, Identities, Quota, Secret, recipes::Layout};
 

@@ -3,13 +3,7 @@
 //!
 //! That page gives two formulas for the shortest TTL that keeps a job running: one under a steady
 //! leader, and one across an election. The tests hold a lock with exactly these TTLs in the
-//! simulator. `Latency::of_ms` takes the round trip between members and the time of a commit to
-//! disk, and `start` takes the simulator's seed.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `sim.hold` acquires a lock, and returns its term with the task that
-//! holds it. `length::pick` takes the value for a short run, which is the default, and that for a
-//! full one.
+//! simulator.
 
 use std::{
     future::ready,

@@ -3,10 +3,6 @@
 //! The tests cover three ways in which a holder could miss the end of its lease: a loop whose clock
 //! has another origin than the host's, a sans-IO recipe that is reused in a new session, and a
 //! process that is paused in the middle of its job.
-//!
-//! `sim.wait` runs a simulated cluster until a call completes. `concurrently` runs each case on its
-//! own thread. `patient_limits` has a request timeout of 60 s. A turn's `housework` is the
-//! background tasks that the loop must run for the host.
 
 use std::{
     future::poll_fn,

@@ -1,11 +1,6 @@
 //! The writes of a term are fenced: the cluster applies them only while the term's lock is held.
 //!
-//! A *term* is one tenure of a lock, and its *fence* is the holder's znode. `sim.hold` acquires a
-//! lock, and returns its term with the task that holds it. The tests run in a `Sim`, with the
-//! holder on `sim.local`.
-//!
-//! `sim.read` reads a value linearizably on the Raft leader's machine. `on_member_and_remote` runs
-//! a test on two `Sim`s: with clients inside the members, and with remote clients.
+//! The holder is on `sim.local`, and its *fence* is its znode.
 
 use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use quorate::{

@@ -1,14 +1,7 @@
 //! Followed values are never wrongly absent, stale or silently skipped.
 //!
-//! A *follower* is a local copy that a watch keeps current. Most tests check the three kinds at
-//! once: `follow`, `follow_tree` and `living`. A `Publisher` writes the same text to what each of
-//! them follows. `get` marks a value as seen, `latest` does not, and `changed` waits for an unseen
-//! one. In a `Sim`, the followers are on `sim.local`.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `Members::single` starts a real founder, and
-//! `builder` configures a learner for it.
+//! Most tests check the three kinds at once: `follow`, `follow_tree` and `living`. A `Publisher`
+//! writes the same text to what each of them follows. In a `Sim`, the followers are on `sim.local`.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc, thread, time::Duration};
 

@@ -4,9 +4,8 @@
 //! alive, and a later renewal restores the lease. A job that has seen the suspension may have cut
 //! its work short, so its call must not report a success.
 //!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. Its jobs run the simulator themselves, inside one poll, so `wait_unborrowed`
-//! polls a call without borrowing the `Sim`.
+//! Some jobs run the simulator themselves, inside one poll, so `wait_unborrowed` polls a call
+//! without borrowing the `Sim`.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,14 +1,4 @@
-//! Values with a TTL or a lease, and values on containers.
-//!
-//! A value with a TTL is deleted when it has not been written for that long, and one with a lease
-//! when the lease ends. A *container* is a znode that is deleted once it has no children, such as a
-//! parent that a lock has created. The tests run in a `Sim`. Data of `2 << 20` bytes is above the
-//! size limit, so its write is refused.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `sim.read` reads a value linearizably on the Raft
-//! leader's machine.
+//! Values with a TTL or a lease, and values on containers. Data of `2 <
 
 use std::time::Duration;
 

@@ -3,11 +3,6 @@
 //! The tests of permissions use a real member, and the others a `Sim`. A job that must block past
 //! its lease runs the simulator itself, inside one poll. It shares the `Sim` with the test through
 //! a `RefCell`.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `JobKind` lists the four calls that run a job:
-//! `with_lock`, `lead` and their blocking forms.
 
 use std::{
     cell::{Cell, RefCell},

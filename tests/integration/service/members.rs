@@ -1,12 +1,6 @@
 //! How real members find, found and rescue a cluster, and their blocking calls.
 //!
-//! To *found* a cluster is to create it. An *anchor* is a record outside the cluster, here in
-//! memory, through which instances without fixed addresses find each other. A *rescue* continues a
-//! cluster that has lost its quorum from the data of a survivor. The tests run in real time, on
-//! loopback.
-//!
-//! `Founders::new` takes the cluster's name and its number of founders. `patient` sets timeouts
-//! that a busy machine does not reach.
+//! The tests run in real time, on loopback, and their anchors are in memory.
 
 use std::{
     io,

@@ -5,7 +5,6 @@
 //!
 //! A simulated test uses `Sim`, three voters on virtual time. It usually runs its service on
 //! `sim.local`, and a rival or an observer on `sim.peer`, the first Raft leader.
-//! `on_member_and_remote` runs it twice: with clients inside the members, and with remote clients.
 
 #![expect(
     clippy::disallowed_methods,

@@ -1,13 +1,4 @@
-//! Scans, bounded lists and range deletions.
-//!
-//! A *scan* reads a list in pages, all from one snapshot of the tree. The member keeps that
-//! snapshot until the scan has been idle for a minute. The *history* is the member's bounded record
-//! of recent changes. A deletion *in steps* uses several transactions, each of at most
-//! `subtree_nodes_max` znodes. The tests keep their znodes below `/kv`, and most run in a `Sim`.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. `length::pick` takes the value for a short run, which is the default, and that
-//! for a full one.
+//! Scans, bounded lists and range deletions. The tests keep their znodes below `/kv`.
 
 use quorate::{
     Acl, Bytes, Check, Consistency, Error, Filter, Grant, Guard, LimitName, Limits, List, Op,

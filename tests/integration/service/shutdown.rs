@@ -2,13 +2,7 @@
 //!
 //! Most tests run once for each `Shutdown`, on real members. The `leaving` service is shut down,
 //! and the `staying` one waits for its locks. Sessions have a TTL that outlasts the test, so a
-//! handover proves a release. A shutdown first gives each job *notice* (`Term::is_stopping`), and
-//! waits a limited time for it to return.
-//!
-//! `Members::found` starts that many founders, and `builder` configures a learner for them.
-//! `JobKind` lists the four calls that run a job: `with_lock`, `lead` and their blocking forms. A
-//! `Driver` is a host with its own threads. `on_member_and_remote` runs a test on two `Sim`s: with
-//! clients inside the members, and with remote clients.
+//! handover proves a release.
 
 use std::{
     fmt::Debug,

@@ -1,8 +1,6 @@
 //! Views, backups, and the values that describe paths, permissions and refusals.
 //!
-//! A *view* is a read-only copy of the tree as one client may see it. An *image* is the whole
-//! state, from which a backup is written, and its *lineage* identifies the cluster's history. The
-//! tests use standalone members, which need no directory or socket.
+//! The tests use standalone members, which need no directory or socket.
 
 use quorate::{
     Acl, Consistency, CreateMode, Identities, Member, Path, Rights, node::Image,

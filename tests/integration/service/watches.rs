@@ -1,12 +1,8 @@
 //! Watches beside large transactions.
 //!
-//! A watch that starts in the past or has run out of *credit* (the room in its buffer) reads from
-//! the member's *history* of recent changes. The tests shorten that to 100 changes, and delete 300
-//! znodes in one transaction, a single step of `delete_in_steps`. The member must keep such a
-//! transaction long enough for its watches.
-//!
-//! A `Sim` is three voters on virtual time, and `Access` says whether its clients are inside the
-//! members or remote.
+//! A watch that starts in the past or has run out of credit reads from the member's history. The
+//! tests shorten that to 100 changes, and delete 300 znodes in one transaction, a single step of
+//! `delete_in_steps`. The member must keep such a transaction long enough for its watches.
 
 use quorate::{
     Detail, Error, Filter, Limits, List, Op, Service, Txn,

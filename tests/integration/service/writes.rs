@@ -1,15 +1,7 @@
 //! Writes are durable, ordered and independent, and a term's writes last as long as the term.
 //!
-//! A *term* is one tenure of a lock, and its writes are *fenced*: they apply only while the lock is
-//! held. `sim.hold` acquires a lock, and returns its term with the task that holds it. A lock's
-//! missing parents are *containers*, which are *reaped* (deleted) once they are empty.
-//!
-//! The tests run in a `Sim`, with the writer on `sim.local`. `sim.peer` is the Raft leader, and
-//! `sim.read` reads there. Outages of over 20 s are twice the request timeout, but within the
+//! The writer is on `sim.local`. Outages of over 20 s are twice the request timeout, but within the
 //! holder's TTL of 45 s.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients.
 
 use std::future::ready;
 

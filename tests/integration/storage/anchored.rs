@@ -1,15 +1,10 @@
 //! An instance continues from each record and directory that `tests/stores/anchored/mod.rs` saved.
 //!
-//! The *record* is the text in the anchor, and a *stage* is one saved point in the life of a
-//! cluster; that module has a table of them. Each test starts this build on a copy of a stage. It
-//! must either continue the same cluster or found a *successor*, a cluster with a new lineage and
-//! higher tokens, and must either keep the tree or start empty.
+//! A *stage* is one saved point in the life of a cluster; that module has a table of them. Each
+//! test starts this build on a copy of a stage. It must either continue the same cluster or found a
+//! successor with higher tokens, and must either keep the tree or start empty.
 //!
-//! Each line of a record is a key and its values. `lineages` lists the cluster and its
-//! predecessors, newest first, and `generations` is the number of those whose data the cluster has.
-//! `renewal` changes with each renewal. `wait` is the number of seconds for which the record must
-//! stay unchanged before the cluster may be replaced. `active` is the time at which jobs could last
-//! run.
+//! The tests read the lines of the record (docs/design/anchor.md, "The record").
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 

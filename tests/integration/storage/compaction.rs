@@ -3,8 +3,6 @@
 //! A `Store` may limit the size of a commit, so one write of the log can take several. Each of
 //! three members crashes after a random number of commits, and restarts on the same records. Every
 //! acknowledged znode must survive, and the stores must not accumulate obsolete records.
-//!
-//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -2,8 +2,7 @@
 //! optional lines of release 0.8 (docs/design/anchor.md, "The record").
 //!
 //! That module has a table of the stages. An instance ignores an optional line that it cannot
-//! parse, so the tests depend on the effect of a line where they can. A *successor* is a cluster
-//! that replaces the stored one.
+//! parse, so the tests depend on the effect of a line where they can.
 
 use std::{future::pending, time::Duration};
 

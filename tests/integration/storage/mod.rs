@@ -1,18 +1,11 @@
 //! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
 //! stride; `tests/storage_faults.rs` runs all of them.
 //!
-//! A *script* is the recorded writes of a member. It is replayed on a disk in memory, with a crash
-//! at each *boundary* between two file operations. A *stride* of N tests every Nth case. The
-//! asserted counts only show that a run has covered enough cases; the fixture itself panics if data
-//! is lost.
+//! A *stride* of N tests every Nth case. The asserted counts only show that a run has covered
+//! enough cases; the fixture itself panics if data is lost.
 //!
 //! Except for `compaction` and `scanner`, the modules check that this build continues from what
 //! earlier releases have stored in `tests/stores`.
-//!
-//! A crash report counts all `boundaries`, the disk `images` that the crashes have left, those that
-//! second crashes have left (`again`), and the `nodes` that were opened on them. A damage report
-//! counts its `cases`, and those that were `refused` with an error. `length::pick` takes the value
-//! for a short run, which is the default, and that for a full one.
 
 mod anchored;
 mod compaction;

@@ -1,8 +1,7 @@
 //! The schedule that `tests/stores/outcomes/mod.rs` left behind keeps its outcomes and commands.
 //!
 //! The stored schedule is paused, and has an operator's pending request to run its oldest listed
-//! time again. An *entry* is a range of due times with their outcome. `releases.rs` calls this
-//! check on the stores that earlier releases have written.
+//! time again. `releases.rs` calls this check on the stores that earlier releases have written.
 
 use std::time::{Duration, SystemTime};
 

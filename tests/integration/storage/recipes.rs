@@ -1,9 +1,8 @@
 //! Recipes continue from the znodes that `tests/stores/common/mod.rs` left behind.
 //!
 //! That writer has added 41 to the counter, reserved the ids 1 to 100, raised the semaphore's limit
-//! to 3, completed the barrier's rounds 0 and 1, and grown the group to 4 partitions. A *claim* is
-//! the znode of a holder or a waiter. The tests in the sibling modules `releases` and
-//! `member_directories` call these checks.
+//! to 3, completed the barrier's rounds 0 and 1, and grown the group to 4 partitions. The tests in
+//! the sibling modules `releases` and `member_directories` call these checks.
 
 use std::{
     future::pending,

@@ -3,8 +3,7 @@
 //!
 //! That module has a table of the stages. The *setting* is the `recover_after` that the cluster has
 //! replicated, and the *option* is the one with which an instance is started. The anchor's record
-//! has the setting as its `wait`. Each recovery founds a *successor*, which counts the earlier
-//! clusters as its predecessors. The *writer* is that module, run with an earlier release.
+//! has the setting as its `wait`. The *writer* is that module, run with an earlier release.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 

@@ -7,9 +7,9 @@
 //! `restored` is a cluster that the release restored from one. A file `expected` has what that
 //! release itself read. The tests work on copies, on virtual time.
 //!
-//! A `World` runs hosts on virtual time, in steps. `numbers` returns the ids 1 to 3. Each writer
-//! has added contents to those of the release before it, so some checks apply only from a certain
-//! release on. A restored cluster has the original as its one predecessor, which is its *ancestry*.
+//! Each writer has added contents to those of the release before it, so some checks apply only from
+//! a certain release on. A restored cluster has the original as its one predecessor, which is its
+//! *ancestry*.
 
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 

@@ -1,14 +1,8 @@
-//! Mutation testing: checks that the simulator detects each injected bug.
+//! Mutation testing: checks that the simulator detects each injected bug
+//! (docs/design/testing.md, "Mutants"). CONTRIBUTING.md explains the options.
 //!
 //! `RUSTFLAGS="--cfg quorate_mutants" cargo run --profile checked --features sim --example swarm --
 //! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N] [--record]`
-//!
-//! A mutant is caught if a seed fails with it and passes without it. The seed in `seeds.txt` is
-//! tried first. If 2,000 seeds do not catch a mutant, the checks have a gap and the command fails.
-//! `--record` searches anew, and writes the first detecting seed of each mutant to that file.
-//!
-//! `--mutants NAME --with SEED` performs one run with a mutant, and `--without SEED` the same run
-//! without it.
 
 mod member_scenarios;
 mod process;

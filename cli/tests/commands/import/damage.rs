@@ -3,15 +3,7 @@
 //!
 //! ZooKeeper writes a snapshot while its tree changes, so the snapshot is *fuzzy*: it may have
 //! parts of later transactions, and is consistent only once the log is replayed. A *digest* is
-//! ZooKeeper's checksum of the whole tree, which newer servers log with each transaction. The name
-//! of a snapshot has the zxid at which it began, and that of a log its first zxid, both in
-//! hexadecimal. The upper 32 bits of a zxid are its *epoch*, which grows with each leader.
-//!
-//! A `Migration` is a directory of such files. `Migration::of` writes a snapshot at zxid 1 and an
-//! empty log. `import` returns the command's output, as an error if it fails, and `start` runs a
-//! member on the result. `write_log` and `Snapshot::write` take the zxid for the file's name.
-//! `Txn::create` takes a path, data, an ACL and an owning session, `Txn::set` a path, data and the
-//! new version, and `Txn::close` a session and its ephemeral znodes.
+//! ZooKeeper's checksum of the whole tree, which newer servers log with each transaction.
 
 use super::*;
 

@@ -2,18 +2,7 @@
 //!
 //! Each test writes a snapshot or a log for a `Migration`, imports it, and reads the result from a
 //! member that it starts on the store. `Migration::of` writes its snapshot at zxid 1, so the logs
-//! of the tests start at 2. A znode's `acl` is an index into the snapshot's `acls`.
-//!
-//! `import` returns the command's output, as an error if it fails. `write_log` takes the first zxid
-//! of the log, whose upper 32 bits are its *epoch*. `Txn::create` takes a path, data, an ACL and an
-//! owning session, `Txn::set` a path, data and the new version, and `Txn::close` a session and the
-//! paths of its ephemeral znodes, or `None` as in a log from before ZooKeeper 3.6. `children_made`
-//! is a znode's next sequence number.
-//!
-//! An ACL entry has permission bits (31 for all, 1 for reading), a scheme and an id. `SASL` gives
-//! all rights to `sasl:kafka`, whose scheme quorate lacks, and lets everyone read. `DUPLICATES` has
-//! one `digest` entry twice. An `owner` of `TTL | n` marks a TTL znode of n ms, and `i64::MIN` a
-//! container.
+//! of the tests start at 2.
 
 use std::time::Duration;
 

@@ -2,12 +2,6 @@
 //!
 //! A client cannot set a *counter* (a version, an ACL version or the next sequence number), so the
 //! import raises it by repeating writes, at most `--counters-max` times for each.
-//!
-//! `Migration::of` writes a ZooKeeper snapshot, and `start` runs a member, which is empty unless
-//! `import` has created its store. `import_to` returns the command's output, as an error if it
-//! fails. In a `Znode`, `children_made` is the next sequence number, `acl` is an index into the
-//! snapshot's `acls`, and the `owner` `TTL | 1` means a TTL of 1 ms. The ACL `SASL` has a scheme
-//! that quorate lacks, and `DUPLICATES` has one entry twice.
 
 use quorate::CreateMode;
 

@@ -1,12 +1,7 @@
 //! `serve` and `import` on data directories that already hold ZooKeeper's files or a store.
 //!
-//! The first argument of a method of `Servers` is a server's number. `start` starts or restarts
-//! that server. It also takes text for its `zoo.cfg`, such as the `server.N` lines from `lines`,
-//! and options of `serve`. `configure` only writes that file, and returns a command that uses it.
-//! Every server has the superuser `super` with the password `test`. `refused` returns the log of a
-//! start that must fail. `wait_for` repeats a command until it succeeds with the given text in its
-//! output. In ZooKeeper's files, `/plain` has the value `two`, so reading that shows that the
-//! import has reached a server.
+//! In ZooKeeper's files, `/plain` has the value `two`, so reading that shows that the import has
+//! reached a server.
 
 use std::path::Path;
 

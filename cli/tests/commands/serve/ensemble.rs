@@ -1,14 +1,7 @@
 //! Membership that follows from `zoo.cfg`.
 //!
-//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
-//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
-//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
-//! the given text in its output. Removing `path(n)` stands for the loss of a server's disk. The
-//! server then rejoins under a new member id, and the leader removes the old one.
-//!
-//! `peers[n]` is a server's member address, and `clients[n]` its ZooKeeper port. There, the command
-//! `srvr` reports a `Mode` only while the server serves clients. An *observer* is ZooKeeper's name
-//! for a learner, and a *participant* for a voter.
+//! Removing `path(n)` stands for the loss of a server's disk. The server then rejoins under a new
+//! member id, and the leader removes the old one.
 
 use super::*;
 

@@ -1,15 +1,5 @@
 //! The safeguards that keep a server with an empty disk from founding a second cluster beside the
 //! real one.
-//!
-//! To *found* or *bootstrap* a cluster is to create it with an empty tree. The first argument of a
-//! method of `Servers` is a server's number. `start` also takes text for its `zoo.cfg`, such as the
-//! `server.N` lines from `lines`, and options of `serve`. `refused` returns the log of a start that
-//! must fail. `wait_for` repeats a command until it succeeds with the given text in its output.
-//!
-//! `peers[n]` is a server's member address, and `clients[n]` its ZooKeeper port. There, the command
-//! `srvr` reports a `Mode` only while the server serves clients. The *dynamic file*
-//! (`dynamicConfigFile`) has the `server.N` lines, and the server rewrites it when the membership
-//! changes.
 
 use super::*;
 

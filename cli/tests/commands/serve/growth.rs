@@ -3,10 +3,7 @@
 //!
 //! The tests send ZooKeeper's `reconfig` request over a plain socket. Its `joining` has `server.N`
 //! lines, its `leaving` has numbers, and its `members` replaces the whole list. A `config_id` of -1
-//! makes it unconditional. A *participant* is a voter, and an *observer* a learner. The first
-//! argument of a method of `Servers` is a server's number `n`. `peers[n]` is its member address,
-//! `clients[n]` its ZooKeeper port, and `path("n/quorate")` its store. ZooKeeper's command `srvr`
-//! reports a `Mode` only while a server serves clients.
+//! makes it unconditional.
 
 use quorate::zookeeper::proto::{
     ConnectRequest, ReconfigRequest, Request, Response, WatchedRequest,

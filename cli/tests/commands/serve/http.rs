@@ -1,9 +1,4 @@
 //! The HTTP port of `quorate serve`: `/alive`, `/ready` and `/metrics`.
-//!
-//! The first argument of a method of `Servers` is a server's number. `start` also takes text for
-//! its `zoo.cfg`, such as the `server.N` lines from `lines`, and options of `serve`. `refused`
-//! returns the log of a start that must fail. `wait_for` repeats a command until it succeeds with
-//! the given text in its output. `exchange` sends raw text to a port, and returns the response.
 
 use super::*;
 

@@ -1,12 +1,6 @@
 //! `quorate serve` and `quorate import` with a `zoo.cfg`.
 //!
-//! `Servers` runs up to five processes. The first argument of its methods is a server's number `n`,
-//! as in `myid` and `server.N`. `lines` is text that is added to that server's `zoo.cfg`.
-//! `peers[n]` is its member address, and `clients[n]` its ZooKeeper port. Its `dataDir` is
-//! `path(n)`, with the store in the subdirectory `quorate`.
-//!
-//! A server that loses its store keeps its number, but rejoins under a new member id. The
-//! four-letter word `srvr` reports a `Mode` only while the server serves clients.
+//! The four-letter word `srvr` reports a `Mode` only while the server serves clients.
 #![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 mod data;

@@ -2,10 +2,7 @@
 //!
 //! The server keeps a share of its limit of open files from its clients (src/net/descriptors.rs),
 //! so the tests lower that limit with `ulimit` and open more connections than fit. `ruok`, `srvr`
-//! and `mntr` are ZooKeeper's four-letter words, which need no session. The first argument of a
-//! method of `Servers` is a server's number. `start` also takes text for its `zoo.cfg`, such as the
-//! `server.N` lines from `lines`, and options of `serve`. `refused` returns the log of a start that
-//! must fail. `wait_for` repeats a command until it succeeds with the given text in its output.
+//! and `mntr` are ZooKeeper's four-letter words, which need no session.
 
 use std::{os::unix::net::UnixStream, process::Stdio};
 

@@ -1,12 +1,7 @@
 //! The TLS keys of `zoo.cfg`.
 //!
 //! Keys with the prefix `ssl.quorum.` secure the member port, and those with `ssl.` the client
-//! port. An `Authority` is a test CA, whose `write` takes a certificate's names, its subject and
-//! its last year. It returns the files of the certificate, its key and the CA. The first argument
-//! of a method of `Servers` is a server's number. `start` also takes text for its `zoo.cfg`, such
-//! as the `server.N` lines from `lines`, and options of `serve`. `refused` returns the log of a
-//! start that must fail. `wait_for` repeats a command until it succeeds with the given text in its
-//! output.
+//! port.
 
 use testkit::certificates::Authority;
 

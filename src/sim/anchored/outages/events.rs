@@ -1,15 +1,5 @@
-//! The ordinary events. Each begins with a healthy cluster of two or more pods (simulated
-//! instances), which outlast an outage of their anchor for `OUTAGE`, 60 s. That is their *option*
-//! `outlast_anchor_outage`. `BOUND`, 30 s, is the time in which a recovery completes.
-//!
-//! The voters that the record *lists* may begin a recovery after `recover_after`, 20 s. All other
-//! pods must wait for the *longer wait* of 90 s.
-//!
-//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
-//! goes on. `with_lock_kept` returns whether one pod has held the application's lock throughout.
-//! `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the latter
-//! by a new cluster. `heal` ends all faults, and `forget_writes` permits the loss of the writes so
-//! far.
+//! The ordinary events. Each begins with a healthy cluster of two or more pods, which outlast an
+//! outage of their anchor for `OUTAGE`.
 
 use std::time::Duration;
 

@@ -1,9 +1,4 @@
 //! Deployments whose anchor takes up to 3 s for each call, through a join, an update and a loss.
-//!
-//! A *pod* is one simulated instance, whose application keeps writing and taking a lock.
-//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
-//! goes on. `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the
-//! latter by a new cluster. `BOUND`, 30 s, is the time of a recovery with a fast anchor.
 
 use std::time::Duration;
 

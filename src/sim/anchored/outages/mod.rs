@@ -1,17 +1,10 @@
 //! Deployments whose anchor is away or slow (docs/design/outage.md, "Tests").
 //!
-//! This file has the kinds of outage. `events.rs` has the ordinary events with
-//! their bounds, `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.
+//! This file has the kinds of outage. `events.rs` has the ordinary events with their bounds,
+//! `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.
 //!
-//! With the option `outlast_anchor_outage`, the record has two waits. The voters that it *lists*
-//! may *mark* it, and so begin a recovery, after `recover_after`. All other instances must wait
-//! longer. While the anchor is away, the *promises* of all listed voters not to mark it extend the
-//! leader's *permit* to serve. Here `recover_after` is 20 s and the option 60 s. The longer wait is
-//! 90 s: the option, 10 s for the longest TTL, and a margin of 20 s.
-//!
-//! A *pod* is one simulated instance. A *script* is a named sequence of steps, after which `play`
-//! ends all faults and checks that the cluster is healthy. A *trap* is a script that breaks a
-//! guarantee if one rule is missing.
+//! Here `recover_after` is 20 s and the option 60 s. The longer wait is 90 s: the option, 10 s for
+//! the longest TTL, and a margin of 20 s.
 
 mod events;
 mod latencies;

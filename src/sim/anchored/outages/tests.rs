@@ -1,11 +1,5 @@
 //! The scripts of this directory as tests: a few short cases, and all traps and events in the slow
 //! test.
-//!
-//! `run_event` takes a script with a name for its failures, the number of pods (simulated
-//! instances) and the seed. The pods outlast an outage of their anchor for `OUTAGE`, 60 s.
-//! `outlast` checks that neither the leader nor the application's lock moves meanwhile. A *trap* is
-//! a script that breaks a guarantee if one rule is missing. An *event* is the script of an ordinary
-//! incident, such as the loss of a voter, and is played with each number of pods in `REPLICAS`.
 
 use super::*;
 use crate::sim::anchored::register::Latency;

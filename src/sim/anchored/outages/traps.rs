@@ -1,20 +1,5 @@
 //! One sequence for each rule, which breaks a guarantee if the rule is missing. Each begins without
 //! pods, and most only have to pass the checks that run after every step.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. To *leave the anchor
-//! to* a pod is to cut it off from the other pods, and those from the anchor. That pod then sees an
-//! unrenewed record, and recovers once its wait is over.
-//!
-//! The voters that the record *lists* may *mark* it, and so begin a recovery, after 20 s. Other
-//! pods have the *longer wait* of 90 s. While the anchor is away, the *promises* of all listed
-//! voters not to mark it extend the leader's *permit* to serve, for up to `OUTAGE`, 60 s. That is
-//! the *option* `anchor_outage`. `BOUND`, 30 s, is the time in which a recovery completes.
-//!
-//! `without_pause` checks that writes keep succeeding, and `without_recovery` that the same cluster
-//! goes on. `expect_recovery` checks that a new cluster grants the application's lock within a
-//! bound, and `forget_writes` permits the loss of the writes so far. `scale_to_listed` sets the
-//! number of pods, and waits until the record lists their voters. `start_with_long_ttl` starts a
-//! pod with the longest TTL, 30 s. All pods are in the environment `PRODUCTION`.
 
 use std::time::Duration;
 

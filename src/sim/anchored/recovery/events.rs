@@ -1,18 +1,6 @@
 //! The ordinary events in the life of a deployment with automatic recovery. Each begins with a
 //! healthy cluster of any size, and checks the time in which work resumes. The caller checks that
 //! no write is lost, unless the event allows that.
-//!
-//! A *pod* is one simulated instance, whose application keeps taking a lock. `replace` kills pods
-//! with their disks and starts as many, and `crash` restarts a process after the given time. The
-//! *option* is `recover_after`: 20 s (`short_wait`) unless an event sets 70 s (`long_wait`).
-//! `BOUND`, 30 s, is the time in which a recovery completes. `VOTERS` is 3. `PRODUCTION` and
-//! `STAGING` are two environments, each with its own anchor.
-//!
-//! `expect_grant` and `expect_recovery` check that the lock is granted within a bound, the latter
-//! by a new cluster. `without_recovery` checks that the same cluster goes on, and `with_lock_kept`
-//! returns whether one pod has held the lock throughout. `check_origin` checks whether the new
-//! cluster has a survivor's tree or an empty one. `forget_writes` permits the loss of the writes so
-//! far, and `heal` ends all faults.
 
 use super::{BOUND, long_wait, seconds, short_wait};
 use crate::{

@@ -3,15 +3,9 @@
 //! `events.rs` has the ordinary events, each with the time in which work must resume. `traps.rs`
 //! has the sequences that break a guarantee if one rule is missing.
 //!
-//! The leader serves only under a *permit*, which each renewal of the record gives it. Once the
-//! record has not been renewed for its *wait*, another instance *marks* it, and the instance with
-//! the best data founds the next cluster. The *option* is an instance's own `recover_after`, and
-//! the *setting* is the replicated one that its cluster obeys. Unless a script changes it, the
-//! option is 20 s. A TTL is at most half of the wait, and so 10 s.
-//!
-//! A *pod* is one simulated instance, whose application keeps taking a lock. A *script* is a named
-//! sequence of steps, after which `play` ends all faults and checks that the cluster is healthy. A
-//! *trap* is a script from `traps.rs`.
+//! In these files, the *option* is an instance's own `recover_after`, and the *setting* is the
+//! replicated one that its cluster obeys. Unless a script changes it, the option is 20 s. A TTL is
+//! at most half of the wait, and so 10 s.
 
 mod events;
 #[cfg(test)]

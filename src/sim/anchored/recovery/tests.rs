@@ -1,16 +1,4 @@
 //! Tests of automatic recovery, and of its guarantees for each kind of client and of call.
-//!
-//! A *script* is a named sequence of faults and checks. `run_event` takes a script with a name for
-//! its failures, the number of pods, and the seed. `replace` kills pods and starts as many empty
-//! ones, `run_for_up_to` runs for a random time, and `without_recovery` checks that the cluster is
-//! still the same after its steps.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. Its application keeps
-//! taking a lock, and may have further `side_work`. The pods have a `recover_after` of 20 s, which
-//! is the record's *wait* and limits TTLs to 10 s. `BOUND`, 30 s, is the time in which a recovery
-//! completes. The last argument of `unattended` and `ideal` is the seed, and the `true` of `ideal`
-//! turns `recover_after` on. `check_origin` checks whether the new cluster has a survivor's tree or
-//! an empty one, and `forget_writes` permits the loss of the writes so far.
 
 use std::{cell::RefCell, collections::BTreeMap, net::Ipv4Addr, rc::Rc, sync::Arc};
 

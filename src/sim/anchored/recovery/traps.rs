@@ -1,20 +1,8 @@
 //! Sequences of faults that chance rarely produces. Each begins without pods. Most only have to
-//! pass the checks that run after every step. After a sequence, `play` ends all faults, and checks
-//! that the cluster becomes healthy and has every acknowledged write.
+//! pass the checks that run after every step.
 //!
-//! The check that matters most is that no pod holds the application's lock once the record's *wait*
-//! has passed, which is the time without a renewal that allows a recovery.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. Its *option* is its own
-//! `recover_after`: 20 s (`short_wait`), 70 s (`long_wait`) or none. The *setting* is the
-//! replicated value that its cluster obeys. `BOUND`, 30 s, is the time in which a recovery
-//! completes. `crash` restarts a process after the given time, `isolate` cuts a pod off from the
-//! others, and `cut_off` also from the anchor. `expect_recovery` checks that a new cluster grants
-//! the lock within a bound, and `forget_writes` permits the loss of the writes so far.
-//!
-//! `PRODUCTION` is the environment, one cluster with its anchor, in which all these pods run.
-//! `settle` waits until it is healthy. `check_origin` checks whether its cluster was founded from
-//! the data of a survivor, or empty.
+//! The check that matters most is that no pod holds the application's lock once the record's wait
+//! has passed.
 
 use std::time::Duration;
 

@@ -1,14 +1,7 @@
 //! The times that pass between two clusters (docs/schedules.md, "A lost tree").
 //!
-//! The schedules are due at the seconds 30, 90, 150 and so on of the simulation. Results come in
-//! pairs: first that of the at-least-once schedule, and then that of the at-most-once one.
-//!
-//! A `Scene` has one *pod*, a simulated instance that runs both schedules. The argument of
-//! `Scene::new` is whether it has `recover_after`, and `run_to` runs until that second. Each new
-//! pod has an empty disk. The *position* of a schedule, which the anchor's record keeps, tells the
-//! next cluster how far it had got. The *calendar* is the second of each minute that is due, and
-//! `None` stops the schedules. `look_back` makes a new schedule run the times shortly before its
-//! start.
+//! Results come in pairs: first that of the at-least-once schedule, and then that of the
+//! at-most-once one.
 
 use super::{
     ScheduleOutcome::{Missed, Unknown},

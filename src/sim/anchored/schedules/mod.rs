@@ -4,11 +4,8 @@
 //! other ways in which one cluster follows another. Times are seconds of the simulation.
 //!
 //! A *calendar* is the second of each minute at which the schedules are due. At first that is 30,
-//! so the due times are 30, 90, 150 and so on. A schedule's *position*, which the anchor's record
-//! keeps, tells the next cluster how far it had got. A *loss* is a due time that `on_loss` reports.
-//!
-//! A *pod* is one simulated instance. Each new one has an empty disk, so its cluster starts with an
-//! empty tree.
+//! so the due times are 30, 90, 150 and so on. Each new pod has an empty disk, so its cluster
+//! starts with an empty tree.
 
 mod lost_trees;
 mod model;

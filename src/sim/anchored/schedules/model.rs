@@ -1,11 +1,7 @@
 //! The runs and the losses that docs/schedules.md promises for a job that is due once a minute.
 //!
-//! The model keeps a plain queue of due times, and shares no code with the schedule.
-//!
-//! Times are seconds of the simulation, and a *calendar* is the second of each minute that is due.
-//! The titles in quotes are the sections of that page which a method follows.
-//!
-//! A *loss* is a due time that is reported with an outcome other than a successful run.
+//! The model keeps a plain queue of due times, and shares no code with the schedule. The titles in
+//! quotes are the sections of that page which a method follows.
 
 use std::{collections::VecDeque, mem};
 

@@ -2,10 +2,6 @@
 //!
 //! Each event begins in a minute of its own. An outage, a failure and a pause last until the second
 //! event has begun, so that it meets their backlog.
-//!
-//! A `Scene` has one *pod*, a simulated instance that runs an at-least-once and an at-most-once
-//! schedule. Both are due once a minute, at the second that the *calendar* names. A `Model`
-//! predicts the runs of one schedule, and the due times that it reports as lost.
 
 use super::{model::Model, *};
 

@@ -1,14 +1,5 @@
-//! Faults between the arrival of an idle voter's successor and the handover to it.
-//!
-//! The last voter of a stopping cluster is *idle* while it waits for a successor: it serves
-//! nothing, and says so in the anchor's record. It promotes its successor, and makes it its
-//! *partner*: the other of two voters, which can then break a tie and go on alone. Only after that
-//! does the record cease to be idle.
-//!
-//! A *pod* is one simulated instance, and the first is pod 0. All run two schedules, and
-//! `settle_schedules` checks that each due time has got one true outcome. The *large znodes* show
-//! whether the tree has survived. `without_recovery` checks that the same cluster goes on.
-//! `PRODUCTION` is the environment in which all these pods run.
+//! Faults between the arrival of an idle voter's successor and the handover to it
+//! (docs/design/stopping.md, "Idling").
 
 use super::{Deployment, PRODUCTION, seconds};
 use crate::sim::{

@@ -1,15 +1,10 @@
 //! Two schedules that every pod runs, and the check that each due time gets one true outcome.
 //!
-//! The ledger hears only from the jobs and from `on_loss`, a schedule's callback for due times that
-//! were not completed. It reads no znode, so it outlives every tree. Times are milliseconds since
-//! the Unix epoch.
+//! The ledger hears only from the jobs and from `on_loss`. It reads no znode, so it outlives every
+//! tree. Times are milliseconds since the Unix epoch.
 //!
 //! An *event* is one stop or kill of a scenario. It may permit outcomes that are otherwise wrong,
-//! until `end_event`. The *positions* in the anchor's record tell a new cluster how far each
-//! schedule had got.
-//!
-//! A *pod* is one simulated instance. The last one is *idle* while it waits for a successor, and
-//! runs no job then. `WALL_MS` is the wall-clock time at the start of the simulation.
+//! until `end_event`.
 
 use std::{
     cell::RefCell,

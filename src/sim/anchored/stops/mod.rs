@@ -1,19 +1,9 @@
 //! Stops and recoveries that must lose neither the tree nor a scheduled run
 //! (docs/design/stopping.md, "Tests").
 //!
-//! `scripts.rs`, `handovers.rs`, `workers.rs` and `old_positions.rs` have a *script*, a fixed
-//! sequence of steps, for each rule. `phases.rs` ends the process of the only survivor in each
-//! phase of a recovery and of a tie-break. This file has the random runs. `ledger.rs` checks the
-//! schedules in all of them.
-//!
-//! The last voter is *idle* while it waits for a *successor*, a new pod that takes over its tree.
-//! It serves nothing then, and says so in the record. If it is killed, the next pod therefore has
-//! to wait only for the leases that were left.
-//!
-//! A *pod* is one simulated instance, and runs two schedules. Their *positions* in the record tell
-//! a new cluster how far they had got. `play` runs a named script, ends its faults, and checks that
-//! the cluster is healthy and has every acknowledged write since the last `forget_writes`.
-//! `PRODUCTION` selects the only cluster that these runs use.
+//! `scripts.rs`, `handovers.rs`, `workers.rs` and `old_positions.rs` have a script for each rule.
+//! `phases.rs` ends the process of the only survivor in each phase of a recovery and of a
+//! tie-break. This file has the random runs. `ledger.rs` checks the schedules in all of them.
 
 macro_rules! scripts {
     ($($name:ident)*) => { &[$((stringify!($name), Deployment::$name)),*] };

@@ -3,11 +3,6 @@
 //!
 //! The simulator has no threads, so it plays what `Member` does when it is stopped or dropped.
 //! `member::tests::endings` checks that with real members.
-//!
-//! A *pod* is one simulated instance, and runs two schedules. `settle_schedules` checks that each
-//! of their due times has either run or been reported as lost. In a tie-break, a voter that has
-//! lost its *partner*, the other voter, *claims* the *offer*, a number in the record that only one
-//! voter can win, in order to go on alone.
 
 use std::time::Duration;
 

@@ -1,15 +1,4 @@
-//! A sequence for each rule of a stop, with its bound on time.
-//!
-//! Each begins without pods. The last voter is *idle* while it waits for a successor, and serves
-//! nothing then. `settle_schedules` checks that each due time so far has one true outcome.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. `stop` shuts it down in
-//! order, `kill` deletes it with its disk, and `crash` restarts its process after the given time.
-//! `lose_pods(n)` kills all but the first `n`. `expect_doubt` permits the repeated runs and unknown
-//! outcomes that a kill can cause, and `forget_writes` the loss of the writes so far.
-//! `without_recovery` checks that the same cluster goes on. The *large znodes* show whether the
-//! tree has survived. `PRODUCTION` names the environment to which all pods here belong. The
-//! *ledger* collects the runs and outcomes of the schedules that the pods run.
+//! A sequence for each rule of a stop, with its bound on time. Each begins without pods.
 
 use std::time::Duration;
 

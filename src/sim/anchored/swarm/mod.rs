@@ -1,8 +1,7 @@
 //! The random runs that combine all rules of the anchor (docs/design/anchor.md, "Tests").
 //!
-//! A seed draws a [`Setup`], and then plays incidents and storms in turn. An *incident*
-//! (`incidents.rs`) is one event for which the manual gives a bound on time. A *storm* (`storm.rs`)
-//! mixes all faults, and has a bound only for the time after its end.
+//! A seed draws a [`Setup`], and then plays incidents (`incidents.rs`) and storms (`storm.rs`) in
+//! turn. A storm has a bound only for the time after its end.
 
 mod incidents;
 mod storm;

@@ -1,16 +1,8 @@
 //! Deployments that lose one of two voters (docs/design/tie-break.md, "Tests").
 //!
-//! This file has the kinds of loss, and the check of a survivor. `scripts.rs` has
-//! the directed sequences, `steps.rs` tries each loss at each step of a change, and `model.rs`
-//! tests the rules of consensus alone.
-//!
-//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other voter. A
-//! voter that loses its partner *claims* the offer, and the one that wins it goes on alone.
-//! `recovers` is whether the pods have `recover_after`.
-//!
-//! A *pod* is one simulated instance, and is given by its position, from 0. All pods here run in
-//! the environment `PRODUCTION`, and so share one anchor. `play` runs a named script, ends its
-//! faults, and checks that the cluster is healthy.
+//! This file has the kinds of loss, and the check of a survivor. `scripts.rs` has the directed
+//! sequences, `steps.rs` tries each loss at each step of a change, and `model.rs` tests the rules
+//! of consensus alone. In all of them, `recovers` is whether the pods have `recover_after`.
 
 mod model;
 mod scripts;

@@ -7,11 +7,7 @@
 //!
 //! A member is only a `Consensus` and a disk. After each step, the model checks that no committed
 //! entry was replaced, no term has two leaders, and no read is stale. At the end, either of two
-//! voters must be able to go on alone.
-//!
-//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other of two
-//! voters. A voter that *claims* the offer first wins it, and goes on alone. A *process* is one
-//! boot of a member. Members are given by their positions, and probabilities in parts per million.
+//! voters must be able to go on alone. A *process* is one boot of a member.
 
 use std::{
     collections::{BTreeMap, VecDeque},

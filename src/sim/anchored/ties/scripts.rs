@@ -2,18 +2,7 @@
 //! and without `recover_after`. The caller checks that no acknowledged write is lost.
 //!
 //! The voters are the pods 0 and 1, and each holds a lock of its own, which it must keep if it
-//! survives. `BOUND` is the time in which the survivor commits again.
-//!
-//! The record holds an *offer*, which the leader *confirms* with its *partner*, the other voter. A
-//! voter that loses its partner *claims* the offer, and the *winner* goes on alone.
-//!
-//! A *pod* is one simulated instance. `crash` restarts its process after the given time, `isolate`
-//! cuts it off from the other pods, and `cut_off` also from the anchor. `expect_survival(pod,
-//! bytes, time)` makes writes of that size through a pod for that time, and checks that they never
-//! pause for longer than `BOUND`, 3 s. `without_recovery` checks that the same cluster goes on.
-//!
-//! `replace` kills pods and starts as many new ones. `check_origin("survivor")` checks that a new
-//! cluster has kept the tree. `chance` takes parts per million.
+//! survives.
 
 use std::time::Duration;
 

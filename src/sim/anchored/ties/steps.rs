@@ -5,15 +5,8 @@
 //! leaves a tie that cannot be broken, which must be as short as the design says. The simulator is
 //! deterministic, so the change is then played again up to each step, once for each loss.
 //!
-//! A *window of exposure* is a time in which one voter depends on the other, and so is *exposed*.
-//! The *victim* is the pod that is lost, and the *survivor* the other one. Outside its windows, the
-//! survivor must go on in the same cluster. Within one, the cluster must only be safe, and recover
-//! later.
-//!
-//! A *pod* is one simulated instance, and a *step* of the simulator takes 50 ms. The record holds
-//! an *offer*, which the leader *confirms* with the other voter. A voter that loses the other
-//! *claims* the offer, and goes on alone if it wins. `recovers` is whether the pods have
-//! `recover_after`.
+//! The *victim* is the pod that is lost. Outside its windows of exposure, the other one must go on
+//! in the same cluster. Within one, the cluster must only be safe, and recover later.
 
 use std::time::Duration;
 

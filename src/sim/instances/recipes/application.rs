@@ -2,8 +2,7 @@
 //!
 //! Each process campaigns for a leadership, runs a schedule and its share of the partitions, and
 //! takes a lock and a semaphore's permit in a loop. That loop is called the *worker* here. The
-//! parent module checks from `Observed` that all of this work goes on. The *world's clock* is the
-//! true time of the simulation, from which the clocks of the machines may differ.
+//! parent module checks from `Observed` that all of this work goes on.
 
 use std::{
     cell::{Cell, RefCell},

@@ -3,12 +3,6 @@
 //! `application.rs` uses every recipe on each permanent machine, and `scenarios.rs` disturbs it.
 //! This file starts and stops the applications, and decides whether all work is being done
 //! (`stalled_work`).
-//!
-//! Machines are given by their positions (`at`), and the first `World::size` are permanent. The
-//! bounds are built from `call_time`, the bound for one write, and `recovery_time`, the bound for
-//! an election. A *worker* is the loop in which each application takes a lock and then a
-//! semaphore's permit. `PAUSE` is the time between two writes of the application's leader, and a
-//! worker rests for four times as long.
 
 mod application;
 mod scenarios;

@@ -1,13 +1,7 @@
 //! The disturbances under which the recipes must make progress, and the bounds for that.
 //!
-//! The bounds are multiples of the session's TTL and of `call_time`, the time of one write.
-//! docs/design/testing.md lists them. A scenario that needs a spare machine plays a burst instead
-//! if the cluster has none.
-//!
-//! Machines are given by their positions (`at`). *All the work* is done if a leader writes, the
-//! schedule is on time, every machine gets a lock and a semaphore permit, and the partitions run in
-//! even shares. An instance that has crashed is on *probation* when it rejoins the partitions: it
-//! gets no share for two TTLs, or for four after a repeated crash.
+//! The bounds are multiples of the session's TTL and of `call_time`. A scenario that needs a spare
+//! machine plays a burst instead if the cluster has none.
 
 use std::{collections::BTreeMap, time::Duration};
 

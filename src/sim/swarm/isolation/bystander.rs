@@ -1,13 +1,9 @@
-//! The *bystanders*: the clients that must not notice the *offender*, a client that overloads the
-//! cluster. Each holds claims, and makes small requests.
+//! The *bystanders*: the clients that must not notice the offender. Each holds claims, and makes
+//! small requests.
 //!
 //! On each machine, one job writes its progress every `INTERVAL`, and the others only hold their
 //! leadership. The durations of the calls go to `Shared`, and the parent module compares them with
 //! their bounds.
-//!
-//! A job's *rival* is a second candidate for its leadership, on another machine. A job `is_short`
-//! if its session has a short TTL for a fast takeover, and `is_evicted` if an operator evicts it.
-//! A *phase* is a part of the run: before, during or after the offense.
 
 use std::{future::pending, time::Duration};
 

@@ -1,10 +1,8 @@
-//! The jobs of the *bystanders*, the clients that must not be hurt while another one overloads the
-//! cluster (the *offense*). Each job has a rival on another machine, and the two must never
-//! overlap.
+//! The jobs of the bystanders. Each has a rival on another machine, and the two must never overlap.
 //!
-//! A job is an election with two candidates, and a *term* is one period in which a candidate leads.
-//! An overlap is checked twice: a new term must not begin while another machine's is held, and the
-//! future of an old term must not go on running once a new one has begun.
+//! A job is an election with two candidates. An overlap is checked twice: a new term must not begin
+//! while another machine's is held, and the future of an old term must not go on running once a new
+//! one has begun.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 

@@ -1,14 +1,8 @@
-//! Checks that no client can hurt another (docs/design/flow-control.md, "Guarantees").
+//! Checks that no client can hurt another (docs/design/testing.md, "The offender").
 //!
-//! One offender makes a mistake within the default limits, while jobs run on every machine, and an
-//! operator evicts some of them. This has a cluster of its own, because the other workloads need
-//! small limits and faults.
-//!
-//! The *offender* is the client that overloads the cluster, and its mistake is the *offense*. The
-//! *bystanders* are all other clients. There are five machines: three members, the *neighbor*,
-//! which has only a client and a ZooKeeper client, and the last one, which has only a client. A job
-//! *is short* if it has the short TTL of a *fast takeover*, the option that moves jobs sooner after
-//! a crash. `rng.chance(n)` is true with a probability of `n` in a million.
+//! This has a cluster of its own, because the other workloads need small limits and faults. There
+//! are five machines: three members, the `NEIGHBOR`, which has only a client and a ZooKeeper
+//! client, and the last one, which has only a client.
 //!
 //! A run goes through each `Phase`, and measures the calls of the bystanders in it. In the end,
 //! there must have been no election, the calls must have stayed within their bounds, each evicted

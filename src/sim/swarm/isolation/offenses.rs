@@ -2,14 +2,7 @@
 //!
 //! `Offense::commit` prepares the znodes, and then makes the mistake through a `Client`, or through
 //! a `Crowd` of ZooKeeper clients. The counts and sizes are large enough to saturate a link, a
-//! member's thread or one of its budgets. `megabits` is the bandwidth of the narrowest link, which
-//! is 10 or 100 Mbit/s. One Mbit/s is 125,000 bytes per second.
-//!
-//! Such a mistake is an *offense*, and the client that makes it the *offender*. A `Way` is its path
-//! into the cluster: the local client of the leader or of a follower, a remote client or worker, or
-//! the ZooKeeper port. `Crowd::connect` takes the number of clients, and the last argument of a
-//! crowd's request is the number of times that each client sends it. A *fast takeover* is a session
-//! with a very short TTL.
+//! member's thread or one of its budgets.
 
 use std::{collections::VecDeque, convert::Infallible, future::pending, time::Duration};
 

@@ -4,10 +4,6 @@
 //! the errors of the calls are reported too, because the `Observer` requires one of them to explain
 //! why a job is idle for long. This file itself checks that no job runs twice at a time, and that
 //! no call ends unexpectedly.
-//!
-//! An *obstacle* is a lasting condition that keeps jobs from working: a full quota, or a round trip
-//! that is too long for the TTL. A *fast takeover* is a session with a very short TTL. A *failure
-//! policy* restarts a failed job, instead of ending its call with an error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,17 +1,12 @@
 //! Checks that a job never stops without saying why (docs/design/testing.md, "Obstacles").
 //!
-//! Every instance runs every kind of job, while a quota fills or some instances are too far away
-//! for their TTL. This simulation has a cluster of its own, because the swarm's other workloads
-//! need room for their writes, and a TTL that they can keep.
+//! This simulation has a cluster of its own, because the swarm's other workloads need room for
+//! their writes, and a TTL that they can keep.
 //!
-//! An *obstacle* is such a lasting condition, which keeps jobs from working without being a fault.
 //! A run has a few *episodes*. In each, the `Tenant` fills the quota, some ordinary events make the
 //! jobs start again, and then the quota and the drains are lifted. The `Observer` requires that an
 //! idle job is explained in time, and that all jobs work steadily after each episode. Long round
 //! trips stay for the whole run.
-//!
-//! A *fast takeover* is a session with a very short TTL. `rng.chance(n)` is true with a probability
-//! of `n` in a million.
 
 mod application;
 mod observer;

@@ -3,9 +3,6 @@
 //!
 //! A job is *idle* since its last step of work. An *explanation* is a warning or an error whose
 //! text has both the job's path and a word for one of the scenario's obstacles.
-//!
-//! An *obstacle* is a lasting condition that keeps jobs from working: a full quota, which is
-//! temporary, or a `distance` whose round trip is too long to renew a short TTL.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -6,12 +6,7 @@
 //! round trip between a client and its member is r, which equals R for a remote client, and 0 for a
 //! local one.
 //!
-//! # Terms
-//!
-//! A fault *excuses* a client for a time, in which the client is not checked. The *probes* are the
-//! clients that the check observes, and a *world* is the set of round trips and disks of a run.
-//! A *guarantee* is the time until which a keep-alive has confirmed a lease. The
-//! log's *maintenance* is the start of new segments and the writing of snapshots.
+//! The log's *maintenance* is the start of new segments and the writing of snapshots.
 //!
 //! # Checks
 //!

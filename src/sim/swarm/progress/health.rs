@@ -1,15 +1,9 @@
 //! The periods in which the client on each machine must make progress.
 //!
-//! A fault excuses its own machine until that has had time to catch up. It excuses the others only
-//! if it takes away their quorum, their leader, or the member that a remote client uses.
+//! A client without an excuse is *calm*. Each machine has a `Timeline` with the times at which its
+//! excuses end. A fault moves them into the future, by the times in `Bounds`.
 //!
-//! An *excused* client is not checked, and a client without an excuse is *calm*. Each machine has a
-//! `Timeline` with the times at which its excuses end. A fault moves them into the future, by the
-//! times in `Bounds`.
-//!
-//! A *remote client* here is also a worker. A process has it as `outside`, and its `server` is the
-//! member that it uses. `at` is the position of a machine. A `Failure` is `Closed` if the others
-//! see the connections close, and `Silent` if the machine only stops responding.
+//! A *remote client* here is also a worker on a `ClientHost`.
 
 use std::time::Duration;
 

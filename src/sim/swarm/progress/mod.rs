@@ -3,13 +3,7 @@
 //!
 //! A [`Probe`] in each process records what it waits for. [`Health`] knows from the injected faults
 //! when each client is excused, and [`Bounds`] how long everything may take at other times.
-//!
-//! A client is *excused*, and not checked, while a fault may affect it. A *hold* is a session, a
-//! lease or a job's term that a probe keeps alive. `bounds.rs` lists the checks and the excuses.
-//!
-//! The fields of a `Timeline` give the ends of a machine's excuses: `calm_from` for its client, and
-//! `caught_up` for its member. From `one_failure_from` on, at most one failure of another member
-//! has disturbed the client.
+//! `bounds.rs` lists the checks and the excuses.
 
 mod bounds;
 mod condition;

@@ -4,9 +4,6 @@
 //! A probe checks nothing itself. It records its calls and its holds in a `Journal`, which
 //! `Progress` compares with the bounds. Its paths are its own, so no other client can delay it by
 //! holding its lock.
-//!
-//! A *hold* is a session, a lease or the term of a job. Each acknowledged keep-alive gives its
-//! holder a *guarantee*: a time until which the hold is sure to last.
 
 use std::{
     cell::RefCell,

@@ -3,10 +3,6 @@
 //! The clusters run only the probes. The first two tests make a cluster slower than its bounds
 //! assume, so the check must fail. In the others, each `run_for` that succeeds shows that the check
 //! has found no violation.
-//!
-//! A *probe* is the application whose calls and leases the check times. A fault *excuses* the
-//! clients that it may affect, until the time `calm_from`. `Bounds::new` takes the round trips and
-//! disks to allow for (`World::IDEAL` has no latency), and whether the clients are remote.
 
 use testkit::length;
 

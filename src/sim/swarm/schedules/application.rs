@@ -1,9 +1,7 @@
 //! The application of every instance: both schedules, and the commands of an operator.
 //!
 //! It checks nothing itself. It reports each start, return and loss through `Shared`, and the
-//! `Ledger` of that schedule judges them. `Kind` tells the at-least-once schedule from the
-//! at-most-once one. A *loss* is a due time with any outcome but `Done`. `rng.chance` takes parts
-//! per million.
+//! `Ledger` of that schedule judges them.
 
 use std::{
     collections::{BTreeSet, VecDeque},

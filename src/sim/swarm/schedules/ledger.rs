@@ -3,11 +3,7 @@
 //! The due times are the multiples of the interval. Any other time is that of a requested run. All
 //! are in milliseconds since the Unix epoch.
 //!
-//! The *progress* is the schedule's state in the tree: the znode `last`, with the latest time that
-//! it has passed, and the znode with the outcomes. The ledger sees each version of it, and the
-//! reports of the jobs. Each time that the progress passes must get one outcome, which matches what
-//! the job has done and never changes. A *loss* is any outcome but `Done`, and must reach
-//! `on_loss`.
+//! The ledger sees each version of the schedule's progress, and the reports of the jobs.
 //!
 //! An at-least-once schedule passes a time after its run, and an at-most-once schedule before it.
 //! The progress is *set back* when `last` decreases, which makes the later times due again.

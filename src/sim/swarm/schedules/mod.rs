@@ -6,12 +6,8 @@
 //!
 //! Three `Member`s each run an at-least-once and an at-most-once schedule, which are due every
 //! second. A run causes `EVENTS` random events, and then waits until all due times are accounted
-//! for. A `Ledger` for each schedule compares what the jobs have done with each version of the
-//! schedule's *progress*, the znodes that hold its position and its outcomes. A *loss* is any
-//! outcome but `Done`.
-//!
-//! `rng.chance` takes parts per million. `crash(node, None, time)` ends a process without a loss of
-//! power, and restarts it after `time`.
+//! for. A `Ledger` for each schedule compares what the jobs have done with each version of its
+//! progress.
 
 mod application;
 mod ledger;

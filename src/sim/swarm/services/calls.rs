@@ -1,12 +1,10 @@
-//! Compares the results of the `Service` calls with the history, which has each version of the
-//! workload's subtree as the members applied it.
+//! Compares the results of the `Service` calls with the `History`. The parent module lists the
+//! checks.
 //!
 //! Every `put` writes unique data, so the history shows where it was applied. Deletes and reads are
 //! given the earliest position that fits their result, which leaves the most room for later calls.
 //!
-//! A *position* is an index into the versions of the `History`. A write through a job's term has
-//! that term's fencing `token`, and a version *admits* the token while its claim exists. A run *is
-//! reliable* if no fault can make a call fail. The checks are listed in the parent module.
+//! A version of the history *admits* the fencing token of a term while that term's claim exists.
 
 use std::ops::RangeInclusive;
 

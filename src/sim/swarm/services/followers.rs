@@ -1,11 +1,8 @@
 //! Reads followed values, and compares them with the history.
 //!
-//! A *follower* is a handle from `follow`, `follow_tree` or `living`. A `Reader` records each value
+//! A follower is a handle from `follow`, `follow_tree` or `living`. A `Reader` records each value
 //! that it shows, and at the end `check` finds a version of the `History` for each. Those versions
 //! must be in order, and none may be older than a write that the process had seen acknowledged.
-//!
-//! The history has each version of the workload's subtree as the members applied it. An index into
-//! those versions is a *position*, and `Positions` has that of each write.
 
 use std::{
     cell::RefCell,

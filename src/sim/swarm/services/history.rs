@@ -1,7 +1,4 @@
 //! The workload's subtree as a plain map, after each transaction that changed it.
-//!
-//! The changes are read from the members' state machines, so the history does not depend on the
-//! watches, sessions and handles that are being tested.
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
 

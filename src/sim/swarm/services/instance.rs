@@ -5,9 +5,7 @@
 //! it expects. The paths are in *items*, the subtrees `ROOT/N`, of which a new one comes into use
 //! every `ITEM_INTERVAL`.
 //!
-//! The expected result is the one that a call must have if no fault interferes. Each call is a task
-//! with a `Schedule`, the times at which it is not polled or is dropped. The ranges of a `match` on
-//! `rng.below` are the shares of its cases, and `rng.chance` takes parts per million.
+//! The expected result is the one that a call must have if no fault interferes.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,9 +1,7 @@
 //! The log of all calls and their results, which outlives the processes that made them.
 //!
 //! Each result is checked here as it arrives, by the check named `service results`. At the end, the
-//! modules `calls` and `followers` compare its effects with the *history*, which has each version
-//! of the workload's subtree. A `Moment` is one step of the simulation. A run *is reliable* if no
-//! fault can make a call fail.
+//! modules `calls` and `followers` compare its effects with the `History`.
 
 use std::{fmt, sync::Arc};
 

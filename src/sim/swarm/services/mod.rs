@@ -1,12 +1,9 @@
 //! A workload of random [`Service`](crate::service::Service) calls, and its checks
 //! (docs/design/testing.md, "The service workload").
 //!
-//! The swarm runs it under faults, and the model test runs it at a higher rate without them.
-//!
 //! Each process makes calls (`instance`, `recipes`), and records them and their results in the
 //! `log`. The `history`, also called the model, has each version of the subtree as the members
-//! applied it. At the end, `calls` and `followers` compare the two. A *follower* here is a followed
-//! value, and not a Raft role. A *term* is the period in which a job holds its lock or leadership.
+//! applied it. At the end, `calls` and `followers` compare the two.
 //!
 //! # Checks
 //!

@@ -1,9 +1,7 @@
 //! An executor that polls futures late, or drops them early.
 //!
-//! A future is polled only after its waker was called, so after a lost wake-up it never completes.
-//!
-//! The executor stands for an application that is busy, or that cancels its calls. Each task has a
-//! `Schedule`, which is unrelated to the recipe of that name.
+//! The executor stands for an application that is busy, or that cancels its calls. A future is
+//! polled only after its waker was called, so after a lost wake-up it never completes.
 
 use std::{
     cell::Cell,

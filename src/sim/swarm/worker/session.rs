@@ -1,14 +1,8 @@
 //! A worker's session: opening or attaching it, watching in it, handing it over and closing it.
-//! Here, a *worker* is the core workload of one simulated process.
 //!
 //! A worker hands its session over by putting the key into `Journal::offered`, from which any
 //! worker may attach it under the next epoch. Half of the time, the first worker goes on using it,
 //! and the cluster must fence that worker off.
-//!
-//! `Session::over` is the reason why a session has ended for its client, and `Session::until` is
-//! the deadline that it was promised. `Journal::over` is set when the run is ending. `at` is the
-//! process that is being polled, and its `life` is the number of its starts. `rng.chance` takes
-//! parts per million.
 
 use std::{
     rc::Rc,

@@ -3,7 +3,7 @@
 //! The simulation in `isolation` uses a crowd to overload a server, and a crowd of one as a client
 //! that must not suffer from that. Each call sends its request `times` times on every connection,
 //! and waits for all responses, whatever their error codes. Its futures register no waker, so they
-//! must run in a `Program`, which polls them regardless. In requests, a version of -1 matches any.
+//! must run in a `Program`, which polls them regardless.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 

@@ -1,8 +1,8 @@
 //! One connection of a ZooKeeper client: its handshake, its pings and its pending requests.
 //!
 //! It keeps the times of ZooKeeper's own client: it pings after a third of the session timeout
-//! without a request, and gives up after two thirds without a packet. An *xid* is the number that
-//! pairs a response with its request. Responses must come in the order of the requests.
+//! without a request, and gives up after two thirds without a packet. Responses must come in the
+//! order of the requests.
 
 use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 

@@ -7,8 +7,6 @@
 //! It follows ZooKeeper's recipe: create an ephemeral sequential znode, and list the contenders
 //! until that is the first. The znode's `czxid` is the token. The contender then makes one write,
 //! in a transaction that checks that its znode still exists, and releases the lock.
-//!
-//! In requests, a version of -1 matches any. `at` is the process that is being polled.
 
 use std::time::Duration;
 

@@ -1,16 +1,8 @@
 //! A ZooKeeper client in each process (docs/design/testing.md, "ZooKeeper clients").
 //!
-//! It shares the registers and the lock of the *workers*, the native workloads of the processes. It
-//! also appends to a queue that only ZooKeeper clients use, and often reconnects while it has
-//! writes in flight.
-//!
-//! It speaks ZooKeeper's wire protocol to the members' ports. A *register* is a znode whose history
-//! must be linearizable, and an *append* creates a sequential child of `APPENDED`. This file itself
-//! checks that the zxids of the responses never go back, also across connections. In requests, a
-//! version of -1 matches any.
-//!
-//! `at` is the process that is being polled. `Journal::over` is set when the run is ending.
-//! `bounds.sum(ms, r, c)` is `ms` milliseconds plus `r` round trips and `c` commits of this run.
+//! It speaks ZooKeeper's wire protocol to the members' ports. This file itself checks that the
+//! zxids of the responses never go back, also across connections. In requests, a version of -1
+//! matches any.
 
 mod appends;
 pub(super) mod crowd;

@@ -1,13 +1,9 @@
-//! A ZooKeeper client's reads, writes and watches of the *registers*, the znodes `/register-N` that
-//! it shares with the *workers*, the native workloads of the processes.
+//! A ZooKeeper client's reads, writes and watches of the registers, which it shares with the
+//! workers.
 //!
 //! The reads and writes go into the same history as those of the other workers, which must be
 //! linearizable. Each read also sets a watch. Until its event arrives, a later read on that
 //! connection must show the same state.
-//!
-//! An `entry` is the id of an operation in that history, and `Seen` is its result. An operation
-//! that is `refused` leaves the history. `at` is the process that is being polled. `rng.chance`
-//! takes parts per million.
 
 use std::collections::BTreeMap;
 

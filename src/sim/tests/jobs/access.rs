@@ -1,16 +1,5 @@
-//! The controls of jobs under ACLs (docs/securing.md), and the repair of a session's report.
-//!
-//! A *drain marker* is a znode that asks an instance to give up its jobs. It counts for a job only
-//! if those who can place the marker may also change that job (docs/design/operating.md, "The
-//! authority for a drain"). The *report* of a session is a znode that names its instance, and only
-//! that session may write it.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
-//! range of times from now. `Fleet::lead` runs a job that logs its term and never returns.
-//! `ttl_to_await` is the time for which an eviction keeps the next holder out, so that the evicted
-//! session's lease runs out.
+//! The controls of jobs under ACLs (docs/design/operating.md, "The authority for a drain"), and the
+//! repair of a session's report, which only that session may write.
 
 use testkit::log::LogCapture;
 

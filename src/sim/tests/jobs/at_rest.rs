@@ -3,9 +3,6 @@
 //! The simulator counts units of work, and converts them to time. A *visit* is the unit for looking
 //! at one item. A group with many more partitions must cost less than half a visit for each further
 //! one, over a whole TTL.
-//!
-//! A `Fleet` is a simulated cluster, and `service(0)` is a new service on its first machine.
-//! `length::pick` returns its first argument by default, and its second in a run at full length.
 
 use testkit::length;
 

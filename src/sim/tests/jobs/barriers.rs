@@ -1,16 +1,8 @@
 //! A participant of a barrier returns with the round that has counted it, whatever happens between
 //! its requests.
 //!
-//! A *round* ends when the last participant arrives, and rounds count from 0. A participant that
-//! waits has a znode below `waiting`. The loops over `steps` stop a call after each of its requests
-//! in turn, and disturb the barrier there.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it.
-//! `barrier(gate, 2)` opens for two participants. A `Polled` call advances only when the test polls
-//! it, and each `step` takes it one request further. `expect` asserts that a condition first holds
-//! within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for
-//! a periodic check. `writes` counts the writes that a service's host has submitted.
+//! Rounds count from 0, and a participant that waits has a znode below `waiting`. The loops over
+//! `steps` stop a call after each of its requests in turn, and disturb the barrier there.
 
 use super::{fixtures::*, operating::path, *};
 use crate::{

@@ -5,12 +5,6 @@
 //! the znodes of at most 512 locks during an outage, and the write queue has at most 1,024 writes
 //! in flight. The 600 locks and the 1,100 deletes below exceed these limits, so that later calls
 //! stay unsent.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `isolate` cuts all links of a machine. `PROMPT` (90 ms)
-//! is enough for a few round trips, but not for a periodic check. `fixtures::writes` counts the
-//! writes that a service's host has submitted.
 
 use testkit::log::LogCapture;
 

@@ -2,17 +2,6 @@
 //!
 //! A holder must learn that its claim was removed without relying on a watch, so some tests make
 //! its host drop all events (`withholds_events`).
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
-//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
-//! periodic check. `TTL` is 3 s.
-//!
-//! In a `Pair`, the instance on machine 0 runs one job of each of the `KINDS`, and the one on
-//! machine 1 waits for them. `Pair::evict` blocks the first instance's jobs and begins to evict
-//! them. An eviction removes a claim, and keeps the next holder out until the lease of the evicted
-//! one has run out.
 
 use std::num::NonZeroU64;
 

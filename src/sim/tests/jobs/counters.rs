@@ -1,11 +1,4 @@
 //! The counters of jobs (docs/observing.md, "Recipes").
-//!
-//! `Counters::show` prints a counter as `outcome=value`, so `=1` is a counter without that label.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. `from_5_every(1)` is due at 5 s and
-//! then each second, `run_to(7)` runs until 7.5 s, and a job gets its due time in seconds.
-//! `service(0)` is a new service on the first machine. `policy` returns a failure policy that
-//! restarts jobs, and reports to its log.
 
 use std::{future::ready, sync::atomic::Ordering};
 

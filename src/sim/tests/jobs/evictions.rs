@@ -1,17 +1,5 @@
 //! An eviction that finds other znodes than it expects, or whose requests fail
 //! (docs/design/operating.md, "Eviction").
-//!
-//! An eviction replaces a claim with a *placeholder*, which keeps the next holder out until the
-//! evicted one's lease has run out. `evict` returns the number of claims that it has replaced.
-//!
-//! An `Eviction` names a claim by its path and its czxid, which for a lock is also the token.
-//! `Place` is a claim in a queue, and `Partition` one on a partition. `ttl_to_await` asks for the
-//! time that a placeholder must stay, and `TTL` is 3 s.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
-//! asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms) is
-//! enough for a few round trips, but not for a periodic check.
 
 use super::{fixtures::*, operating::TTL, *};
 use crate::{

@@ -1,17 +1,6 @@
 //! The failure policy, and schedules after a restore.
 //!
-//! A policy restarts a job that has failed, after a delay that doubles from 100 ms to 30 s. A due
-//! time of a schedule is *given up* after its last attempt. The schedules here are due each second,
-//! and the tests number their due times from 0.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
-//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
-//! periodic check. `about` allows for the round trips around a time. A `Polled` call advances only
-//! when the test polls it, so it can imitate a blocked thread. `Fleet::lead` runs a job that logs
-//! its term and never returns. `policy` returns a failure policy that restarts jobs, and reports to
-//! its log. `outside(true)` makes the clients remote.
+//! The schedules here are due each second, and the tests number their due times from 0.
 
 use std::{collections::BTreeSet, future::ready, panic::resume_unwind, time::SystemTime};
 

@@ -1,19 +1,9 @@
 //! An instance that is drained or cannot write, while its own requests fail as well
 //! (docs/design/service.md, "Instances that cannot write").
 //!
-//! Such an instance is *unfit*, and gives up its leaderships. A drained instance checks its marker
-//! every 5 s. A full disk counts after 1.5 s, and free space after 5 s.
-//!
-//! A *marker* is a znode that drains the instance of its name. It counts for a job only if the ACLs
-//! show that its author may also change that job, which is the marker's *authority*.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it.
-//! `Fleet::lead` runs a job that logs its term and never returns. `expect` asserts that a condition
-//! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
-//! but not for a periodic check. `pretend_full_disk` takes a machine, and whether its member treats
-//! its disk as full. The upper ends of the ranges for a disk allow for the checks of the disk,
-//! which run every 500 ms.
+//! A drained instance checks its marker every 5 s. A full disk counts after 1.5 s, and free space
+//! after 5 s. The upper ends of the ranges for a disk allow for the checks of the disk, which run
+//! every 500 ms.
 
 use testkit::log::LogCapture;
 

@@ -1,11 +1,4 @@
 //! Small clusters, and the means to stop a call between any two of its requests.
-//!
-//! `step` polls a call once and lets the cluster answer, so each step takes the call one request
-//! further.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures, and its methods take the
-//! index of a machine. A `Polled` call advances only when the test polls it. `PROMPT` (90 ms) is
-//! enough for a few round trips.
 
 use std::sync::atomic::Ordering;
 

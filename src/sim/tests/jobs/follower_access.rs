@@ -1,10 +1,5 @@
 //! Followers learn of the changes that an ACL hides, and do no work for that at rest
 //! (docs/design/service.md, "Hidden changes").
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. `expect` asserts that a condition first holds within a range of times from now.
-//! `on_each_host` runs a test with a service on a member, and with one on a remote client. The
-//! simulator counts units of work, and converts them to time. A *visit* is the smallest unit.
 
 use futures_util::{FutureExt, future::try_join_all};
 use testkit::length;

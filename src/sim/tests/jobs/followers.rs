@@ -1,14 +1,8 @@
 //! Many followers in one process do not delay its jobs (docs/design/service.md, "Followers").
 //!
-//! A *follower* here is the local copy behind `Service::follow`. Those of one path share a watch,
-//! so the cost of a write must not grow with their number. The simulator charges virtual time for
-//! work here, so a host that does too much falls behind, and its job loses its lease.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
-//! returns. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `length::pick` returns its first argument by default, and its second in a run at full length.
+//! The followers of one path share a watch, so the cost of a write must not grow with their number.
+//! The simulator charges virtual time for work here, so a host that does too much falls behind, and
+//! its job loses its lease.
 
 use std::time::Duration;
 

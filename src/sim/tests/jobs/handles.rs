@@ -1,18 +1,5 @@
-//! The behavior of guards, candidates and the adapter for errors, beyond the rules for all jobs
-//! that the module `table` checks, and the removal of a registration.
-//!
-//! A *guard* (`HeldLock`) holds a lock without a closure, and a *candidate* takes part in an
-//! election without one. The adapter is `Term::fail_on_error`.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `expect` asserts that a condition first holds within a
-//! range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a
-//! periodic check. `about` allows for the round trips around a time. `policy` returns a failure
-//! policy that restarts jobs, and reports to its log.
-//!
-//! The *report* of a session is a znode that names its instance. A drain *marker* is a znode that
-//! drains the instance of its name. `permits(path, limit, count)` asks for `count` permits.
+//! The behavior of guards, candidates and `Term::fail_on_error`, beyond the rules for all jobs that
+//! the module `table` checks, and the removal of a registration.
 
 use bytes::Bytes;
 use futures_util::FutureExt;

@@ -4,11 +4,6 @@
 //! No event reports the deletion of an unreadable znode. The member's report makes the recipe's
 //! follower load again, which takes at most 5 s. A hidden pause is read every 10 s, for the
 //! warning.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
-//! asserts that a condition first holds within a range of times from now. `writes` counts the
-//! writes that a service's host has submitted.
 
 use testkit::log::LogCapture;
 

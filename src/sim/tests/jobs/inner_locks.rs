@@ -1,18 +1,7 @@
 //! A job that must move while the job of a lock runs within it (docs/jobs.md, "Locks within jobs").
 //!
-//! The outer job gets 5 s of notice, and may take no further lock after that. It ends with the last
-//! lock that it holds, and each lock gets 5 s of its own. In `Pair::each`, the notice begins 0.5 s
-//! after the job has started, and the expected times count from then. A payment that is `charged`
-//! but not `recorded` was cut off halfway.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `PROMPT` (90 ms) is enough for a few round trips, but
-//! not for a periodic check. `expect` asserts that a condition first holds within a range of times
-//! from now. `about` allows for the round trips around a time. Writing the marker
-//! `/quorate/drained/NAME` drains the instance of that name. `outside(true)` makes the clients
-//! remote. `length::pick` returns its first argument by default, and its second in a run at full
-//! length.
+//! In `Pair::each`, the notice begins 0.5 s after the job has started, and the expected times count
+//! from then. A payment that is `charged` but not `recorded` was cut off halfway.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 

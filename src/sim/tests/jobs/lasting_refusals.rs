@@ -6,13 +6,6 @@
 //!
 //! `Scene::play` begins a refusal, checks every handle after 25 s, ends the refusal, and checks
 //! again after 35 s. All paths are below `/app`, which is the *parent*.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. `expect`
-//! asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms) is
-//! enough for a few round trips, but not for a periodic check. `on_each_host` runs a test with a
-//! service on a member, and with one on a remote client. `length::pick` returns its first argument
-//! by default, and its second in a run at full length.
 
 use futures_util::FutureExt;
 use testkit::{length, log::LogCapture};

@@ -1,16 +1,5 @@
-//! The startup and the shutdown of a service.
-//!
-//! A shutdown has five stages (docs/jobs.md, "The time of a shutdown"). The first three take up to
-//! 5 s each: they wait for the jobs that have notice, for the locks that were taken meanwhile, and
-//! for blocked calls. The last two take up to a request timeout (10 s) each: they wait for queued
-//! writes, and for the closing of the session.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `outside(true)` makes the clients remote. A `Polled`
-//! call advances only when the test polls it, so it can imitate a blocked thread. `expect` asserts
-//! that a condition first holds within a range of times from now. `PROMPT` (90 ms) is enough for a
-//! few round trips, but not for a periodic check.
+//! The startup of a service, and the stages of its shutdown
+//! (docs/jobs.md, "The time of a shutdown").
 
 use super::*;
 use crate::{

@@ -2,13 +2,7 @@
 //! member").
 //!
 //! A job keeps its term only while its keep-alives get through, so these tests check that data does
-//! not queue ahead of them. A *fast takeover* gives a session a TTL below the cluster's minimum.
-//! `length::pick` chooses between a short run and one at full length.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
-//! returns. `Service::TTL` is 10 s.
+//! not queue ahead of them.
 
 use std::{collections::VecDeque, num::NonZeroU64};
 

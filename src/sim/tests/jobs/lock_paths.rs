@@ -2,13 +2,6 @@
 //!
 //! A lock creates the missing ancestors of its claim as containers. Each goes a grace period after
 //! its last child, or with that child under the rules of 0.8.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine. Each `service` has a new session, and dropping a spawned call cancels it. A
-//! `Polled` call advances only when the test polls it, and each `step` takes it one request
-//! further. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `permits(path, limit, count)` asks for `count` semaphore permits. A *layout* is a way to name
-//! the znodes of a recipe, and kazoo is a client library of ZooKeeper.
 
 use super::{
     fixtures::{add_remote_client, children, everyone, sole_member, writes},

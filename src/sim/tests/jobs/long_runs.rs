@@ -2,19 +2,6 @@
 //!
 //! A run can have a longer notice than the 5 s of other jobs, and a policy can set the delays
 //! between its attempts.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
-//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
-//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
-//! run of the past time `t`.
-//!
-//! `expect` asserts that a condition first holds within a range of times from now. `PROMPT` (90 ms)
-//! is enough for a few round trips, but not for a periodic check. `about` allows for the round
-//! trips around a time. `policy` returns a failure policy that restarts jobs, and reports to its
-//! log. Writing the marker `/quorate/drained/NAME` drains the instance of that name.
 
 use std::future::ready;
 

@@ -1,7 +1,4 @@
 //! Mirrors on members and on remote clients, whose every batch is compared with the tree.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine: 0 and 1 are followers, and 2 is the first Raft leader.
 
 use testkit::length;
 

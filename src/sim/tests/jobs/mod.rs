@@ -1,26 +1,6 @@
 //! The rules that docs/jobs.md states for every kind of job, on simulated members.
 //!
-//! # The fixture
-//!
-//! A `Fleet` is a simulated cluster, and an executor for the futures of a test. Its methods take
-//! the index of a machine: 0 and 1 are followers, and 2 is the first Raft leader. Each call of
-//! `Fleet::service` creates a new service, with a session of its own. `Builder::outside` makes the
-//! clients remote.
-//!
-//! Virtual time passes only in `wait`, `until`, `expect` and the `run` methods. A spawned task is
-//! cancelled when it is dropped, which is why tests keep a `_call`. A test polls a `Polled` call
-//! itself. By not polling it, the test imitates a job that blocks its thread.
-//!
-//! # Words
-//!
-//! - A *claim* is the ephemeral znode by which a session holds a lock, a leadership or a partition.
-//! - A *term* is the period in which a job may work. Its *notice* is the warning that it will end,
-//!   by default 5 s ahead.
-//! - The *report* of a session is a znode below `/quorate/sessions` that names its instance.
-//! - An instance is *drained* while a *marker* with its name exists, as at `/quorate/drained/NAME`.
-//!   Its leaderships, scheduled runs and partitions then move elsewhere.
-//! - To *evict* a holder is to replace its claim with a *placeholder*, until its lease has run out.
-//!
+//! The tests run on a `Fleet`, and those of schedules and partitions on the `Scene` of `outcomes`.
 //! By default, a service has a TTL of 10 s, and a request times out after 10 s.
 
 mod access;

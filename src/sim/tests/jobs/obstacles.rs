@@ -1,7 +1,5 @@
-//! A sample of the swarm's check that a job never stops without saying why.
-//!
-//! An *obstacle* is something that keeps a job from running, such as a full quota.
-//! `sim::swarm::obstacles` has the scenarios.
+//! A sample of the swarm's check that a job never stops without saying why
+//! (docs/design/testing.md, "Obstacles").
 
 use crate::sim::swarm::run_obstacles;
 

@@ -1,23 +1,7 @@
 //! What an operator sees of jobs, and does to them (docs/on-call.md).
 //!
-//! This covers evictions, drains, the report of a session, and the log. In a `Pair`, the instance
-//! on machine 0 runs one job of each kind, and the one on machine 1 waits for them. A job is
-//! *promised* its term until a deadline, and two instances overlap if both have a promise for the
-//! same job.
-//!
-//! An *eviction* names a claim by its path and czxid, and replaces it with a *placeholder*, which
-//! keeps the next holder out until the lease has run out. The *report* of a session is a znode that
-//! describes its instance to an operator. Writing the marker `/quorate/drained/NAME` drains the
-//! instance of that name. An instance that returns to a group of partitions after a failure is on
-//! *probation*, and must wait for its share.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
-//! returns. `expect` asserts that a condition first holds within a range of times from now.
-//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `crash(node, None, time)` ends a process without a loss of power, and restarts it after `time`.
-//! `length::pick` returns its first argument by default, and its second in a run at full length.
+//! This covers evictions, drains, the report of a session, and the log. A job is *promised* its
+//! term until a deadline, and two instances overlap if both have a promise for the same job.
 
 use std::time::SystemTime;
 

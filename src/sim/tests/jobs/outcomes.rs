@@ -1,22 +1,10 @@
 //! The outcomes of due times, and the reports of their losses (docs/schedules.md).
 //!
-//! Every due time gets one outcome, and an *entry* is a period of times with the same one. A *loss*
-//! is an entry whose outcome is not `Done`.
-//!
 //! The other tests of schedules share the `Scene` of this file. Its times are seconds from the
 //! start of the simulation. The first due time is usually 5, and `run_to(7)` stops at 7.5 s,
 //! between two due times. `(5, 6, Done)` is an entry for the times 5 and 6.
 //!
-//! The znodes below `/job` are `last`, the latest time that has been passed; `quorate-times`, the
-//! *notes* with the upcoming times; `quorate-outcomes`; and `quorate-runs`, the list of the latest
-//! attempts. The first three are the *progress*.
-//!
-//! `Scene::fleet` is the simulated cluster. Its methods take the index of a machine, and dropping a
-//! spawned call cancels it. `expect` asserts that a condition first holds within a range of times
-//! from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `policy` returns a failure policy that restarts jobs, and reports to its log. Writing the marker
-//! `/quorate/drained/NAME` drains the instance of that name. A time that is overdue by more than
-//! `max_delay` is skipped.
+//! docs/design/schedules.md lists the znodes below `/job`.
 
 use std::{future::ready, time::SystemTime};
 

@@ -1,18 +1,5 @@
-//! Jobs that are kept from running, and either resume or say why.
-//!
-//! A call that cannot run for 10 s warns with the cause, and then once a minute. Under a failure
-//! policy, it outlasts a temporary cause such as a full quota
-//! (docs/design/recipes.md, "Failed requests"). A waiter's *place* is its znode in the queue of a
-//! lock.
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. `Fleet::lead` runs a job that logs its term and never
-//! returns. `expect` asserts that a condition first holds within a range of times from now.
-//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check. A `Polled` call
-//! advances only when the test polls it, so it can imitate a blocked thread. `policy` returns a
-//! failure policy that restarts jobs, and reports to its log. `outside(true)` makes the clients
-//! remote. A *fast takeover* gives the sessions a TTL below the usual minimum of 2 s.
+//! Jobs that are kept from running, and either resume or say why
+//! (docs/design/recipes.md, "Failed requests").
 
 use std::{future::ready, sync::atomic::Ordering};
 

@@ -2,13 +2,6 @@
 //!
 //! A call that fails or is cancelled cannot wait for its release, so its znode remains for a moment
 //! (docs/design/service.md, "Releases").
-//!
-//! A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the index
-//! of a machine, and the last member is the first Raft leader. Each `service` has a new session,
-//! and dropping a spawned call cancels it. A `Polled` call advances only when the test polls it, so
-//! it can imitate a blocked thread. `PROMPT` (90 ms) is enough for a few round trips, but not for a
-//! periodic check. `outside(true)` makes the clients remote. A timeout of zero makes a call fail
-//! unless the lock is free. `permits(path, 3, 3)` asks for all three permits.
 
 use super::*;
 

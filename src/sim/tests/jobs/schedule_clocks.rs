@@ -1,15 +1,9 @@
-//! Schedules under wrong clocks, and on a cluster whose disks are all full.
+//! Schedules under wrong clocks (docs/design/schedules.md, "Clocks"), and on a cluster whose disks
+//! are all full.
 //!
-//! The schedule is due each second. A *skew* is the error of one machine's wall clock, in seconds.
-//! Clocks within 10 s of each other agree, and a majority *outvotes* another clock. A leader whose
-//! time is over a minute away from the schedule's progress waits 4 s for a
-//! correction. It may then set the progress back (docs/design/schedules.md, "Clocks"). The runs of
-//! 7 s and 8 s below outlast that wait.
-//!
-//! A `Fleet` is a simulated cluster whose methods take the index of a machine, as in
-//! `set_skew(machine, seconds)`. `Scene::new` takes the number of members. A *leap* is a jump
-//! forward by a minute or more, after which the schedule runs times early. A *glitch* is a wrong
-//! time that is corrected within the 4 s. The leader here is the instance that runs the schedule.
+//! The schedule is due each second. A leader whose time is over a minute away from the schedule's
+//! progress waits 4 s for a correction, and the runs of 7 s and 8 s below outlast that wait. A
+//! *glitch* is a wrong time that is corrected within the 4 s.
 
 use std::time::SystemTime;
 

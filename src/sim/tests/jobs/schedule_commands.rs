@@ -2,18 +2,9 @@
 //!
 //! The commands are znodes below `/job`, which these tests write directly. An empty
 //! `quorate-paused` pauses the schedule. Writing `RESUME` to it skips the times of the pause, and
-//! deleting it catches up with them. `quorate-run` requests one run now. The *leader* is the
-//! instance that currently runs the schedule, except in the one test about the causes of Raft
-//! elections, which an operator also sees.
-//!
-//! The *progress* of the schedule is in `last`, and `quorate-runs` lists its latest
-//! runs. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take the
-//! index of a machine, and the last member is the first Raft leader. Each `service` has a new
-//! session, and dropping a spawned call cancels it. `expect` asserts that a condition first holds
-//! within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for
-//! a periodic check. `about` allows for the round trips around a time. `crash(node, None, time)`
-//! ends a process without a loss of power, and restarts it after `time`. `each_way` runs a test for
-//! several seeds, with local and with remote clients.
+//! deleting it catches up with them. `quorate-run` requests one run now. The leader is that of the
+//! schedule, except in the one test about the causes of Raft elections, which an operator also
+//! sees.
 
 use std::time::SystemTime;
 

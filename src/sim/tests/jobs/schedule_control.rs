@@ -1,18 +1,4 @@
 //! The control of a schedule from code (docs/schedules.md).
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
-//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
-//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
-//! run of the past time `t`. `put` and `get` take the name of a child of `/job`.
-//!
-//! The *leader* is the instance that runs the schedule. Its *progress* has the last passed time in
-//! `last`, and *notes* with the next times in `quorate-times`. `expect` asserts that a condition
-//! first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few round trips,
-//! but not for a periodic check. `policy` returns a failure policy that restarts jobs, and reports
-//! to its log. `outside(true)` makes the clients remote.
 
 use std::future::ready;
 

@@ -1,18 +1,9 @@
-//! Semaphores whose znodes are missing, hidden or changed while callers arrive and wait.
+//! Semaphores whose znodes are missing, hidden or changed while callers arrive and wait
+//! (docs/design/recipes.md, "Semaphore").
 //!
-//! A holder has a *permit* below `leases`. A waiter has a *place* below `locks`, a queue that
-//! Curator and kazoo use as a *mutex*. The waiters of a service share one *copy* of both. A
-//! *distant* waiter is one with over 16 places ahead of it, which does not keep that copy current
-//! (docs/design/recipes.md, "Semaphore"). `permits(path, limit, count)` asks for `count` permits.
-//!
-//! Curator and kazoo are client libraries of ZooKeeper, and a *layout* names the znodes as one of
-//! them does. A `Fleet` is a simulated cluster that also runs the test's futures. Its methods take
-//! the index of a machine. Each `service` has a new session, and dropping a spawned call cancels
-//! it. `hold` runs a job that logs its term and never returns. A `Polled` call advances only when
-//! the test polls it, and each `step` takes it one request further. `expect` asserts that a
-//! condition first holds within a range of times from now. `PROMPT` (90 ms) is enough for a few
-//! round trips, but not for a periodic check. `about` allows for the round trips around a time.
-//! `writes` counts the writes that a service's host has submitted.
+//! A holder has a znode below `leases`, and a waiter one below `locks`. The waiters of a service
+//! share one copy of both. A *distant* waiter, which has over 16 places ahead of it, does not keep
+//! that copy current.
 
 use super::{fixtures::*, operating::path, thresholds::hold, *};
 use crate::{

@@ -7,11 +7,6 @@
 //! The *holder* of each cell runs on machine 0, and its *rival* waits for the same claim on
 //! machine 1. A test gives all holders one `Order`, or causes one event, and checks all cells
 //! together. Every step also checks that no holder overlaps with its rival.
-//!
-//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
-//! `outside` makes its clients remote. Dropping a `Task` cancels its call. A *policy* is a
-//! `FailurePolicy`, which restarts a failed job and reports the failure. `PROMPT` is 90 ms, which
-//! is enough for the round trips of a handover.
 
 #![expect(clippy::disallowed_methods, reason = "blocking jobs need threads")]
 

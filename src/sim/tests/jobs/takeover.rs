@@ -1,13 +1,7 @@
 //! The times of a fast takeover, with syncs of 5 ms (docs/jobs.md, "Fast takeover").
 //!
-//! A *fast takeover* gives a session a TTL below the cluster's minimum of 2 s. The session is
-//! opened with that minimum and then shortened, so its first deadline is still 2 s away. Machine 0
-//! is a follower, and machine 2 the Raft leader.
-//!
-//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
-//! `Fleet::lead` starts a job that logs its term and never returns, and dropping its task cancels
-//! it. `until` returns the time that it took, and `expect` asserts that this time is in a range.
-//! `length::pick` takes the value for an ordinary run, and the one for a run of full length.
+//! The session is opened with that minimum and then shortened, so its first deadline is still 2 s
+//! away.
 
 use testkit::{length, log::LogCapture};
 

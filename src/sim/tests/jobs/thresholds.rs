@@ -1,17 +1,6 @@
 //! Tests that the documented times of the recipes are neither too short nor too long, and each way
 //! in which a waiter is woken. The times under wrong clocks are in `schedule_clocks`, and those of
 //! failed jobs in `failures`.
-//!
-//! A *group* is the set of instances that share the partitions at one path, and its *plan* assigns
-//! each its share. An instance that has failed recently is on *probation*, and must wait for its
-//! share. A *turn* is the time for which one instance leads a schedule. It ends after 32 runs, or
-//! earlier if the instance leads more than its share of the schedules, and lasts at least 5 s.
-//! A *distant* waiter of a semaphore has over 16 others ahead of it.
-//!
-//! A `Fleet` is a simulated cluster of three machines, whose methods take a machine's index.
-//! `expect` asserts that a condition first holds within a range of time, and `about` is a narrow
-//! range around a time. `PROMPT` is 90 ms, which is enough for the round trips of a handover.
-//! Dropping a `Task` cancels its call. A `Polled` call runs only when the test polls it.
 
 use std::{future::ready, time::SystemTime};
 

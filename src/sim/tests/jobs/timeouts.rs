@@ -2,10 +2,6 @@
 //!
 //! Waiters whose timeouts end at about the same time give up in one batch, whose period depends on
 //! the time that a write takes (`service/recipes/timeout.rs`).
-//!
-//! A `Fleet` is a simulated cluster, whose methods take a machine's index. `isolate` cuts all links
-//! of a machine until `heal`, and `expect` asserts that a condition first holds within a range of
-//! time. `step` polls a `Polled` call once, and then gives its request a little time.
 
 use std::collections::BTreeSet;
 

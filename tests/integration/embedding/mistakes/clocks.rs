@@ -2,9 +2,6 @@
 //!
 //! These run in real time: a host compares the time that its loop passes to `turn` with the
 //! machine's clock. A fast clock expires leases early, which can give a lock two holders.
-//!
-//! A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes". `config(0, 1)`
-//! is that of the only member, and `TICK` is 50 ms.
 
 use std::{thread::sleep, time::Duration};
 

@@ -1,14 +1,7 @@
 //! Violations of the contract of a bare node: draining, tokens, credit and leadership.
 //!
-//! A loop must *drain* a node's outputs before it ticks. Each write to disk comes with a *token*,
-//! which the loop returns once the write is durable; some writes *block* the node until then.
-//! *Credit* is the number of events that a watch may still deliver. `Nodes::new` and `Nodes::ready`
-//! take the number of members, and the other methods a member's index.
-//!
-//! `Nodes` runs bare nodes on a correct loop, in virtual time. After `new` they have had no input,
-//! and after `ready` they serve. `run` takes ticks, and `ask` runs until a request has its
-//! response. `WriteOut` is the error of a blocked node. A line that starts with `Mistake:` names a
-//! row of docs/embedding.md, "Mistakes".
+//! Each write to disk comes with a *token*, which the loop returns once the write is durable; some
+//! writes *block* the node until then. `WriteOut` is the error of a blocked node.
 
 use quorate::{
     Now, Path,

@@ -2,9 +2,6 @@
 //!
 //! A test breaks the transport by replacing `route`, or the timing through `sleep` and `pass`.
 //! Messages are delivered at once. Hosts are identified by their index.
-//!
-//! `config(index, count)` is that of one of `count` founders, and `index` returns a member's index
-//! from its id. `TICK` is 50 ms.
 
 use std::{
     sync::{

@@ -1,10 +1,9 @@
 //! The mistakes that an application's loop can make, in virtual time where possible.
 //!
-//! Each test makes one of the mistakes in docs/embedding.md, "Mistakes", and names its row.
-//!
-//! It does so in a doc comment that starts with `Mistake:`, which the test in this file compares
-//! with the table. `Nodes` is a correct loop around bare nodes, and `Hosts` one around hosts. Both
-//! take the number of members, and identify a member by its index, which is its id minus one.
+//! Each test makes one of the mistakes in docs/embedding.md, "Mistakes". It names the row in a doc
+//! comment that starts with `Mistake:`, which the test in this file compares with the table.
+//! `Nodes` is a correct loop around bare nodes, and `Hosts` one around hosts. Both take the number
+//! of members, and identify a member by its index, which is its id minus one.
 
 mod clocks;
 mod contract;

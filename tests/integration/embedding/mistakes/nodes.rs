@@ -2,9 +2,6 @@
 //!
 //! A test breaks the transport by replacing `route`, the timing through `pass`, or one member
 //! through its flags. Time is virtual, and members are identified by their index.
-//!
-//! `config(index, count)` is that of one of `count` founders, and `id` returns the id for an index.
-//! `TICK` is 50 ms.
 
 use std::{collections::VecDeque, time::Duration};
 

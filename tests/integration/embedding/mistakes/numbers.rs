@@ -1,13 +1,7 @@
 //! Wrong sequence numbers in the session of a bare node.
 //!
 //! The loop numbers the writes of a session from 1, without gaps. The cluster applies each number
-//! once, and keeps its reply for a retry until the loop acknowledges it in `acked`. `Nodes::ready`
-//! takes the number of members, and the other methods a member's index.
-//!
-//! `Nodes` runs bare nodes on a correct loop, in virtual time. Its function `route` gets each
-//! message, and drops it by returning `None`, so `route = Some` delivers all. `ask` runs until a
-//! request has its response. There is only one session, so a further `open_session` attaches it
-//! anew. A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
+//! once, and keeps its reply for a retry until the loop acknowledges it in `acked`.
 
 use std::time::Duration;
 

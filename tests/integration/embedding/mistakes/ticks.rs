@@ -1,13 +1,7 @@
 //! Ticks and turns at the wrong times.
 //!
-//! A *pass* is one iteration of the application's loop, and `pass` takes the virtual time since the
-//! previous one. A node counts its timeouts in ticks of 50 ms. It ignores ticks that come too
-//! early, but does not make up for missing ones.
-//!
-//! `Nodes` and `Hosts` run a correct loop in virtual time, around a given number of bare nodes or
-//! hosts. After `Nodes::ready`, the nodes serve. `run(n)` makes `n` passes of one tick each,
-//! `sleep` passes time without a turn, and a `route` that returns `None` drops all messages. A line
-//! that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
+//! A node counts its timeouts in ticks of 50 ms. It ignores ticks that come too early, but does not
+//! make up for missing ones.
 
 use std::time::Duration;
 

@@ -1,12 +1,7 @@
 //! Transports that break their contract.
 //!
 //! Each test replaces the `route` of `Nodes` or `Hosts`, a function that may change or drop each
-//! message. `Some` is the correct route. Members are identified by their index, and `run` takes
-//! ticks of 50 ms.
-//!
-//! `Nodes` and `Hosts` run a correct loop in virtual time, around bare nodes or hosts, and take the
-//! number of members. `id` and `index` convert between a member's index and its id. A line that
-//! starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
+//! message. `Some` is the correct route.
 
 use std::sync::{Arc, Mutex};
 

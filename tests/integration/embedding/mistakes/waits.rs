@@ -2,9 +2,6 @@
 //!
 //! Such a call could never complete, because only a turn of the host can complete it. It must panic
 //! after 10 s without a turn, while a thread that waits for a host on another thread must not.
-//!
-//! `config(0, 1)` is that of the only member, and `patient_limits` have a request timeout of 60 s.
-//! A line that starts with `Mistake:` names a row of docs/embedding.md, "Mistakes".
 
 use std::{
     sync::{

@@ -1,10 +1,7 @@
 //! Invalid arguments and conflicting uses of a path fail, and change nothing.
 //!
 //! A recipe marks its znode with its kind and size, so that another recipe, or the same one with
-//! another size, is refused there. The tests run in a `Sim`.
-//!
-//! A `Sim` is three voters on virtual time. With `Access::Member`, a service uses the member on its
-//! own machine, here `sim.local`. `SETTLE` is half a second, which is enough for a few round trips.
+//! another size, is refused there.
 
 use std::{future::pending, time::Duration};
 

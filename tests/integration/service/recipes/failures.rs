@@ -1,11 +1,4 @@
 //! Jobs that fail, hang, or have to leave their instance.
-//!
-//! Without a `FailurePolicy`, a job's error ends its call; with one, the job is restarted. A
-//! *drain* is an operator's request that the instance with a given name hand over its jobs. The
-//! tests run in a `Sim`, on its machines `local` and `peer`.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. `SETTLE` is half a second, which is enough for a few round trips.
 
 use std::future::pending;
 

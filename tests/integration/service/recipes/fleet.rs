@@ -1,12 +1,4 @@
 //! The barrier and the schedule, two recipes that coordinate a fleet of instances.
-//!
-//! A barrier lets its callers pass in numbered rounds of a given size. A schedule runs its job on
-//! one instance, its leader, once for each *due time*. By default it repeats a run that was
-//! interrupted; with `at_most_once` it does not. Most tests run in a `Sim`, on its machines `local`
-//! and `peer`.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. `SETTLE` is half a second, which is enough for a few round trips.
 
 use std::{
     future::pending,

@@ -1,12 +1,4 @@
 //! Elections and locks that are held through a handle instead of a closure.
-//!
-//! `join_election` returns a candidate, and `Lock::acquire` a held lock. Each tenure is a *term*,
-//! whose token exceeds those of all earlier terms. The tests run in a `Sim`, with the first holder
-//! on `sim.local` and its rival on `sim.peer`.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. `SETTLE` is half a second, which is enough for a few round trips. `sim.read`
-//! reads a value linearizably on the Raft leader's machine.
 
 use quorate::{Error, Service};
 

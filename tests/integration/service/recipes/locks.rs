@@ -1,13 +1,4 @@
 //! Try-lock, the read-write lock, the semaphore and the lookup of a leader.
-//!
-//! The tests run in a `Sim`. `contend` adds a contender with a one-letter name, which holds its
-//! lock until its task is dropped. `granted` returns the sorted names that have acquired since its
-//! last call. `permits` takes a path, the semaphore's limit and the number of permits to acquire.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
 
 use std::{future::pending, time::Duration};
 

@@ -1,9 +1,7 @@
 //! Tests of the recipes. Other tests, among them the swarm, check their safety under random
 //! interleavings.
 //!
-//! Most run in a `Sim` of three voters on virtual time, with services on its machines `local` and
-//! `peer`. Dropping a task cancels its call, and so releases its lock. A `Log` is a shared list in
-//! which jobs record what they have done.
+//! Dropping a task cancels its call, and so releases its lock.
 
 mod conflicts;
 mod failures;

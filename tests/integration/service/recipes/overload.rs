@@ -1,15 +1,7 @@
 //! Recipes with many callers, and beside callers that are slow or have stopped.
 //!
 //! An `update` reads a value and writes it back if it is unchanged. One that keeps losing that race
-//! queues for a *turn*, for which other updates wait, so that a slow caller is not starved. The
-//! tests run in the simulator, with three machines. A `Polled` future advances only when the test
-//! polls it.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips. `length::pick` takes the value for a short run, which is the default, and that
-//! for a full one.
+//! queues for a *turn*, for which other updates wait, so that a slow caller is not starved.
 
 use std::{collections::BTreeSet, time::Duration};
 

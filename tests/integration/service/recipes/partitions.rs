@@ -1,14 +1,7 @@
 //! Partition assignment: the members of a group share numbered partitions, and run a job for each
 //! that they own.
 //!
-//! The oldest member is the *planner*, which writes the `plan` of owners. A job gets *notice*
-//! (`Term::stopping`) before its partition moves, so that it can save a checkpoint. Most tests run
-//! in a `Sim`, with a group of 12 partitions at `/ingest`.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
+//! Most tests run in a `Sim`, with a group of 12 partitions at `/ingest`.
 
 use std::{
     future::pending,

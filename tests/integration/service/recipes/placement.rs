@@ -1,14 +1,4 @@
 //! Partitions in a fleet whose instances fail, share several groups, and shut down.
-//!
-//! A *group* is the set of callers of `partitions` at one path, and an instance's *share* is the
-//! set of partitions that it owns. Its *identity* survives a restart, so the group can tell an
-//! instance that keeps crashing from a new one. A job gets *notice* (`Term::stopping`) before its
-//! partition moves. Most tests run in a `Sim`.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
 
 use std::{
     collections::BTreeSet,

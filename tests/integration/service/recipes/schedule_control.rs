@@ -1,13 +1,4 @@
 //! The times of a schedule, and the commands of an operator.
-//!
-//! A *due time* is a time for which the job is to run. One that is not run, for example because the
-//! schedule is paused, is a *loss*, which `on_loss` reports. `schedule_control` is the API behind
-//! `quorate schedule`.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
 
 use std::time::UNIX_EPOCH;
 

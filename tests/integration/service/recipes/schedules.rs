@@ -1,14 +1,5 @@
-//! The terms of scheduled runs, shutdowns during them, and changes of their times.
-//!
-//! One instance leads the schedule at `/report`, and runs its job for each *due time*. Each run has
-//! its own *term*, with a fence and a token. By default an interrupted run is repeated; with
-//! `at_most_once` it is not. A shutdown gives a run *notice* (`Term::is_stopping`). The tests run
-//! in a `Sim`, where dropping a task ends its call at once.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
+//! The terms of scheduled runs, shutdowns during them, and changes of their times. The schedule is
+//! at `/report`.
 
 use std::{
     future::{pending, ready},

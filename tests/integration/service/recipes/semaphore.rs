@@ -1,14 +1,5 @@
-//! The semaphore under contention, and beside contenders that rely on its mutex.
-//!
-//! In the layouts of Curator and kazoo, waiters queue at a lock, the *mutex*, and only its holder
-//! may create a permit's znode. The tests run in a `Sim`. `contend` adds a contender with a
-//! one-letter name, which holds its permits until its task is dropped. `granted` returns the sorted
-//! names that have acquired since its last call.
-//!
-//! A `Sim` is three voters on virtual time. `sim.peer` is the machine of the first Raft leader, and
-//! `sim.local` is another one. `on_member_and_remote` runs a test on two `Sim`s: with clients
-//! inside the members, and with remote clients. `SETTLE` is half a second, which is enough for a
-//! few round trips.
+//! The semaphore under contention, and beside contenders that rely on its mutex
+//! (docs/design/recipes.md, "Semaphore").
 
 use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
 

@@ -1,11 +1,4 @@
 //! Updates, counters, ids and typed values.
-//!
-//! The tests run in a `Sim`, with the service on `sim.local`; `sim.peer` is the Raft leader. `ids`
-//! takes a path and the number of ids that it reserves at a time.
-//!
-//! `on_member_and_remote` runs a test on two `Sim`s: with clients inside the members, and with
-//! remote clients. `sim.read` reads a value linearizably on the Raft leader's machine. `sim.crash`
-//! takes a machine and its downtime.
 
 use std::collections::BTreeSet;
 

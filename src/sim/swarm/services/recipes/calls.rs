@@ -1,8 +1,7 @@
 //! One call of each recipe. They use only the public API of [`Service`].
 //!
 //! Each call reports its jobs and results to the shared `Model`, which makes the checks that the
-//! parent module lists. `Model::take_once` fails if it gets the same text twice. A *layout* is a
-//! way to name the znodes of a recipe, after the ZooKeeper libraries Curator and kazoo.
+//! parent module lists.
 
 use std::{
     panic::resume_unwind,

@@ -16,10 +16,6 @@
 //! - `recipe partitions`, `recipe results`: A call ends only with its documented results.
 //! - `answers`: At the end, every wait for a lock has a result, and the partitions are all owned
 //!   and balanced.
-//!
-//! A run *is reliable* if no fault can make a call fail. A task's `Schedule` has the time at which
-//! it is cancelled, and is unrelated to the recipe of that name. `rng.chance` takes parts per
-//! million.
 
 mod calls;
 mod model;

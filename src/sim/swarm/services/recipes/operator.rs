@@ -1,9 +1,7 @@
 //! What an operator does to the jobs. The checks in `model.rs` show that no jobs overlap as a
 //! result.
 //!
-//! An eviction takes a claim away from its holder, a drain makes a process hand over its jobs, and
-//! a request adds one run to a schedule. The only check here is that there are no more requested
-//! runs than requests.
+//! The only check here is that there are no more requested runs than requests.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,9 +1,5 @@
 //! The ways in which a request fails. Each is a state of the cluster that lasts for a while, so the
 //! errors are those of production, and the requests that follow meet them too.
-//!
-//! A `Case` names a fault, and the number of requests of the tested instance after which it begins.
-//! That instance runs on the first of three machines, its rival on the second, and the Raft leader
-//! on the third. The job's znodes are below `ROOT`. `TTL` is 4 s, and `REQUEST_TIMEOUT` is 1 s.
 
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,4 @@
 //! An instance with one call, whose job runs until the test ends it.
-//!
-//! A `Call` is a function that starts one kind of job, such as a lock or a schedule, on a service.
-//! `Polled` holds its future, which advances only in `Instance::poll`.
 
 use super::*;
 use crate::task::{Notify, Until};

@@ -4,10 +4,7 @@
 //! blocks, is evicted, is cancelled, and is shut down. The *subject* holds the job at the start of
 //! each stage, while the *rival* waits for it.
 //!
-//! The subject runs on machine 0, the rival on machine 1, and an operator on machine 2. A `Case`
-//! makes one of the subject's requests fail, by a fault that the `Injector` begins and ends. A
-//! `Kind` of job `repeats` if its call runs the job again, and `times_out` if a policy ends a
-//! blocked run. The job is at `PATH`, below `ROOT`.
+//! The subject runs on machine 0, the rival on machine 1, and an operator on machine 2.
 
 use testkit::log::LogCapture;
 

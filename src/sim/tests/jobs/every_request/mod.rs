@@ -5,13 +5,8 @@
 //! them and each [`Fault`], which begins while that request is on its way. Requests that leave in
 //! the same turn fail together. To cover another kind of job, add a row to [`KINDS`].
 //!
-//! The instance whose requests fail is the *subject*, and the other one is its *rival*. Whatever
-//! fails, their jobs must not overlap, and the job must either run or have its cause named in a
-//! warning or an error.
-//!
-//! A *life* takes a job through each way of ending, such as a return, a drain and an eviction. A
-//! `Job` runs until the life ends it. `length::pick` returns its first argument by default, and its
-//! second in a run at full length.
+//! Whatever fails, the jobs of the two instances must not overlap, and the job must either run or
+//! have its cause named in a warning or an error.
 
 mod fault;
 mod instance;

@@ -1,17 +1,9 @@
-//! The members of a group of partitions, their probations and their plans (docs/design/recipes.md).
+//! The members of a group of partitions, their probations and their plans
+//! (docs/design/recipes.md, "Partitions").
 //!
-//! A *member* here is an instance in the group, and not a member of the cluster. The oldest one
-//! writes the *plan*, which assigns the partitions. A member's *share* is the number of partitions
-//! that it owns. An instance has an *identity* that survives its restarts, and its *presence* znode
-//! stays behind if it fails. It is then on *probation* when it returns, and waits two TTLs for its
-//! share, or four after a repeated failure.
-//!
-//! Most tests run all instances on a sole member, each with a service of its own. A number in place
-//! of a `Partitioning` is the number of partitions.
-//!
-//! A `Scene` is the simulated cluster. `service(0)` and `operator` create services, whose TTL is
-//! `TTL` (3 s). `expect` asserts that a condition first holds within a range of times from now.
-//! `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! A member here is an instance in the group, and not a member of the cluster. Most tests run all
+//! instances on a sole member, each with a service of its own. A number in place of a
+//! `Partitioning` is the number of partitions.
 
 mod owners;
 mod plans;

@@ -1,15 +1,4 @@
 //! The claims and the jobs of partitions, and the ways in which they end a call.
-//!
-//! The claim of a partition is the ephemeral znode `owners/<number>` below its group. An instance
-//! joins with a znode below `members`, and the oldest one writes the `plan`, which assigns the
-//! partitions.
-//!
-//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
-//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
-//! its options is the number of partitions, and `named` stands for two partitions and an identity,
-//! the name by which the group recognizes a restarted instance. An instance's `share` is the number
-//! of partitions that it owns. `PROMPT` (90 ms) is enough for a few round trips, but not for a
-//! periodic check. `set_rights` grants everyone only those rights.
 
 use std::{future::poll_fn, task::Poll};
 

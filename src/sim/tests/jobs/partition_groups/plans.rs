@@ -1,15 +1,7 @@
 //! The number of partitions, and the revisions of the plan.
 //!
-//! The oldest *member* (instance) of a group writes the *plan*, which assigns the partitions. It
-//! calls the group's strategy between the read of the plan and its write, so the tests use one to
-//! cause a race. A member's *load* is its number of partitions in all groups. An instance that
-//! returns after a failure is on *probation* for two TTLs, and has a znode that says so.
-//!
-//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
-//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
-//! its options is the number of partitions, and `named` stands for two partitions and an identity.
-//! An instance's `share` is the number of partitions that it owns. `expect` asserts that a
-//! condition first holds within a range of times from now.
+//! The planner calls the group's strategy between the read of the plan and its write, so the tests
+//! use one to cause a race.
 
 use super::*;
 

@@ -1,22 +1,5 @@
-//! The identity of an instance, and its probation after a failure.
-//!
-//! An *identity* is a name of an instance that survives its restarts. Its *presence* is a znode
-//! that only an orderly end deletes. An instance that finds its presence when it joins has failed,
-//! and is on *probation*: it waits two TTLs for its share, or four after a repeated failure.
-//!
-//! The znodes below `members` end with `-member` for a membership, `-probation` for a probation,
-//! and `-instance` for a presence. `find_members` returns the paths with such a suffix.
-//!
-//! A `Scene` is a simulated cluster, here of one member. `Instance::start` joins `/group` with a
-//! new service, whose TTL is `TTL` (3 s), and dropping the instance leaves the group. A number as
-//! its options is the number of partitions, and `named` stands for two partitions and an identity.
-//! An instance's `share` is the number of partitions that it owns. `PROMPT` (90 ms) is enough for a
-//! few round trips, but not for a periodic check. `while_stalled` takes steps without polling the
-//! earlier calls.
-//!
-//! `fail` ends an instance's call with a failure. `expect_probation` asserts that an instance gets
-//! its share after the given number of TTLs. It needs a `healthy` instance beside that one, because
-//! the only member of a group gets all partitions even on probation.
+//! The identity of an instance, and its probation after a failure
+//! (docs/design/recipes.md, "Probation").
 
 use super::*;
 

@@ -1,10 +1,4 @@
-//! The reports of failures and of long waits in a group of partitions. A *member* here is an
-//! instance in the group.
-//!
-//! A `Scene` is a simulated cluster. `Instance::start` joins `/group` with a new service, and
-//! `Instance::join` with a given one. Their last argument is the number of partitions. `fail` ends
-//! the call with the error "no database", and `share` is the number of partitions that the instance
-//! owns. `PROMPT` (90 ms) is enough for a few round trips.
+//! The reports of failures and of long waits in a group of partitions.
 
 use super::*;
 use crate::service::operating::{FailedJob, LastFailure};

@@ -1,20 +1,5 @@
-//! The count of the attempts at a due time, and the delay between them.
-//!
-//! An attempt is counted before it starts, because it may crash its process. It is *taken back* if
-//! a shutdown, a drain or a dropped call ends its run (docs/design/schedules.md, "Attempts").
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
-//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
-//! those other than `Done`, that the application was told. `control.run(at(t))` requests a further
-//! run of the past time `t`. `while_stalled` takes steps without polling the earlier calls.
-//!
-//! `call_with_policy` starts an hourly job that runs until it is told to stop, and `with_delay` is
-//! a policy with a constant delay. `expect` asserts that a condition first holds within a range of
-//! times from now. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
-//! `about` allows for the round trips around a time.
+//! The count of the attempts at a due time, and the delay between them
+//! (docs/design/schedules.md, "Attempts").
 
 use super::*;
 

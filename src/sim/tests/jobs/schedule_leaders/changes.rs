@@ -1,14 +1,4 @@
-//! Instances with different times at one path.
-//!
-//! A waiting candidate compares its times with the leader's every five minutes. It warns at the
-//! second difference in a row, because a rolling update can explain one
-//! (docs/design/schedules.md, "Changed times").
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. `from_5_every(n)` is due at 5 s and
-//! then every `n` seconds, and `run_to` takes seconds from the start. `call` and `call_on(machine,
-//! ..)` start an instance. The first one is the *leader*, which runs the schedule, and the others
-//! are *candidates*. `count_lines` searches the log. `PROMPT` (90 ms) is enough for a few round
-//! trips.
+//! Instances with different times at one path (docs/design/schedules.md, "Changed times").
 
 use super::*;
 

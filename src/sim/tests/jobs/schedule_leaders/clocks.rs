@@ -1,21 +1,8 @@
-//! The comparison of clocks.
+//! The comparison of clocks (docs/design/schedules.md, "Clocks").
 //!
-//! The *leader* of a schedule is the instance that runs it. It asks the other candidates, its
-//! *witnesses*, for the time by writing their znodes, so `count_candidate_writes` counts
-//! comparisons. Clocks within 10 s of each other agree. A *glitch* is a wrong time that is
-//! corrected within 4 s. `set_skew` takes a machine and its error in seconds. `Scene::new` has
-//! three machines, of which machine 2 is the Raft leader, and `Scene::single` has one
-//! (docs/design/schedules.md, "Clocks").
-//!
-//! Without a majority of agreeing clocks, the schedule runs by the earliest, and the Raft leader's
-//! counts too. A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds
-//! from the start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs
-//! until 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job
-//! returns at once. Dropping a call ends its instance. `starts` logs the due time of each attempt.
-//! `call_named` also takes a name, the duration of a run, and a log for the names. `entries`
-//! returns the stored outcomes as (first time, last time, outcome). `abandon` leaves the znodes of
-//! a schedule whose only instance has stopped at 4.5 s. `expect` asserts that a condition first
-//! holds within a range of times from now. `outside(true)` makes the clients remote.
+//! The leader asks the other candidates, its *witnesses*, for the time by writing their znodes, so
+//! `count_candidate_writes` counts comparisons. Machine 2 is the Raft leader, whose clock counts
+//! too.
 
 use super::*;
 

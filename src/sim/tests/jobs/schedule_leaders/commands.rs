@@ -1,15 +1,5 @@
-//! The errors of calls and commands, and their races with the leader.
-//!
-//! A *command* is a pause, a resumption or a request for a run, each of which is a write to a znode
-//! below `/job`.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`, whose *leader* wins the election at
-//! `/job/leader`. `from_5_every(3_600)` is due at 5 s and then hourly, and `call_on(machine, ..)`
-//! starts an instance. `abandon` leaves the znodes of a schedule whose only instance has stopped at
-//! 4.5 s. `control.run(at(t))` requests a further run of the past time `t`. That request is stored
-//! in `quorate-rerun`, and a pause in `quorate-paused`. A slow write takes 50 ms. `while_stalled`
-//! takes steps without polling the earlier calls. `PROMPT` (90 ms) is enough for a few round trips,
-//! but not for a periodic check.
+//! The errors of calls and commands, and their races with the leader
+//! (docs/design/schedules.md, "Control").
 
 use super::*;
 

@@ -1,16 +1,6 @@
 //! A leader that shuts down, stalls or stops just before or during a run.
 //!
-//! The *leader* is the instance that runs the schedule. A `Scene` is a simulated cluster with a
-//! schedule at `/job`. Its times are seconds from the start: `from_5_every(n)` is due at 5 and then
-//! every `n` seconds, and `run_to(7)` runs until 7.5 s. `call` starts an instance with a job, and
-//! `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its instance.
-//! `starts` logs the due time of each attempt. `entries` returns the stored outcomes as (first
-//! time, last time, outcome). `control.run(at(t))` requests a further run of the past time `t`.
-//! `while_stalled` takes steps without polling the earlier calls. Writing the marker
-//! `/quorate/drained/NAME` drains the instance of that name.
-//!
 //! With slow writes, a write is in flight for 50 ms, so a step of 25 ms stops in the middle of it.
-//! `run_into_first_write` stops in the middle of the write that precedes the run of time 5.
 
 use super::*;
 

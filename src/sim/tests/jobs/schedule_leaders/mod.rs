@@ -1,15 +1,7 @@
 //! The leader of a schedule: its handovers, clocks, attempts and writes (docs/design/schedules.md).
 //!
-//! The tests use the `Scene` of `outcomes`, and its times: `run_to(7)` stops at 7.5 s, between two
-//! due times, and `(5, 6, Done)` is an entry for the due times 5 and 6. The *leader* is the
-//! instance that runs the schedule, and need not be the Raft leader. The other instances are
-//! *candidates*. `while_stalled` keeps the *calls*, the running futures of `Service::schedule`,
-//! from being polled.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`, whose election is at `/job/leader`.
-//! `from_5_every(n)` is due at 5 s and then every `n` seconds. `call` starts an instance with a
-//! job, and `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its
-//! instance. `PROMPT` (90 ms) is enough for a few round trips, but not for a periodic check.
+//! The tests use the `Scene` of `outcomes`, and its times. The leader is the instance that has won
+//! the election at `/job/leader`, and need not be the Raft leader.
 
 mod attempts;
 mod changes;

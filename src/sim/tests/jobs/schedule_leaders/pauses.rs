@@ -1,18 +1,4 @@
-//! Pauses while earlier times are still to be run.
-//!
-//! A pause skips only the times that fall within it. `quorate-paused` holds the current pause, and
-//! `quorate-pauses` lists the dates of pauses and resumptions, so that a second pause does not
-//! erase the first (docs/design/schedules.md, "Pauses").
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `entries`
-//! returns the stored outcomes as (first time, last time, outcome), and `reported` the losses,
-//! those other than `Done`, that the application was told. `abandon` leaves the znodes of a
-//! schedule whose only instance has stopped at 4.5 s. `with_delay` is a failure policy with a
-//! constant delay, and `set_rights` grants everyone only those rights. `outside(true)` makes the
-//! clients remote.
+//! Pauses while earlier times are still to be run (docs/design/schedules.md, "Pauses").
 
 use super::*;
 

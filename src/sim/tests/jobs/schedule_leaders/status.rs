@@ -1,15 +1,4 @@
 //! The state that the znodes of a schedule show to an operator.
-//!
-//! The *leader* is the instance that runs the schedule. Its *progress* includes `quorate-times`,
-//! with the next due times, and `quorate-outcomes`. `quorate-runs` lists the latest attempts.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt. `abandon`
-//! leaves the znodes of a schedule whose only instance has stopped at 4.5 s. `while_stalled` takes
-//! steps without polling the earlier calls. `PROMPT` (90 ms) is enough for a few round trips, but
-//! not for a periodic check.
 
 use super::*;
 use crate::service::operating::Run;

@@ -1,19 +1,4 @@
-//! The writes of the progress, and the reports of its losses.
-//!
-//! A leader stores a loss as unreported, reports it to the application, and then *marks* it as
-//! reported (docs/design/schedules.md, "Reports").
-//!
-//! The *leader* is the instance that runs the schedule. Its *progress* has the last passed time in
-//! `last`, in Unix milliseconds, and the outcomes in `quorate-outcomes`. A `Scene` is a simulated
-//! cluster with a schedule at `/job`. Its times are seconds from the start: `from_5_every(n)` is
-//! due at 5 and then every `n` seconds, and `run_to(7)` runs until 7.5 s. `call` starts an instance
-//! with a job, and `call_on(machine, ..)` one whose job returns at once. Dropping a call ends its
-//! instance. `starts` logs the due time of each attempt. `entries` returns the stored outcomes as
-//! (first time, last time, outcome), and `reported` the losses, those other than `Done`, that the
-//! application was told. `abandon` leaves the znodes of a schedule whose only instance has stopped
-//! at 4.5 s. `put` and `get` take the name of a child of `/job`. `control.run(at(t))` requests a
-//! further run of the past time `t`. `PROMPT` (90 ms) is enough for a few round trips, but not for
-//! a periodic check.
+//! The writes of the progress, and the reports of its losses (docs/design/schedules.md, "Reports").
 
 use super::*;
 

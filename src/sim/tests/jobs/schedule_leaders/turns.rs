@@ -1,16 +1,6 @@
-//! The handover to another instance.
+//! The handover to another instance (docs/design/schedules.md, "Terms and turns").
 //!
-//! A *turn* is the time for which one instance leads. It lasts at least 5 s. It ends after 32 runs
-//! or 5 s of work, or if the host leads more than its *share* of the schedules. A schedule is
-//! *heavy* if its last run took 5 s (docs/design/schedules.md, "Terms and turns"). The instances
-//! are named `a` and `b`, and `names` logs the one that has made each run.
-//!
-//! A `Scene` is a simulated cluster with a schedule at `/job`. Its times are seconds from the
-//! start: `from_5_every(n)` is due at 5 and then every `n` seconds, and `run_to(7)` runs until
-//! 7.5 s. `call` starts an instance with a job, and `call_on(machine, ..)` one whose job returns at
-//! once. Dropping a call ends its instance. `starts` logs the due time of each attempt.
-//! `call_named` takes a machine, a name, the schedule, the duration of a run, and `names`. A time
-//! that is overdue by more than `max_delay` is skipped. `outside(true)` makes the clients remote.
+//! The instances are named `a` and `b`, and `names` logs the one that has made each run.
 
 use super::*;
 
