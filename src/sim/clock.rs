@@ -1,8 +1,8 @@
 //! A member's clocks, which can drift and jump.
 //!
 //! *Virtual time* is the true time of the simulation. A clock *shows* a reading that is derived
-//! from it, and that is all that the simulated processes see. Throughout the simulator, `now` is a
-//! virtual time, and `shown` is such a reading.
+//! from it, and that is all that the simulated processes see. In the simulator's own code, `now` is
+//! usually a virtual time, and `shown` is such a reading.
 
 use std::{
     sync::{

@@ -24,7 +24,7 @@ pub(super) enum Listed {
 }
 
 /// The result of a case: `Ok(None)` without a second history, `Ok(Some(cause))` with one whose
-/// cause docs/split-brain.md lists (which *excuses* it), and otherwise the violated guarantee.
+/// cause docs/split-brain.md lists (which excuses it), and otherwise the violated guarantee.
 pub(super) type Outcome = Result<Option<Listed>, String>;
 
 /// The cases that share a procedure.

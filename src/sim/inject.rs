@@ -286,8 +286,8 @@ impl Cluster {
         true
     }
 
-    /// Returns whether every other live member is running, and has *pinned* (durably recorded) the
-    /// current boot of the member `id`.
+    /// Returns whether every other live member is running, and has pinned the current boot of the
+    /// member `id`.
     fn is_known_to_all(&self, id: NodeId) -> bool {
         let Some(opened) = self.node(id) else {
             return false;

@@ -25,7 +25,7 @@ pub(super) struct Packet {
 
 /// The contents of a packet.
 ///
-/// A `sender` is the name that the transport has for a member. A *worker* is a `ClientHost`.
+/// A `sender` is the name that the transport has for a member.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
     Frame {

@@ -139,6 +139,7 @@ impl Run {
         Ok(revision)
     }
 
+    /// Runs `then` if the conditions `when` hold, and `otherwise` if not.
     async fn txn(&mut self, when: &[Compare], then: &[Request], otherwise: &[Request]) -> Outcome {
         let result = self.store.txn(when, then, otherwise).await?;
         self.expect(result, when, then, otherwise).await

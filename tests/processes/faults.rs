@@ -6,7 +6,7 @@
 //! The word `stopped` is a filter on the names of tests, which those of this file match.
 //!
 //! A *register* is one of the znodes below `/r`, which all members read and write at random. The
-//! holder of `/lock` also makes *fenced* writes to `/f`.
+//! holder of `/lock` also makes fenced writes to `/f`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -91,6 +91,10 @@ fn runs_to_expect(kind: FaultKind, mix: &Mix, options: &Options) -> u64 {
 
 /// Runs seeds with only this kind of fault, until one has injected it.
 ///
+/// Assigning a kind to each ordinary seed would not do, because that seed's run may be unable to
+/// inject it. A network partition is impossible with one founder. The rollback of a disk must
+/// strike the same member twice, first to copy the disk and then to restore that copy.
+///
 /// # Errors
 ///
 /// Fails if a run fails, or if none injects the fault.

@@ -369,7 +369,7 @@ fn a_cluster_that_is_secured_as_the_guide_says_allows_what_its_table_says() {
     let refusal = cluster.command("admin", "drain web-1").output().expect("it runs");
     assert_exit(&refusal, 1, "no other instance can run /billing/leader");
     let drain = cluster.succeed("admin", "drain web-1 --force --json");
-    // A marker is the znode that drains an instance from the jobs below its parent, here the root.
+    // The marker applies to the jobs below its parent, here the root.
     assert!(drain.contains(r#""markers":["/quorate-drained-web-1.marker"]"#), "{drain}");
     assert_eq!(cluster.names("/billing/leader"), "");
     cluster.assert_denied("billing", "undrain web-1");

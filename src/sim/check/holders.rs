@@ -13,6 +13,7 @@ use crate::id::Zxid;
 /// A checker for one resource. By default, that has room for one holder.
 #[derive(Debug)]
 pub(in crate::sim) struct Holders {
+    /// One for a lock or an election, and the number of permits for a semaphore.
     capacity: u32,
     /// The newest claim of the whole capacity. Smaller ones overlap, so they start in any order.
     newest: Option<Claim>,
@@ -23,6 +24,7 @@ pub(in crate::sim) struct Holders {
 pub(in crate::sim) struct Claim {
     owner: String,
     token: Zxid,
+    /// Its share of the resource's capacity, such as a number of semaphore permits.
     weight: u32,
 }
 

@@ -367,7 +367,7 @@ fn replace(run: &mut Run, case: &Phased) -> Outcome {
 }
 
 /// Restores a backup on machine 0, under the same cluster name. One instance of the old cluster,
-/// the *survivor*, then returns with its disk. It must neither serve nor disturb the new cluster.
+/// the survivor, then returns with its disk. It must neither serve nor disturb the new cluster.
 fn restore(run: &mut Run, case: &Restore) -> Outcome {
     let machines = case.founders + 1;
     run.bootstrap(machines)?;

@@ -249,6 +249,7 @@ impl Machine {
         self.disk.crash(Some(Keep::Nothing));
     }
 
+    /// Stops the server and empties its disk, until the scenario starts it again.
     fn lose_disk(&mut self) {
         self.crash();
         self.empty_disk();

@@ -190,6 +190,7 @@ impl World {
         })
     }
 
+    /// Starts a server again on an empty disk.
     pub(super) fn replace_disk(&mut self, at: usize) -> Result<(), String> {
         self.cluster.machines[at].lose_disk();
         self.restart(at)

@@ -32,6 +32,7 @@ pub(super) struct Workload {
     acknowledged: BTreeSet<Bytes>,
     /// The worker's write through its session, and the number of those that have succeeded.
     put: Option<Completion<()>>,
+    /// The number of successful writes of the worker's session.
     pub(super) puts: u64,
 }
 

@@ -88,7 +88,6 @@ impl Machine {
         if up.host.as_mut().is_some_and(|host| host.finish_write(now)) {
             up.turn_by(now);
         }
-        // A *dark* disk is one whose power has failed.
         if up.turn_due() > now || self.disk.is_dark() {
             return None;
         }

@@ -51,7 +51,7 @@ pub(super) struct Journal {
     pub(super) bounds: Bounds,
     /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
-    /// The reads and writes of the *registers*, the znodes whose histories must be linearizable.
+    /// The reads and writes of the registers.
     pub(super) linear: Linear,
     /// The writes to the queue.
     pub(super) queued: ExactlyOnce,

@@ -376,8 +376,8 @@ fn service_options(
     bounds: Bounds,
 ) -> services::Options {
     let mut rng = Rng::stream(plan.seed(), FAST_TAKEOVER);
-    // A fast takeover is a session with a TTL of about a second. On slower links or disks, such a
-    // session would never be held.
+    // On slower links or disks, a session with the short TTL of a fast takeover would never be
+    // held.
     let is_fast = bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX;
     let ttl = rng.between(Duration::from_millis(500), Duration::from_millis(1_500));
     services::Options {

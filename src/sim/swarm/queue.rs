@@ -107,8 +107,8 @@ impl Queue {
             match answer {
                 Ok(written) => {
                     journal.queued.acknowledged(&self.name, number);
-                    // A session *moves* when it is attached again. `moves` checks that no write of
-                    // an earlier attachment follows one of a later attachment.
+                    // `moves` checks that no write of an earlier attachment follows one of a later
+                    // attachment.
                     let zxid = written.stat().map_or(written.zxid, |stat| stat.czxid);
                     journal.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);

@@ -72,7 +72,8 @@ impl ScanWorkload {
     }
 
     /// Takes the next step of a scan. Once the first page has arrived, this writes the next
-    /// version, and reads on only after that. The later pages must still show the earlier version.
+    /// version, and reads on only after that. The later pages must still show the earlier version,
+    /// which detects the mutant `scan-sees-writes`.
     pub(super) fn poll(
         &mut self,
         session: Option<&Session>,
@@ -208,7 +209,8 @@ fn record_write(result: Result<Written, Error>, versions: &mut Versions) -> Resu
     };
     let Outcome::Txn { results, .. } = &written.outcome else { return Ok(()) };
     // The fourth and the fifth operation put the same key, with a lease and without. The version in
-    // the stat of that znode must grow, although its owner changes.
+    // the stat of that znode must grow, although its owner changes. This detects the mutant
+    // `move-resets-version`.
     if let [_, _, _, leased, released, ..] = &results[..] {
         let version = |outcome: &Outcome| match outcome {
             Outcome::Created { stat, .. } | Outcome::Set { stat } => Some(stat.version),

@@ -90,8 +90,8 @@ impl World {
     }
 
     /// Returns a service on the member and one on a new worker. Each has run a job for long enough
-    /// to write the report of its session, the znode that describes it to operators. A service does
-    /// that once, and it must not count towards a measurement.
+    /// to write the report of its session. A service does that once, and it must not count towards
+    /// a measurement.
     pub(super) fn warm_services(&mut self) -> [Service; 2] {
         [self.local(), self.worker()].map(|service| {
             let job = service.with_lock("/warm-up", |_| service.sleep(Duration::from_secs(2)));

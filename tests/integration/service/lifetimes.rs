@@ -1,4 +1,5 @@
-//! Values with a TTL or a lease, and values on containers. Data of `2 <
+//! Values with a TTL or a lease, and values on containers. Data of `2 << 20` bytes is above the
+//! size limit, so its write is refused.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Writes the store `1` of a single member, with at-least-once schedules whose next leader needs
-//! something that release 0.7 has added to their records. All clocks start at the Unix epoch.
+//! something that release 0.7 has added to their progress. All clocks start at the Unix epoch.
 //!
-//! | schedule | its record |
+//! | schedule | its progress |
 //! |---|---|
 //! | `/paused` | lists two pauses that no leader has seen |
 //! | `/converted` | lists two pauses that a leader has converted to its clock |
@@ -16,10 +16,9 @@
 //!
 //! This module may only use the API of release 0.7.0.
 //!
-//! `run` and `hang` take a path, an interval, and the times at which the call starts and ends, all
-//! in seconds. A schedule's *record* is its znodes: `last` has the last due time in milliseconds,
-//! `quorate-outcomes` the outcomes and flags, and `quorate-pauses` the pauses. A *change* is a
-//! leader with another interval than the one before.
+//! Of a schedule's znodes, `last` has the last due time in milliseconds, `quorate-outcomes` the
+//! outcomes and flags, and `quorate-pauses` the pauses. A *change* is a leader with another
+//! interval than the one before.
 
 use std::{
     fs,
@@ -150,7 +149,8 @@ async fn resume(service: &Service, path: &str, interval: u64) -> Result<String> 
     Ok(line + "\n")
 }
 
-/// Takes part in a schedule between two times, and returns the due times that it has run.
+/// Takes part in a schedule between two times, and returns the due times that it has run. The
+/// interval and the times are in seconds.
 async fn run(service: &Service, path: &str, interval: u64, times: [u64; 2]) -> Result<Vec<u64>> {
     sleep_until(service, times[0]).await?;
     let (sender, runs) = mpsc::channel();
@@ -163,7 +163,8 @@ async fn run(service: &Service, path: &str, interval: u64, times: [u64; 2]) -> R
     Ok(runs.try_iter().collect())
 }
 
-/// Takes part in a schedule between two times, with a job that never ends.
+/// Takes part in a schedule between two times, with a job that never ends. The interval and the
+/// times are in seconds.
 async fn hang(service: &Service, path: &str, interval: u64, times: [u64; 2]) -> Result<()> {
     sleep_until(service, times[0]).await?;
     select! {

@@ -28,10 +28,14 @@ use testkit::{ports, wait};
 
 use super::quorate;
 
-/// Servers with the numbers 0 to 4 on the loopback. Dropping this kills them.
+/// Servers with the numbers 0 to 4 on the loopback. The first argument of a method is a server's
+/// number `n`, as in `myid` and `server.N`, and `lines` is text that is added to its `zoo.cfg`.
+/// Every server has the superuser `super` with the password `test`. Dropping this kills them.
 struct Servers {
     dir: TempDir,
+    /// The member address of each server.
     peers: [String; 5],
+    /// The ZooKeeper port of each server.
     clients: [u16; 5],
     running: BTreeMap<usize, Child>,
 }
@@ -43,6 +47,8 @@ impl Servers {
         Self { dir, peers: ports::addresses(), clients, running: BTreeMap::new() }
     }
 
+    /// Returns a path in the temporary directory. That of `n` is the server's `dataDir`, with the
+    /// store in the subdirectory `quorate`.
     fn path(&self, name: impl ToString) -> PathBuf {
         self.dir.path().join(name.to_string())
     }

@@ -3,8 +3,9 @@
 //! This file has the kinds of outage. `events.rs` has the ordinary events with their bounds,
 //! `traps.rs` a sequence for each rule, and `latencies.rs` the slow anchors.
 //!
-//! Here `recover_after` is 20 s and the option 60 s. The longer wait is 90 s: the option, 10 s for
-//! the longest TTL, and a margin of 20 s.
+//! Here `recover_after` is 20 s, and the *option* `outlast_anchor_outage` 60 s. Pods that the
+//! record does not list therefore have a *longer wait* of 90 s: the option, 10 s for the longest
+//! TTL, and a margin of 20 s.
 
 mod events;
 mod latencies;

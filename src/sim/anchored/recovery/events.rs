@@ -148,8 +148,8 @@ impl Deployment {
             self.recover_after = option;
             self.without_recovery(Self::update_with_surge)?;
             let wait = option.and_then(RecoveryWait::finite);
-            // The *setting* is the value that the cluster has replicated. The record's wait may be
-            // longer, because it must also cover extended permits and the TTLs of older sessions.
+            // The record's wait may be longer, because it must also cover extended permits and the
+            // TTLs of older sessions.
             self.wait_until("the setting and the record follow the option", |world| {
                 let status = world.leader(PRODUCTION).and_then(|leader| world.status(leader));
                 let recorded = world.anchor().record().and_then(|record| record.wait);

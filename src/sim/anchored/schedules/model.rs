@@ -1,7 +1,7 @@
 //! The runs and the losses that docs/schedules.md promises for a job that is due once a minute.
 //!
-//! The model keeps a plain queue of due times, and shares no code with the schedule. The titles in
-//! quotes are the sections of that page which a method follows.
+//! The model keeps a plain queue of due times, and shares no code with the schedule. A title in
+//! quotes names the section of the manual that a method follows.
 
 use std::{collections::VecDeque, mem};
 

@@ -188,6 +188,7 @@ impl Deployment {
         }
     }
 
+    /// Checks that the tree has survived, by the znodes of `write_large_znodes`.
     pub(super) fn check_large_znodes(&self) -> Result<(), String> {
         ensure(!self.pods.keys().any(|at| self.serves_empty_tree(*at)), "the tree is lost")
     }

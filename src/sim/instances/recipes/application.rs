@@ -226,7 +226,7 @@ impl Caller {
     }
 
     /// Records a scheduled run. Checks that the term of the `earlier` run on this machine has
-    /// ended, and that its fence rejects a write.
+    /// ended, and that its fence rejects a write. This detects the mutant `runs-share-term`.
     async fn run(&self, due: SystemTime, earlier: Option<Term>) {
         // The due time is on this machine's wall clock, and the check needs the world's.
         let lateness = self.service.system_time().duration_since(due).unwrap_or_default();

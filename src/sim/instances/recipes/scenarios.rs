@@ -36,7 +36,7 @@ impl Run {
     }
 
     /// Makes many calls of each recipe at once, and then a single one. The burst must leave nothing
-    /// behind that slows the single call.
+    /// behind that slows the single call. This detects the mutant `one-permit-at-a-time`.
     fn burst(&mut self) -> Result<(), String> {
         self.call_each_recipe(BURST)?;
         self.call_each_recipe(1)?;
@@ -44,7 +44,8 @@ impl Run {
     }
 
     /// One machine crashes again and again. It may cost its own share of the partitions, which
-    /// `check_recipes` checks at each step, and the others must do all the work.
+    /// `check_recipes` checks at each step, and the others must do all the work. This detects the
+    /// mutant `trusts-restarts`.
     fn crash_loop(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         let downtime = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
@@ -64,7 +65,8 @@ impl Run {
         self.expect_return()
     }
 
-    /// One member's disk fills up, and the others must take over its work.
+    /// One member's disk fills up, and the others must take over its work. This detects the mutant
+    /// `keeps-work-unfit`.
     fn full_disk(&mut self) -> Result<(), String> {
         let Some(at) = self.any_spare() else { return self.burst() };
         self.world.cluster.machines[at].disk.set_full(true);
@@ -82,7 +84,8 @@ impl Run {
         self.expect_return()
     }
 
-    /// A member sends its keep-alives and hears the leader, but cannot apply the log.
+    /// A member sends its keep-alives and hears the leader, but cannot apply the log. This detects
+    /// the mutant `keeps-work-unfit`.
     fn stalled_member(&mut self) -> Result<(), String> {
         let leader = self.wait("there is a leader", |world| world.leader())?;
         let Some(at) = self.any_spare().filter(|at| *at != leader) else { return self.burst() };
@@ -98,7 +101,8 @@ impl Run {
     }
 
     /// Pauses all machines for longer than the TTL. No partition may move. A job that returns
-    /// because its lease has run out must count as interrupted, and not as complete.
+    /// because its lease has run out must count as interrupted, and not as complete. This detects
+    /// the mutant `forgets-interruption`.
     fn outage(&mut self) -> Result<(), String> {
         let at = self.any();
         self.call(at, "a blocking job", Caller::block_through_outage)?;
@@ -121,7 +125,7 @@ impl Run {
     }
 
     /// The cluster is restored from a backup. All work resumes, but no at-most-once run is
-    /// repeated.
+    /// repeated. This detects the mutant `repeats-after-restore`.
     fn restored_backup(&mut self) -> Result<(), String> {
         self.bill()?;
         let (backup, taken_at) = self.take_backup()?;

@@ -27,8 +27,7 @@ use crate::{
 pub(super) struct Job {
     /// The machine that leads first.
     pub(super) machine: NodeId,
-    /// Whether its candidates use *fast takeover*, a session TTL below the cluster's regular
-    /// minimum, instead of the default TTL.
+    /// Whether its candidates have a fast takeover instead of the default TTL.
     pub(super) is_short: bool,
     /// Whether an operator evicts its holder during the offense, which removes that holder's claim.
     /// The holder has another job in the same session, which must go on.

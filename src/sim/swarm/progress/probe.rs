@@ -60,7 +60,8 @@ pub(super) enum Holding {
 pub(super) struct Hold {
     pub(super) holding: Holding,
     pub(super) ttl: Duration,
-    /// The time at which the last guarantee was received.
+    /// The time at which the last *guarantee* was received. Each acknowledged keep-alive gives one:
+    /// a time until which the hold is sure to last.
     pub(super) renewed: Duration,
     /// The end of that guarantee.
     pub(super) until: Duration,

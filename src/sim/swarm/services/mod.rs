@@ -68,7 +68,7 @@ pub(in crate::sim) struct Options {
     /// The TTL of most services.
     pub(in crate::sim) short_ttl: Duration,
     /// The TTL, below the cluster's usual minimum, that half of those services have instead. `None`
-    /// unless the members allow such a *fast takeover*.
+    /// unless the members allow such a fast takeover.
     pub(in crate::sim) fast_takeover: Option<Duration>,
     /// Whether the leader and all sessions of running processes survive, so that no call may fail
     /// with a transient error.

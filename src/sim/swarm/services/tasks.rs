@@ -28,7 +28,8 @@ struct Task<C> {
     woken: Arc<Flag>,
 }
 
-/// The times, on the clock of its process, at which a task is polled and dropped.
+/// The times, on the clock of its process, at which a task is polled and dropped. It is unrelated
+/// to the recipe of that name.
 #[derive(Default)]
 pub(super) struct Schedule {
     /// The task is neither polled nor dropped before this time.

@@ -100,8 +100,7 @@ impl Link {
         self.pending.len()
     }
 
-    /// Returns whether a write is pending whose result the check of linearizability needs. That
-    /// check treats a znode as a *register*, a single value that is read and written.
+    /// Returns whether a write is pending whose result the check of linearizability needs.
     pub(super) fn has_register_write(&self) -> bool {
         self.pending.iter().any(|(_, _, purpose)| matches!(purpose, Purpose::Write(_)))
     }

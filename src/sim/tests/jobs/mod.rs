@@ -66,7 +66,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// a handover, and less than any interval at which a recipe polls.
 const PROMPT: Duration = Duration::from_millis(90);
 
-/// Three machines, and the futures of a test.
+/// Three machines, and an executor for the futures of a test. Methods take the index of a machine:
+/// 0 and 1 are followers, and 2 is the first Raft leader. Virtual time passes only in `wait`,
+/// `until`, `expect` and the `run` methods. A spawned task is cancelled when it is dropped, which
+/// is why tests keep a `_call`. By not polling a `Polled` call, a test imitates a job that blocks
+/// its thread.
 struct Fleet {
     cluster: Cluster,
     /// Two followers, and then the first Raft leader.

@@ -120,7 +120,8 @@ impl Jobs {
     }
 }
 
-/// Two instances, of which the first has all jobs, and the check that they never overlap.
+/// Two instances, and the check that they never overlap. The one on machine 0 runs one job of each
+/// of the `KINDS`, and the one on machine 1 waits for them.
 pub(super) struct Pair {
     pub(super) fleet: Fleet,
     pub(super) jobs: [Jobs; 2],

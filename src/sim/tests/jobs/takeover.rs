@@ -1,7 +1,7 @@
 //! The times of a fast takeover, with syncs of 5 ms (docs/jobs.md, "Fast takeover").
 //!
-//! The session is opened with that minimum and then shortened, so its first deadline is still 2 s
-//! away.
+//! A session is opened with the cluster's minimum TTL and then shortened, so its first deadline is
+//! still 2 s away.
 
 use testkit::{length, log::LogCapture};
 

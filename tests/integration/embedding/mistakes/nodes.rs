@@ -47,6 +47,7 @@ impl Member {
 }
 
 impl Nodes {
+    /// Opens `count` nodes, which have had no input yet.
     pub(super) fn new(count: usize) -> Self {
         let log = LogCapture::default();
         let mut members = Vec::new();

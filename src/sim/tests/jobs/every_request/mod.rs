@@ -41,6 +41,7 @@ struct Kind {
     eviction: fn(Path, Zxid) -> Eviction,
 }
 
+/// A function that starts one kind of job, such as a lock or a schedule, on a service.
 type Call = fn(&Service, Job) -> LocalBoxFuture<'static, Result<(), Error>>;
 
 const KINDS: [Kind; 10] = [
@@ -68,7 +69,7 @@ const KINDS: [Kind; 10] = [
     }),
 ];
 
-/// The point in a life at which a fault begins.
+/// A fault, and the point in a life at which it begins.
 #[derive(Clone, Copy, Debug)]
 struct Case {
     fault: Fault,

@@ -18,7 +18,7 @@ use crate::{
     service::{Group, Partitioning},
 };
 
-/// One call of `partitions`, whose jobs wait for their notice.
+/// One call of `partitions`, whose jobs wait for their notice. Dropping it leaves the group.
 struct Instance {
     service: Service,
     path: &'static str,
