@@ -1,4 +1,5 @@
-//! Coverage checks, which detect a set of runs that passed but tested too little.
+//! Coverage checks, which detect a set of runs that passed but tested too little
+//! (docs/design/testing.md, "Coverage").
 //!
 //! - Every kind of fault of the mix must be injected.
 //! - At most 1% of the histories may be undecided, or 3% with `--dense` and `--fault`. Five are
@@ -89,6 +90,10 @@ fn runs_to_expect(kind: FaultKind, mix: &Mix, options: &Options) -> u64 {
 }
 
 /// Runs seeds with only this kind of fault, until one has injected it.
+///
+/// Assigning a kind to each ordinary seed would not do, because that seed's run may be unable to
+/// inject it. A network partition is impossible with one founder. The rollback of a disk must
+/// strike the same member twice, first to copy the disk and then to restore that copy.
 ///
 /// # Errors
 ///

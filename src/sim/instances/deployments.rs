@@ -1,14 +1,4 @@
 //! The small deployments of `Member` instances (docs/design/testing.md, "Deployments").
-//!
-//! A *case* is one configuration with one sequence of an operator's steps, and a *family* is the
-//! set of cases that share those steps. Each struct describes the cases of one family, and
-//! `families` pairs it with the procedure that plays a case. `run` takes the number of founders and
-//! the number of all machines, which are given by their positions (`at`), with the founders first.
-//!
-//! A procedure returns `Ok(None)` if no second cluster has started. It returns `Ok(Some(cause))` if
-//! one has, and docs/split-brain.md (the *manual*) lists that cause, which *excuses* it.
-//! The *listening period* is the time for which empty founders listen for an existing cluster
-//! before they bootstrap.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
@@ -377,7 +367,7 @@ fn replace(run: &mut Run, case: &Phased) -> Outcome {
 }
 
 /// Restores a backup on machine 0, under the same cluster name. One instance of the old cluster,
-/// the *survivor*, then returns with its disk. It must neither serve nor disturb the new cluster.
+/// the survivor, then returns with its disk. It must neither serve nor disturb the new cluster.
 fn restore(run: &mut Run, case: &Restore) -> Outcome {
     let machines = case.founders + 1;
     run.bootstrap(machines)?;

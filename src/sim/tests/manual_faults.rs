@@ -1,13 +1,6 @@
 //! Tests of manually injected faults.
 //!
-//! A test injects these through the methods of `Cluster`, at times of its own choice. The file also
-//! tests the effects of some scheduled faults, and has helpers for its siblings. `Builder::outside`
-//! makes the applications remote clients.
-//!
-//! `Cluster::crash` takes the member, the unsynced data that survives a loss of power (`None` if
-//! only the process ends), and the time until the restart. `Cluster::heal` ends all faults, and
-//! `agree` returns whether the given members have the same state. `length::pick` takes the value
-//! for an ordinary run, and the one for a run with `QUORATE_TEST_LENGTH=full`.
+//! The file also tests the effects of some scheduled faults, and has helpers for its siblings.
 
 use std::{
     cell::{Cell, RefCell},
@@ -214,7 +207,7 @@ fn a_disk_that_lies_is_detected() {
             .build()
             .expect("possible");
         let held = cluster.run_for(Duration::from_secs(30));
-        // Destructive faults affect only the *victims*, a minority, which here is one member.
+        // Destructive faults affect only the victims, a minority, which here is one member.
         let why = cluster.is_dead(cluster.victims()[0]).unwrap_or_default();
         let told = why.contains("older copy") || why.contains("is corrupt");
         found_out += u64::from(held.is_err() || told);

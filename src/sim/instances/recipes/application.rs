@@ -2,8 +2,7 @@
 //!
 //! Each process campaigns for a leadership, runs a schedule and its share of the partitions, and
 //! takes a lock and a semaphore's permit in a loop. That loop is called the *worker* here. The
-//! parent module checks from `Observed` that all of this work goes on. The *world's clock* is the
-//! true time of the simulation, from which the clocks of the machines may differ.
+//! parent module checks from `Observed` that all of this work goes on.
 
 use std::{
     cell::{Cell, RefCell},
@@ -227,7 +226,7 @@ impl Caller {
     }
 
     /// Records a scheduled run. Checks that the term of the `earlier` run on this machine has
-    /// ended, and that its fence rejects a write.
+    /// ended, and that its fence rejects a write. This detects the mutant `runs-share-term`.
     async fn run(&self, due: SystemTime, earlier: Option<Term>) {
         // The due time is on this machine's wall clock, and the check needs the world's.
         let lateness = self.service.system_time().duration_since(due).unwrap_or_default();

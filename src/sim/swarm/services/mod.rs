@@ -1,12 +1,9 @@
 //! A workload of random [`Service`](crate::service::Service) calls, and its checks
 //! (docs/design/testing.md, "The service workload").
 //!
-//! The swarm runs it under faults, and the model test runs it at a higher rate without them.
-//!
 //! Each process makes calls (`instance`, `recipes`), and records them and their results in the
 //! `log`. The `history`, also called the model, has each version of the subtree as the members
-//! applied it. At the end, `calls` and `followers` compare the two. A *follower* here is a followed
-//! value, and not a Raft role. A *term* is the period in which a job holds its lock or leadership.
+//! applied it. At the end, `calls` and `followers` compare the two.
 //!
 //! # Checks
 //!
@@ -71,7 +68,7 @@ pub(in crate::sim) struct Options {
     /// The TTL of most services.
     pub(in crate::sim) short_ttl: Duration,
     /// The TTL, below the cluster's usual minimum, that half of those services have instead. `None`
-    /// unless the members allow such a *fast takeover*.
+    /// unless the members allow such a fast takeover.
     pub(in crate::sim) fast_takeover: Option<Duration>,
     /// Whether the leader and all sessions of running processes survive, so that no call may fail
     /// with a transient error.

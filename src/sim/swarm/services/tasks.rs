@@ -1,9 +1,7 @@
 //! An executor that polls futures late, or drops them early.
 //!
-//! A future is polled only after its waker was called, so after a lost wake-up it never completes.
-//!
-//! The executor stands for an application that is busy, or that cancels its calls. Each task has a
-//! `Schedule`, which is unrelated to the recipe of that name.
+//! The executor stands for an application that is busy, or that cancels its calls. A future is
+//! polled only after its waker was called, so after a lost wake-up it never completes.
 
 use std::{
     cell::Cell,
@@ -30,7 +28,8 @@ struct Task<C> {
     woken: Arc<Flag>,
 }
 
-/// The times, on the clock of its process, at which a task is polled and dropped.
+/// The times, on the clock of its process, at which a task is polled and dropped. It is unrelated
+/// to the recipe of that name.
 #[derive(Default)]
 pub(super) struct Schedule {
     /// The task is neither polled nor dropped before this time.
