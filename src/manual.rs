@@ -15,10 +15,9 @@
 //!
 //! - Build your service: [`recipes`], [`schedules`], [`fencing`], [`data_model`], [`clients`],
 //!   [`testing`], [`building`].
-//! - Operate: [`failures`], [`recovery`], [`anchor_events`], [`anchor_platforms`], [`observing`],
-//!   [`configuration`], [`upgrading`].
+//! - Operate: [`failures`], [`anchor_platforms`], [`observing`], [`configuration`], [`upgrading`].
 //! - Repair: [`on_call`], [`problems`], [`split_brain`].
-//! - Embed without `Member`: [`embedding`], [`own_store`], [`members`].
+//! - Embed without `Member`: [`embedding`], [`own_store`].
 //! - Serve ZooKeeper clients: [`sharing`].
 //! - Evaluate: [`performance`], [`comparison`].
 //!
@@ -116,10 +115,6 @@ pub mod embedding {}
 #[doc = link_script!()]
 pub mod own_store {}
 
-#[doc = include_str!("../docs/members.md")]
-#[doc = link_script!()]
-pub mod members {}
-
 #[cfg(feature = "zookeeper")]
 #[doc = include_str!("../docs/sharing.md")]
 #[doc = link_script!()]
@@ -139,6 +134,8 @@ pub mod configuration {}
 pub mod deploying {}
 
 #[doc = include_str!("../docs/failures.md")]
+#[doc = figure!("tie-break.svg")]
+#[doc = figure!("recovery.svg")]
 #[doc = link_script!()]
 pub mod failures {}
 
@@ -146,21 +143,11 @@ pub mod failures {}
 #[doc = link_script!()]
 pub mod anchors {}
 
-#[doc = include_str!("../docs/anchor-events.md")]
-#[doc = figure!("tie-break.svg")]
-#[doc = link_script!()]
-pub mod anchor_events {}
-
 // The programs of this page are tested in the package `quorate-anchors`.
 #[cfg(not(doctest))]
 #[doc = include_str!("../docs/anchor-platforms.md")]
 #[doc = link_script!()]
 pub mod anchor_platforms {}
-
-#[doc = include_str!("../docs/recovery.md")]
-#[doc = figure!("recovery.svg")]
-#[doc = link_script!()]
-pub mod recovery {}
 
 #[cfg(feature = "tls-no-provider")]
 #[doc = include_str!("../docs/securing.md")]
@@ -200,6 +187,17 @@ pub mod performance {}
 #[doc = include_str!("../docs/comparison.md")]
 #[doc = link_script!()]
 pub mod comparison {}
+
+// These pages were merged into others. Their paths remain because they were public.
+/// See [`anchors`] for starts and stops, and [`failures`] for the other events.
+#[doc(hidden)]
+pub mod anchor_events {}
+/// See [`embedding`].
+#[doc(hidden)]
+pub mod members {}
+/// See [`failures`].
+#[doc(hidden)]
+pub mod recovery {}
 
 // These pages are in the package `quorate-cli`. Their paths remain because they were public.
 #[doc(hidden)]

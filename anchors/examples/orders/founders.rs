@@ -4,7 +4,7 @@
 //! orders-founders HOST:PORT DIRECTORY FOUNDER,FOUNDER,.. [leave]
 //! ```
 //!
-//! quorate's guide, docs/service.md, explains it and lists its variables.
+//! quorate's manual explains it in docs/deploying.md, and lists its variables in docs/service.md.
 
 mod app;
 

@@ -158,7 +158,7 @@ const STANDALONE: &str = "STANDALONE";
 
 /// The default of `RECOVER_AFTER_SECONDS`, which is the shortest wait that quorate allows.
 const RECOVER_AFTER: Duration = Duration::from_secs(20);
-/// The default of `OUTLAST_OUTAGE_SECONDS`. docs/recovery.md explains both times.
+/// The default of `OUTLAST_OUTAGE_SECONDS`. docs/failures.md explains both times.
 const OUTAGE: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

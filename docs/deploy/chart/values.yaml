@@ -43,11 +43,11 @@ cluster:
   # because the new pods would form a second cluster.
   lease: ""
   # A cluster that has lost its quorum recovers by itself after this time, and may lose data. From 20
-  # to 3600, or "off" to wait for a rescue. docs/recovery.md helps to choose this time and the next.
+  # to 3600, or "off" to wait for a rescue. docs/failures.md helps to choose this time and the next.
   recoverAfterSeconds: 20
   # Two or more replicas go on for this long without the API server. In return, if all voters are
   # lost at once, no new pod is ready for longer than this, so the whole service is down
-  # (docs/recovery.md, "The price"). From 0 to 3600.
+  # (docs/failures.md, "The price"). From 0 to 3600.
   outlastOutageSeconds: 60
 
 # The members authenticate each other with a secret, and no pod starts without it.
@@ -203,7 +203,7 @@ readinessProbe:
   periodSeconds: 2
   timeoutSeconds: 3
 # For a program that is slow to open its ports. It must allow for the longest start of a cluster
-# (docs/anchor-events.md, "Starting").
+# (docs/anchors.md, "Starting").
 startupProbe: {}
 
 # Turning this on resets a running Deployment to one replica, until the autoscaler raises that.

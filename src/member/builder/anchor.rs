@@ -39,7 +39,7 @@ impl Builder {
     /// - The first start waits about 17 s for an existing cluster to appear. A later one waits up
     ///   to 32 s for the leases of the previous cluster to expire. Calls allow for either wait:
     ///   their timeout counts only once the member has started, or at the latest after [the
-    ///   longest normal start](crate::manual::anchor_events#starting), which includes any wait for
+    ///   longest normal start](crate::manual::anchors#starting), which includes any wait for
     ///   a recovery.
     /// - Without [`recover_after`](Self::recover_after), a healthy cluster does not depend on the
     ///   anchor, but needs a rescue if most of its voters are lost at once.
@@ -101,7 +101,7 @@ impl Builder {
     /// `wait` must be from 20 s to one hour, and is rounded up to whole seconds. The start fails if
     /// `wait` is outside that range, if there is no anchor, or if
     /// [`session_ttl`](Self::session_ttl) exceeds the limit on TTLs. Other TTLs are shortened to
-    /// that limit. [The manual](crate::manual::recovery) helps to choose.
+    /// that limit. [The manual](crate::manual::failures#automatic-recovery) helps to choose.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -120,10 +120,10 @@ impl Builder {
     /// [anchor](Self::anchor) that lasts up to `outage`. Default: zero, which adds nothing.
     ///
     /// The cluster must have two or more voters, and keep them and its leader during the outage.
-    /// A leader ignores the option [just after a restart](crate::manual::recovery#crash-loops).
+    /// A leader ignores the option [just after a restart](crate::manual::failures#crash-loops).
     ///
     /// **If such a cluster loses all its voters at once, no new instance is ready for [longer than
-    /// `outage`](crate::manual::recovery#the-price)**, so the whole service is down, unless an
+    /// `outage`](crate::manual::failures#the-price)**, so the whole service is down, unless an
     /// operator [rescues](crate::Member::rescue) the cluster. Calls at the start of a process allow
     /// for that delay before they time out. While the anchor works, this option delays neither an
     /// orderly stop, nor the recovery of a cluster that had a single replica, or in which at least
@@ -133,7 +133,7 @@ impl Builder {
     /// it. It has no effect without `recover_after`, because a cluster then outlasts any outage.
     ///
     /// `outage` is rounded up to whole seconds. The start fails if it exceeds one hour.
-    /// [The manual](crate::manual::recovery) has the guarantees.
+    /// [The manual](crate::manual::failures#automatic-recovery) has the guarantees.
     ///
     /// ```no_run
     /// # use std::time::Duration;

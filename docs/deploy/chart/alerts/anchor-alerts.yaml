@@ -1,4 +1,4 @@
-# Further alert rules for a service with an anchor. Load them beside alerts.yaml. docs/recovery.md
+# Further alert rules for a service with an anchor. Load them beside alerts.yaml. docs/failures.md
 # describes these incidents.
 groups:
   - name: quorate-anchor

@@ -144,7 +144,7 @@ A dependency cannot see the values of the others, but all share the map `.Releas
 {{- end }}
 
 {{/*
-Each new process begins its waits again (docs/anchor-events.md, "Starting"). This applies to any
+Each new process begins its waits again (docs/anchors.md, "Starting"). This applies to any
 path, because a program may wait for the cluster before it opens its ports.
 */}}
 {{- define "quorate-0.9.checkStartupProbe" -}}
