@@ -3,6 +3,7 @@
 //! Each finding gives the file, the line and the remedy. Every check is also tested on small
 //! samples that violate its rule, to show that it can fail.
 
+mod figures;
 mod guarantees;
 mod habits;
 mod hidden_paths;
@@ -154,6 +155,24 @@ fn quotations_are_true() {
     let read = |path: &str| fs::read_to_string(root().join(path)).ok();
     let pages = documents().into_iter().filter(|page| page.path.ends_with(".md"));
     report(pages.flat_map(|page| quotations::untrue(&page, read)).collect());
+}
+
+#[test]
+fn the_figures_of_the_manual_are_those_of_the_code() {
+    let is_production = |file: &&Source| {
+        let is_in = |folders: &[&str]| folders.iter().any(|folder| file.path.starts_with(folder));
+        let is_test = file.path.contains("/tests") || is_in(&["src/sim/", "src/fuzz/"]);
+        is_in(&["src/", "cli/src/", "anchors/src/"]) && !is_test
+    };
+    let chart = fs::read_to_string(root().join("docs/deploy/chart/values.yaml"));
+    let chart = chart.expect("the chart has values");
+    let values = figures::Values::new(all_code().iter().filter(is_production), &chart);
+    let documents = documents();
+    let pages = documents.iter().chain(core());
+    let pages: Vec<_> = pages.filter(|page| page.text.contains(figures::MARKER)).collect();
+    // The bound is arbitrary. Without any markers, the check would pass.
+    assert!(pages.len() > 10, "the markers were not found");
+    report(pages.into_iter().flat_map(|page| figures::untrue(page, &values)).collect());
 }
 
 #[test]
