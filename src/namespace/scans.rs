@@ -325,6 +325,8 @@ impl KeptSnapshot {
     }
 
     /// Estimates the memory that this snapshot does not share with the next one, or with the tree.
+    /// The estimate is capped at one copy of its tree, so a single snapshot never exceeds the
+    /// bound.
     fn held_bytes(&self) -> u64 {
         let index = self.changes.saturating_mul(COPIED_BYTES).min(self.index_bytes());
         index + self.replaced_bytes.min(self.values_bytes())

@@ -29,7 +29,7 @@ fn a_number_applies_once_and_in_order() {
     assert_eq!(fixture.ns.cached_reply(id, 1), Some(first), "it is kept");
     assert!(fixture.ns.drain_changes().is_empty());
     assert_eq!(fixture.ns.zxid(), Zxid::new(3));
-    // Acknowledged replies are dropped. The watermark never decreases or runs ahead.
+    // Acknowledged replies are dropped. The acknowledged number never decreases or runs ahead.
     let gone = fixture.txn(id, Seq::new(1).acked(2), delete("/a", None)).result;
     assert_eq!(gone, Err(OpError::AlreadyAcknowledged { seq: 1 }));
     assert_eq!(fixture.ns.cached_reply(id, 1), None);

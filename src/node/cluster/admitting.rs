@@ -197,7 +197,7 @@ impl Node {
 /// The interface to a transport that probes every address of a member's name.
 #[cfg(feature = "driver")]
 impl Node {
-    /// Returns this member's description of itself for the probes of a transport.
+    /// Returns this member's *presence*: its description of itself for the probes of a transport.
     pub(crate) fn presence(&self) -> Bytes {
         let presence = self.admission.presence(&self.admission_context());
         // The recipient is unknown and is not checked, so the frame is addressed to this member.

@@ -1,7 +1,8 @@
 //! The founding of a cluster in place of a vacant record, and the waits before it
 //! (docs/design/anchor.md, "The rules").
 //!
-//! An idle record can be replaced too, and the functions here then treat it as vacant.
+//! A record is *vacant* if it describes no living cluster. An idle record can be replaced too, and
+//! the functions here then treat it as vacant.
 
 use std::{iter, time::Duration};
 

@@ -60,7 +60,7 @@ struct Arrivals(BTreeMap<NodeId, u64>);
 /// The requests to one sender.
 #[derive(Debug)]
 struct Pull {
-    /// The number of pieces per round.
+    /// The *piece window*: the number of pieces per round.
     window: usize,
     /// Whether a round has overflowed the transport's queue. Until then the piece window doubles.
     has_overflowed: bool,
@@ -116,10 +116,10 @@ impl IncomingFrames {
             self.stale.note(from, split.id, self.tick);
         }
 
-        // A sender that waits for requests sends only the last piece. The last piece of a burst can
-        // also arrive first, so an announced frame must also have an odd id, which
-        // `is_marked_pulled` checks. A frame of at most `WINDOW_FIRST` pieces is always sent in a
-        // burst.
+        // A sender that waits for requests *announces* a frame by sending only its last piece. The
+        // last piece of a burst can also arrive first, so an announced frame must also have an odd
+        // id, which `is_marked_pulled` checks. A frame of at most `WINDOW_FIRST` pieces is always
+        // sent in a burst.
         let is_announced = split.is_marked_pulled()
             && frame.pieces.len() == 1
             && index + 1 == split.pieces()

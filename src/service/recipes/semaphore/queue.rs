@@ -133,7 +133,7 @@ impl Key {
         Some(Self { part, number, name: name.to_owned() })
     }
 
-    /// Returns the number of semaphore permits that the znode holds or waits for.
+    /// Returns the znode's *demand*: the number of semaphore permits that it holds or waits for.
     ///
     /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those clients
     /// assume that nobody takes a permit while they are first in the mutex, so no limit covers it,
